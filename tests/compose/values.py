@@ -14,6 +14,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.api import quantity, wellknown
 from kybern.api.helpers.docker_network import HOST_GATEWAY_NAMES
+from kybern.api.helpers.pods import like_docker
 from kybern.document import Document
 from kybern.duration import parse_duration
 
@@ -46,14 +47,21 @@ class _Service:
         self.name, self.service, self.label = name, model["services"][name], naming.label(name)
         self.volumes = model.get("volumes", {})
         self.objects = {(d["kind"], d["metadata"]["name"]): d for d in converted.shared}
-        self.workload = next(w for w in converted.workloads if w.document["metadata"]["name"] == self.label)
+        self.workload, self.container = next(
+            (workload, container)
+            for workload in converted.workloads
+            for container in workload.document["spec"]["template"]["spec"]["containers"]
+            if container["name"] == self.label
+        )
         self.template = self.workload.document["spec"]["template"]
         self.pod = self.template["spec"]
-        self.container = self.pod["containers"][0]
+        self.request = like_docker.of_annotations(self.template["metadata"]["annotations"]).containers[self.label]
 
     def values(self) -> Iterator[Value]:
         for part in (self.process, self.security, self.resources, self.health, self.network, self.names, self.mounts):
-            yield from part()
+            # A service in the pod of another has no name, as under Docker.
+            if part != self.names or self.container is self.pod["containers"][0]:
+                yield from part()
 
     def process(self) -> Iterator[Value]:
         service, container = self.service, self.container
@@ -76,7 +84,9 @@ class _Service:
         count = spec.get("replicas", spec.get("completions", 1))
         yield "deploy.replicas", "", deploy.get("replicas", service.get("scale", 1)), count
         for name, entry in service.get("depends_on", {}).items():
-            yield "depends_on", name, entry["condition"], self.workload.after.get(naming.label(name))
+            within = {"started": "service_started", "ready": "service_healthy"}
+            after = {**self.workload.after, **{other: within[state] for other, state in self.request.after.items()}}
+            yield "depends_on", name, entry["condition"], after.get(naming.label(name))
 
     def value(self, entry: Document) -> str:
         if "value" in entry:
@@ -91,11 +101,15 @@ class _Service:
         yield "read_only", "", service.get("read_only", False), context.get("readOnlyRootFilesystem", False)
         for key in ("add", "drop"):
             expected = {name.upper().removeprefix("CAP_") for name in service.get(f"cap_{key}", ())}
-            yield f"cap_{key}", "", expected, set(context.get("capabilities", {}).get(key, ()))
+            for_limits = {like_docker.capability_for(*entry) for entry in self.request.ulimits.items()} - expected
+            yield f"cap_{key}", "", expected, set(context.get("capabilities", {}).get(key, ())) - for_limits
         user = re.sub("nobody|nogroup", "65534", service.get("user", "").replace("root", "0")).rstrip(":")
-        yield "user", "", user, ":".join(str(context[key]) for key in ("runAsUser", "runAsGroup") if key in context)
-        yield "group_add", "", service.get("group_add", []), list(map(str, shared.get("supplementalGroups", ())))
-        yield "sysctls", "", service.get("sysctls", {}), {s["name"]: s["value"] for s in shared.get("sysctls", ())}
+        ids = context.get("runAsUser", self.request.user), context.get("runAsGroup", self.request.group)
+        yield "user", "", user, ":".join(map(str, ids)).rstrip(":")
+        groups = {*map(str, shared.get("supplementalGroups", ())), *self.request.groups}
+        yield "group_add", "", set(service.get("group_add", [])), groups
+        for name, value in service.get("sysctls", {}).items():
+            yield "sysctls", "", value, {s["name"]: s["value"] for s in shared.get("sysctls", ())}.get(name)
         for key, field in (("pid", "hostPID"), ("ipc", "hostIPC"), ("network_mode", "hostNetwork")):
             yield key, "", service.get(key) == "host", self.pod.get(field, False)
 
@@ -143,7 +157,7 @@ class _Service:
             (port.get("published", "").lstrip("0"), port["target"], port["protocol"].lower())
             for port in service.get("ports", ())
         }
-        for port in expected | actual:
+        for port in expected | actual if self.container is self.pod["containers"][0] else ():
             yield "ports", str(port[1]), port in expected, port in actual
         hosts = {(name, entry["ip"]) for entry in self.pod.get("hostAliases", ()) for name in entry["hostnames"]}
         gateways = self.template["metadata"].get("annotations", {}).get(HOST_GATEWAY_NAMES, "")

@@ -8,11 +8,12 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol
 
-from kybern.admin.compose import building
-from kybern.admin.compose.applying import copying, pinning
+from kybern.admin.compose import building, inspected
+from kybern.admin.compose.applying import copying, older_versions, pinning
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
 from kybern.admin.compose.applying.history import History, Revision
+from kybern.admin.compose.applying.inspection import Inspector
 from kybern.admin.compose.applying.objects import (
     CLAIM,
     POLICY,
@@ -81,12 +82,13 @@ class Applier:
         self._options = options
         self._output = output
         self._rollout = Rollout(client, options.timeout, output.progress)
+        self._inspector = Inspector(client, options.timeout, output.progress)
 
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> None:
         """Make the cluster run the project. `namespace` is as for `convert`."""
         client, options = self._client, self._options
-        state = await self._settled_state()
-        settings = replace(settings, mounted=state.mounted())
+        state, _ = await asyncio.gather(self._settled_state(), self._inspector.read_nodes())
+        settings = replace(settings, mounted=state.mounted(), images=inspected.recorded(state.workloads))
         unpinned = convert(project, settings, namespace)
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = pinning.pinned(unpinned, digests)
@@ -98,7 +100,11 @@ class Applier:
         await asyncio.to_thread(building.build_images, converted.builds, self._output.line)
         digests |= await building.push_images(client.api, converted.builds, self._output.line)
         await self._create_namespace(converted, plan)
-        if (final := pinning.pinned(unpinned, digests)).manifests() != converted.manifests():
+        images = await self._inspector.inspect(pinning.pinned(unpinned, digests), settings.images)
+        if images != settings.images:
+            unpinned = convert(project, replace(settings, images=images), namespace)
+        final = pinning.pinned(unpinned, digests)
+        if final.manifests() != converted.manifests() or self._inspector.older_nodes:
             shown, converted = plan.notes, final
             plan, copies = await self._plan(converted, state)
             self._output.notes([note for note in plan.notes if note not in shown])
@@ -144,7 +150,13 @@ class Applier:
             asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),
         )
         plan.notes = [*notes, *converted.notes, *plan.notes]
-        require_no_blockers(plan.notes, strict=options.strict or bool(converted.refused))
+        plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
+        if not options.force:
+            plan.notes += older_versions.data_in_containers(converted, state)
+        if self._inspector.lacks_nodes:
+            text = "none is ready, so no VOLUME of a new image gets a claim; apply again when a node is ready"
+            plan.notes.append(Note("", "nodes", text, Weight.DATA))
+        require_no_blockers(plan.notes, strict=options.strict)
         if options.prune:
             plan.outdated, plan.orphans = [*plan.outdated, *plan.orphans], []
         return plan, copies

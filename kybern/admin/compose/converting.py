@@ -12,7 +12,7 @@ from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
-from kybern.admin.compose.service import backup_hooks, build, container, networks, volumes, workload
+from kybern.admin.compose.service import backup_hooks, build, container, networks, shared_network, volumes, workload
 from kybern.admin.compose.service.build import Build
 from kybern.admin.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
 from kybern.admin.compose.storage import binds, claims, grouping
@@ -82,20 +82,24 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         else:
             pods[name] = PodBuilder(building, name, Fields(document, f"services.{name}"), awaited=name in awaited)
     builds = {name: each for name, pod in pods.items() if (each := build.read(pod)) is not None}
+    hosts = shared_network.take_hosts(pods)
     storage = Storage()
     service_networks = {name: _read(pod, storage) for name, pod in pods.items()}
     record = binds.mount_all(building, storage)
     for pod in pods.values():
         backup_hooks.read(pod)
+    order = _start_order(conditions)
+    for name in pods:
+        _note_dependencies(pods, name, conditions[name])
+    conditions = shared_network.join(pods, hosts, conditions)
     refused = [name for name, pod in pods.items() if pod.refused]
-    for name in refused:
+    left_out = frozenset(project.services.keys() - pods.keys()).union(refused)
+    for name in {*refused, *hosts}:
         del pods[name], service_networks[name]
     shared = [*networks.services(service_networks, pods), *networks.policies(service_networks, pods)]
     workloads: dict[str, Workload] = {}
-    order = _start_order(conditions)
-    for name in order:
+    for name in _start_order(conditions):
         if name in pods:
-            _note_dependencies(pods, name, conditions[name])
             after = {labels[dependency]: c for dependency, c in conditions[name].items() if dependency in pods}
             document = workload.build_workload(pods[name], awaited_end=name in ended)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
@@ -115,7 +119,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         refused,
         frozenset(volumes.external_objects(project)),
         _ordered(builds, order),
-        frozenset(project.services.keys() - pods.keys()),
+        left_out,
         record,
         storage.origins,
     )
@@ -135,10 +139,10 @@ def _add_project_notes(building: ProjectBuilder) -> None:
 
 def _note_dependencies(pods: Mapping[str, PodBuilder], name: str, conditions: Mapping[str, str]) -> None:
     for dependency, condition in conditions.items():
-        if dependency not in pods:
+        if dependency not in pods or pods[dependency].refused:
             pods[name].note("depends_on", f"{dependency} is left out, so it is not waited for")
-        elif condition == HEALTHY and "readinessProbe" not in pods[dependency].container:
-            text = f"{dependency} counts as healthy once it runs: an image's own check is not run; add `healthcheck:`"
+        elif condition == HEALTHY and container.lacks_health_check(pods[dependency]):
+            text = f"{dependency} counts as healthy once it runs: it has no health check; add `healthcheck:`"
             pods[name].note("depends_on", text)
 
 

@@ -14,8 +14,6 @@ NETWORK = "network.compose.kybern.io/"
 ALIAS = "alias.compose.kybern.io/"
 # Digest of the files and variables a pod uses, so that it is replaced when they change.
 CONTENTS = "compose.kybern.io/contents"
-# Digest of a built image, whose name stays the same.
-IMAGE = "compose.kybern.io/image"
 
 # Leaves room for the suffixes of pods and published Services.
 _MAX_LABEL_LENGTH = 50

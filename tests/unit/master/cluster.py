@@ -12,6 +12,7 @@ from typing import Any
 from kybern.api import resources, wellknown
 from kybern.api.errors import StatusError
 from kybern.api.helpers import conditions
+from kybern.api.helpers.pods import image_facts, like_docker
 from kybern.api.types import Node, Pod
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client import kinds
@@ -51,6 +52,8 @@ class Agents:
         self.renew = renew
         # By image: what the containers of those that never start wait for.
         self.waits: dict[str, Document] = {}
+        # The waiting state with which they answer a pod that only inspects its image.
+        self.inspection: Document = {"reason": image_facts.REASON, "message": "{}"}
         self._stopping: dict[str, float] = {}
         self._renewed: dict[str, float] = {}
         self._addresses = iter(range(1, 60000))
@@ -102,6 +105,10 @@ class Agents:
                     killed = {"status": {"phase": "Failed"}}
                     await self.client.patch(resources.PODS, pod.name, killed, pod.namespace, subresource="status")
                 await self.client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid, grace_seconds=0)
+            return
+        if "inspectOnly" in pod.metadata.annotations.get(like_docker.ANNOTATION, ""):
+            answer = {"containerStatuses": [waiting(c.name, c.image, self.inspection) for c in pod.spec.containers]}
+            await self.client.patch(resources.PODS, pod.name, {"status": answer}, pod.namespace, subresource="status")
             return
         created = pod.metadata.creation_timestamp
         assert created is not None
@@ -267,7 +274,7 @@ def node(name: str, now: datetime, *, cpu: str = "4", labels: dict[str, str] | N
             "capacity": have,
             "allocatable": have,
             "conditions": [ready_condition(now)],
-            "declaredFeatures": [PORT_ERRORS, wellknown.LOCAL_SOURCE_FEATURE],
+            "declaredFeatures": [PORT_ERRORS, wellknown.LOCAL_SOURCE_FEATURE, like_docker.FEATURE],
         },
     }
 

@@ -12,19 +12,24 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields, describe_value, quantity, text_of
 from kybern.admin.compose.loader import shell_words
 from kybern.admin.compose.loader.interpolation import env_file
-from kybern.admin.compose.service import gpus
+from kybern.admin.compose.service import devices, gpus, process_limits
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.placement import ARCHITECTURES
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.api.helpers import sysctls
+from kybern.api.helpers.pods.like_docker import HealthOptions
 from kybern.api.syntax import names
 from kybern.api.wellknown import LABEL_ARCH, LABEL_OS
 from kybern.document import Document
 
 # Variables that hold secrets. NAME_FILE is only a path, so it is excluded.
 _SECRET = re.compile(
-    r"(PASS(WORD|WD|PHRASE)?|SECRET|TOKEN|CREDENTIALS?|(API|ACCESS|PRIVATE|SECRET)_?KEY)(?!.*_FILE$)", re.I
+    r"(PASS|PWD|SECRET|TOKEN|CREDENTIAL|(API|ACCESS|PRIVATE)_?KEY|(KEYS?|SALT|DSN)(?![a-z]))(?!.*_FILE$)", re.I
 )
+# A password within a URL or a connection string.
+_SECRET_VALUE = re.compile(r"://[^\s/:@]*:[^\s@]+@|(pass(word|wd)?|pwd|secret|token)\s*[=:]", re.I)
+# A shorter secret, such as `true` or `admin`, is part of other values by chance.
+_MIN_SECRET_LENGTH = 6
 _PULL_POLICIES = {"always": "Always", "never": "Never", "missing": "IfNotPresent", "if_not_present": "IfNotPresent",
          "build": "IfNotPresent", "daily": "Always", "weekly": "Always", "refresh": "Always"}  # fmt: skip
 # Names with the same number in all common images.
@@ -32,6 +37,7 @@ _KNOWN_IDS = {"root": "0", "nobody": "65534", "nogroup": "65534"}
 # Runtimes that isolate no more than the nodes' own.
 _PLAIN_RUNTIMES = ("", "runc", "crun", "nvidia", "io.containerd.runc.v2")
 _DEFAULT_HEALTH = {"interval": 30.0, "timeout": 30.0}
+_DEFAULT_GRACE_SECONDS = 10
 _DEFAULT_PERIOD = 100_000.0
 _MAX_NAMESERVERS = 3
 _MAX_HOSTNAME = 64
@@ -57,12 +63,14 @@ def read(pod: PodBuilder) -> None:
     for key, field in (("stdin_open", "stdin"), ("tty", "tty")):
         if fields.flag(key):
             container[field] = True
-    if (policy := fields.text("pull_policy")) is not None:
-        pull_policy = _PULL_POLICIES.get(policy, "Always" if policy.startswith("every_") else None)
-        if pull_policy is None:
-            raise ComposeError(f"{fields.path}.pull_policy must be one of {', '.join(_PULL_POLICIES)}, not {policy!r}")
-        container["imagePullPolicy"] = pull_policy
+    policy = fields.text("pull_policy") or "missing"
+    pull_policy = _PULL_POLICIES.get(policy, "Always" if policy.startswith("every_") else None)
+    if pull_policy is None:
+        raise ComposeError(f"{fields.path}.pull_policy must be one of {', '.join(_PULL_POLICIES)}, not {policy!r}")
+    container["imagePullPolicy"] = pull_policy
     _security(pod)
+    process_limits.read(pod)
+    devices.read(pod)
     _resources(pod)
     _readiness_probe(pod)
     _lifecycle(pod)
@@ -130,6 +138,7 @@ def _environment(pod: PodBuilder) -> None:
             pod.note("env_file", f"{path} does not exist, so its variables are missing")
     values |= own
     filled = {n: variables.get(n) if v is None else v for n, v in values.items()}
+    secret_names = _secret_names({name: value for name, value in filled.items() if value})
     secret: dict[str, str] = {}
     result: list[Document] = []
     for name, value in filled.items():
@@ -137,7 +146,7 @@ def _environment(pod: PodBuilder) -> None:
             continue
         if names.environment(name):
             pod.note("environment", f"{name!r} is not a valid variable name")
-        elif _SECRET.search(name) and value and not names.config_key(name):
+        elif name in secret_names and not names.config_key(name):
             secret[name] = value
             reference = {"name": f"{pod.label}-environment", "key": name}
             result.append({"name": name, "valueFrom": {"secretKeyRef": reference}})
@@ -149,6 +158,13 @@ def _environment(pod: PodBuilder) -> None:
         pod.depend(secret)
         contents = {name: value.encode() for name, value in secret.items()}
         pod.building.keep(content_object("Secret", f"{pod.label}-environment", contents))
+
+
+def _secret_names(variables: dict[str, str]) -> set[str]:
+    """The variables that hold a secret, by their names or their values, and those that contain such a value."""
+    secrets = {name: value for name, value in variables.items() if _SECRET.search(name) or _SECRET_VALUE.search(value)}
+    long_values = {value for value in secrets.values() if len(value) >= _MIN_SECRET_LENGTH}
+    return {*secrets, *(name for name, value in variables.items() if any(secret in value for secret in long_values))}
 
 
 def _security(pod: PodBuilder) -> None:
@@ -172,8 +188,7 @@ def _security(pod: PodBuilder) -> None:
     _user(pod)
     if groups := fields.texts("group_add"):
         ids = [int(g) for g in groups if g.isdecimal()]
-        if len(ids) < len(groups):
-            pod.note("group_add", "use numeric group IDs: names are only known inside the image")
+        pod.ask(groups=tuple(g for g in groups if not g.isdecimal()))
         if ids:
             pod.spec.setdefault("securityContext", {})["supplementalGroups"] = ids
     if sysctl := fields.pairs("sysctls"):
@@ -222,16 +237,16 @@ def _user(pod: PodBuilder) -> None:
     context: Document = {}
     if name.isdecimal():
         context["runAsUser"] = int(name)
-        # Docker makes the image's user the owner of a new volume.
+        # With this group the user can read secrets that have a mode, and write to the new volume of a CSI driver.
         pod.spec.setdefault("securityContext", {})["fsGroup"] = int(group) if group.isdecimal() else int(name)
-        if group and not group.isdecimal():
-            pod.refuse("user", f"{user}: use the group's numeric ID")
-    else:
+    elif name:
+        pod.ask(user=name)
+        # An older node ignores the name, and must not run the service as root.
         context["runAsNonRoot"] = True
-        text = "without it, the service starts only if the image's own user is a number other than 0"
-        pod.note("user", f"{user}: use the numeric ID (`id -u {name}` in the image); {text}")
     if group.isdecimal():
         context["runAsGroup"] = int(group)
+    else:
+        pod.ask(group=group)
     pod.container.setdefault("securityContext", {}).update(context)
 
 
@@ -251,13 +266,15 @@ def _resources(pod: PodBuilder) -> None:
         pod.note("cpu_shares", "request CPU with `deploy.resources.reservations.cpus`")
     deploy = fields.section("deploy")
     resources = deploy.section("resources")
-    devices: list[Fields] = []
+    reserved: list[Fields] = []
     for key, target in (("limits", limits), ("reservations", requests)):
         part = resources.section(key)
         _amounts(target, part.number("cpus"), part.size("memory"))
-        if part.take("pids"):
-            pod.note(f"deploy.resources.{key}.pids", "pods have no limit of their own on processes")
-        devices += part.sections("devices")
+        if key == "limits":
+            process_limits.read_pids(pod, part, "pids")
+        elif part.take("pids"):
+            pod.note("deploy.resources.reservations.pids", "processes cannot be reserved")
+        reserved += part.sections("devices")
         text = "name the device plugin's resource in the manifest, such as example.com/device: 1"
         pod.building.notes.leftovers(pod.service, part, {"generic_resources": text}, f"deploy.resources.{key}.")
     pod.building.notes.leftovers(pod.service, resources, {}, "deploy.resources.")
@@ -266,7 +283,7 @@ def _resources(pod: PodBuilder) -> None:
     if limits:
         # Kubernetes defaults requests to limits; in Compose a limit reserves nothing.
         requests = {**dict.fromkeys(limits, "0"), **requests}
-    extended = gpus.read(pod, devices)
+    extended = gpus.read(pod, reserved)
     requirements = {"limits": limits | extended, "requests": requests | extended}
     if any(requirements.values()):
         pod.container["resources"] = {k: v for k, v in requirements.items() if v}
@@ -291,23 +308,21 @@ def _readiness_probe(pod: PodBuilder) -> None:
     if disabled or test == "NONE" or argv[:1] == ["NONE"]:
         if any(times.values()) or retries or (test and test != ["NONE"]):
             pod.remark("healthcheck", "it is disabled")
+        pod.ask(health=HealthOptions(disabled=True))
         return
+    if times["start_period"]:
+        pod.remark("healthcheck.start_period", "the service may take any time to become healthy")
+    if times["start_interval"]:
+        pod.remark("healthcheck.start_interval", "a new container is checked at least every 5 s until it is healthy")
     if test in (None, [], ""):
-        if any(times.values()) or retries:
-            pod.note("healthcheck", "the image's own check is not run; repeat it in `test:`")
+        period, timeout = (math.ceil(times[key] or 0) for key in ("interval", "timeout"))
+        if period or timeout or retries:
+            pod.ask(health=HealthOptions(interval=period, timeout=timeout, retries=retries or 0))
         return
     if argv[0] not in ("CMD", "CMD-SHELL") or len(argv) < 2:
         raise ComposeError(f"{check.path}.test must begin with CMD, CMD-SHELL or NONE, and say what to run")
     command = argv[1:] if argv[0] == "CMD" else ["/bin/sh", "-c", *argv[1:]]
     interval = times["interval"] or _DEFAULT_HEALTH["interval"]
-    if times["start_period"] and times["start_interval"]:
-        interval = min(interval, times["start_interval"])
-    if times["start_period"]:
-        pod.remark("healthcheck.start_period", "the service may take any time to become healthy")
-    if times["start_interval"]:
-        unused = "interval" if interval < (times["interval"] or _DEFAULT_HEALTH["interval"]) else "start_interval"
-        text = f"{times[unused] or _DEFAULT_HEALTH['interval']:g} s: the check always runs every {interval:g} s"
-        pod.remark(f"healthcheck.{unused}", text)
     pod.container["readinessProbe"] = {
         "exec": {"command": [_escape_expansion(word) for word in command]},
         "periodSeconds": max(math.ceil(interval), 1),
@@ -316,13 +331,20 @@ def _readiness_probe(pod: PodBuilder) -> None:
     }
 
 
+def lacks_health_check(pod: PodBuilder) -> bool:
+    """Whether it is known that neither the file nor the image gives a service a health check."""
+    if "readinessProbe" in pod.container:
+        return False
+    return pod.request.health.disabled or (pod.image is not None and not pod.image.has_health_check)
+
+
 def read_pod_settings(pod: PodBuilder) -> None:
     """Read container settings that are pod-level in Kubernetes: names, DNS, namespaces and termination."""
     fields, spec = pod.fields, pod.spec
     _hosts(pod)
     _logging(pod)
-    if (grace := fields.duration("stop_grace_period")) is not None:
-        spec["terminationGracePeriodSeconds"] = max(math.ceil(grace), 1)
+    grace = fields.duration("stop_grace_period")
+    spec["terminationGracePeriodSeconds"] = _DEFAULT_GRACE_SECONDS if grace is None else max(math.ceil(grace), 1)
     for key, field in (("pid", "hostPID"), ("ipc", "hostIPC")):
         value = fields.text(key)
         if value == "host":

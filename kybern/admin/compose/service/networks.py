@@ -79,7 +79,7 @@ def read(pod: PodBuilder) -> Network:
         pod.spec |= {"hostNetwork": True, "dnsPolicy": "ClusterFirstWithHostNet"}
     elif mode not in ("", "bridge", "default", "none"):
         # It is how a service is confined to a VPN.
-        pod.refuse("network_mode", f"{mode}: containers that share a network must be in one pod")
+        pod.refuse("network_mode", f"{mode}: name a service of this apply, as service:NAME")
     _names(pod, network)
     if mode not in ("host", "none"):
         network.stable = _endpoint_mode(pod) == "vip"

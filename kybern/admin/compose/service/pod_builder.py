@@ -13,7 +13,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.mounted import Mounted
-from kybern.admin.compose.notes import Notes, Remark
+from kybern.admin.compose.notes import Blocker, Notes, Remark
 from kybern.admin.compose.project import Project
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.api.helpers.pods.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
@@ -41,17 +41,6 @@ class ConvertOptions:
     chosen: Mapping[str, str] = field(default_factory=dict)
     # What nodes have reported about the images, by the DNS label of the service.
     images: Mapping[str, InspectedImage] = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class MissingMount:
-    """A file or folder of the host that a service mounts and would not get."""
-
-    service: str
-    source: str
-    reason: str
-    # The claim that would take a folder's place if it existed; empty for a file.
-    claim: str
 
 
 @dataclass
@@ -93,7 +82,6 @@ class PodBuilder:
     keeps: bool = False
     # The paths in the container at which the file mounts something of the host.
     binds: list[str] = field(default_factory=list)
-    missing: list[MissingMount] = field(default_factory=list)
     # Whether it writes to a node's folder.
     writes_to_host: bool = False
     # Whether it has a restriction that cannot be converted, so that it must not run.
@@ -152,7 +140,7 @@ class PodBuilder:
     def refuse(self, name: str, text: str) -> None:
         """Note that a field restricts access in a way that cannot be converted."""
         self.refused = True
-        self.note(name, f"refused, because it would run without this restriction: {text}")
+        self.note(name, Blocker(f"refused, because it would run without this restriction: {text}"))
 
     def annotations_of(self, key: str, labels: Mapping[str, str | None]) -> dict[str, str]:
         """Compose's labels hold any text, as annotations do. Those with invalid names get a note."""

@@ -10,10 +10,11 @@ from typing import Any
 
 from kybern.admin.compose import extension, naming
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.fields import Fields, quantity
+from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
 from kybern.admin.compose.notes import Blocker, Remark
 from kybern.admin.compose.project import Project, did_you_mean
+from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
 from kybern.admin.compose.storage import claims
@@ -27,7 +28,9 @@ _PROPAGATION = {"rslave": "HostToContainer", "slave": "HostToContainer", "rshare
                 "shared": "Bidirectional"}  # fmt: skip
 _UNLABELLED = Remark("the cluster's object has the project's labels only")
 _MOUNT_NOTES = {"consistency": Remark("it is only for Docker Desktop")}
-_VOLUME_NOTES = {"nocopy": Remark("no volume is filled from the image"), "labels": _UNLABELLED}
+# In a mount from `volumes_from`, the service that has it. No file can have this key.
+_OWNER = "\0owner"
+_VOLUME_NOTES = {"labels": _UNLABELLED}
 _BIND_NOTES = {
     "selinux": Remark("files are not relabelled"),
     "recursive": "what is mounted below it is included, and stays writable",
@@ -48,22 +51,11 @@ def read(pod: PodBuilder, storage: Storage) -> None:
         mounts = {**_mounts_of(pod, source_service), **mounts}
     for target in sorted(mounts):
         _mount(pod, mounts[target], target, storage)
-    for entry in pod.fields.texts("tmpfs"):
-        path, _, options = entry.partition(":")
-        size_match = re.search(r"(?:^|,)size=([^,]+)", options)
-        size = Fields({"size": size_match[1] if size_match else None}, f"{pod.fields.path}.tmpfs").size("size")
-        _memory(pod, path.rstrip("/") or "/", size, read_only="ro" in options.split(","))
-        if others := [o for o in options.split(",") if o.startswith(("uid=", "gid=", "mode=", "nr_", "nodev"))]:
-            pod.remark(
-                "tmpfs", f"{path}: {', '.join(others)}: a memory volume belongs to root, and all may write to it"
-            )
-        if lost := [o for o in options.split(",") if o in ("noexec", "nosuid") or _is_private_mode(o)]:
-            pod.refuse("tmpfs", f"{path}: a memory volume cannot have {', '.join(lost)}")
-    if size := pod.fields.size("shm_size"):
-        _memory(pod, "/dev/shm", size)  # noqa: S108 - where shared memory is
+    tmpfs.read(pod)
     for part, kind in (("configs", "ConfigMap"), ("secrets", "Secret")):
         for target, reference in pod.fields.named(part).items():
             _reference(pod, reference, target, part, kind)
+    anonymous.mount_image_volumes(pod, mounts)
 
 
 def external_objects(project: Project) -> set[tuple[str, str]]:
@@ -76,11 +68,6 @@ def external_objects(project: Project) -> set[tuple[str, str]]:
     return result
 
 
-def _is_private_mode(option: str) -> bool:
-    """Whether a mount option keeps other users from reading."""
-    return re.fullmatch(r"mode=[0-7]*[0-3]", option) is not None
-
-
 def _mounts_of(pod: PodBuilder, source_service: str) -> Mapping[str, Fields]:
     name, _, mode = source_service.partition(":")
     services = pod.building.project.services
@@ -90,12 +77,17 @@ def _mounts_of(pod: PodBuilder, source_service: str) -> Mapping[str, Fields]:
         )
         return {}
     more = {"read_only": True} if mode == "ro" else {}
-    volumes = (services[name].get("volumes") or {}).items()
-    if anonymous := [target for target, volume in volumes if not volume.get("source")]:
-        pod.note("volumes_from", f"{', '.join(anonymous)}: only named volumes can be shared")
-    if not volumes:
-        pod.note("volumes_from", f"{name}: the volumes of its image cannot be shared; name them in the file")
-    return {t: Fields({**v, **more}, f"{pod.fields.path}.volumes_from.{t}") for t, v in volumes if v.get("source")}
+    image = pod.building.settings.images.get(pod.building.labels[name])
+    in_memory = {str(entry).partition(":")[0].rstrip("/") for entry in services[name].get("tmpfs") or ()}
+    volumes: dict[str, Document] = {
+        path: {} for path in (image.facts.volumes if image else ()) if path not in in_memory
+    }
+    volumes |= services[name].get("volumes") or {}
+    return {
+        target: Fields({**volume, **more, _OWNER: name}, f"{pod.fields.path}.volumes_from.{target}")
+        for target, volume in volumes.items()
+        if volume.get("type") != "tmpfs"
+    }
 
 
 def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> None:
@@ -104,7 +96,8 @@ def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> Non
     read_only = {"readOnly": True} if mount.flag("read_only") else {}
     options, bind = mount.section("volume"), mount.section("bind")
     sub_path = {"subPath": path} if (path := options.text("subpath")) else {}
-    tmpfs = mount.section("tmpfs")
+    memory, owner = mount.section("tmpfs"), mount.text(_OWNER) or ""
+    is_filled = not options.flag("nocopy") and not owner
     image = mount.section("image")
     if written := mount.text(UNKNOWN_MODE):
         pod.note("volumes", f"{source}:{target} is read-only, although Compose ignores `{written}`; write `ro`")
@@ -120,12 +113,7 @@ def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> Non
     if not target.startswith("/"):
         raise ComposeError(f"{mount.path}: {target!r} must be an absolute path in the container")
     if kind == "tmpfs":
-        _memory(pod, target, tmpfs.size("size"), read_only=bool(read_only))
-        mode = tmpfs.take("mode")
-        if _is_private_mode(f"mode={mode:o}" if isinstance(mode, int) and mode <= 0o777 else f"mode={mode}"):
-            pod.refuse("volumes", f"{target}: a memory volume cannot have a mode")
-        elif mode is not None:
-            pod.remark("volumes.tmpfs.mode", f"{target}: all may write to a memory volume")
+        tmpfs.mount(pod, target, memory, read_only=bool(read_only))
     elif kind == "bind":
         storage.binds.append(Bind(pod, Path(source), target, {**read_only, **propagation}))
     elif kind == "image":
@@ -136,7 +124,10 @@ def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> Non
     elif source:
         _volume(pod, source, target, {**read_only, **sub_path}, storage)
     else:
-        pod.note("volumes", f"{target}: an anonymous volume is deleted with the pod; name it to keep the data")
+        anonymous.mount(pod, target, {**read_only, **sub_path}, owner)
+    # A volume that stands for a folder of the host is not mounted yet.
+    if kind == "volume" and is_filled and any(m["mountPath"] == target for m in pod.container.get("volumeMounts", ())):
+        pod.fill(target)
 
 
 def _propagation(pod: PodBuilder, bind: Fields, source: str) -> Document:
@@ -149,11 +140,6 @@ def _propagation(pod: PodBuilder, bind: Fields, source: str) -> Document:
         pod.note("volumes.bind.propagation", f"{source}: its own mounts reach the host only with `privileged: true`")
         return {"mountPropagation": "HostToContainer"}
     return {"mountPropagation": _PROPAGATION[written]}
-
-
-def _memory(pod: PodBuilder, path: str, size: int | None, *, read_only: bool = False) -> None:
-    volume = {"emptyDir": {"medium": "Memory", **({"sizeLimit": quantity(size)} if size else {})}}
-    pod.mount(f"tmp-{naming.label(path, 40)}", volume, path, **({"readOnly": True} if read_only else {}))
 
 
 def _volume(pod: PodBuilder, source: str, target: str, options: Document, storage: Storage) -> None:

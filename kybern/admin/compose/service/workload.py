@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kybern.admin.compose import naming
+from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
-from kybern.admin.compose.service import placement
+from kybern.admin.compose.service import anonymous, placement
 from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.api.helpers.pods import like_docker
 from kybern.document import Document
 
 _CONDITIONS = {
@@ -19,6 +20,8 @@ _CONDITIONS = {
 }
 # A Job's retry limit if none is given.
 _UNLIMITED_RETRIES = 1_000_000
+# Docker lets every user of a container listen on low ports, and ping. Pod Security allows both sysctls.
+_DOCKER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 65535"}
 
 
 def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
@@ -42,6 +45,7 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     _outer_labels(pod, deploy)
     pod.building.notes.leftovers(pod.service, deploy, placement.FIELD_NOTES, "deploy.")
     once = awaited_end or mode.endswith("-job") or (restart in ("no", "on-failure") and not _serves(pod))
+    claim_templates = _anonymous_volumes(pod, count, has_names=count <= 1 if once else mode != "global")
     _note_strategy(pod, strategy, replicated=not once and mode != "global")
     if once:
         if mode.startswith("global"):
@@ -61,10 +65,40 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
             # A StatefulSet names its hosts after its pods.
             spec["template"]["spec"].setdefault("hostnameOverride", pod.spec["hostname"])
         other_fields = {k: v for k, v in strategy.items() if k != "strategy"}
+        if claim_templates:
+            spec["volumeClaimTemplates"] = claim_templates
         return _object("apps/v1", "StatefulSet", pod, {**spec, **other_fields, "serviceName": pod.label})
     if pod.writes_to_host:
         strategy = {**strategy, "strategy": {"type": "Recreate"}}
     return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
+
+
+def is_single(pod: PodBuilder) -> bool:
+    """Whether the file asks for one container, in no special mode. No field counts as read afterwards."""
+    fields = Fields(pod.definition, pod.fields.path)
+    deploy = fields.section("deploy")
+    return deploy.text("mode") in (None, "replicated") and {deploy.whole("replicas"), fields.whole("scale")} <= {
+        None,
+        1,
+    }
+
+
+def read_guest(pod: PodBuilder, host: str) -> None:
+    """Read the fields of a workload for a service that runs in the pod of another."""
+    deploy = pod.fields.section("deploy")
+    restart, _ = _restart(pod, deploy)
+    if restart in ("no", "on-failure"):
+        pod.note("restart", f"{restart}: it is in the pod of {host}, so it is restarted whenever it exits")
+    for key in sorted(deploy.left().keys() - {"mode", "replicas"}):
+        pod.note(f"deploy.{key}", f"it is in the pod of {host}, whose settings apply")
+
+
+def _anonymous_volumes(pod: PodBuilder, replicas: int, *, has_names: bool) -> list[Document]:
+    """Returns a StatefulSet's claim templates. `has_names` says whether each replica can find its claims again."""
+    if has_names:
+        return anonymous.add_claims(pod, replicas)
+    anonymous.keep_with_pod(pod)
+    return []
 
 
 def _note_strategy(pod: PodBuilder, strategy: Document, *, replicated: bool) -> None:
@@ -130,12 +164,47 @@ def _template(pod: PodBuilder) -> Document:
     labels = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label, **pod.labels}
     digest = pod.digest()
     annotations = {**pod.annotations, **({naming.CONTENTS: digest} if digest else {})}
-    metadata: Document = {"labels": labels, **({"annotations": annotations} if annotations else {})}
+    metadata: Document = {"labels": labels, "annotations": {**annotations, like_docker.ANNOTATION: _request(pod)}}
     # Docker's containers get no variables of other services, and no token.
     quiet = {"enableServiceLinks": False, "automountServiceAccountToken": False}
-    return {"metadata": metadata, "spec": {"containers": [pod.container], **pod.spec, **quiet}}
+    containers = [_with_exposed_ports(service) for service in (pod, *pod.guests)]
+    spec = {"containers": containers, **pod.spec, "securityContext": _security_context(pod), **quiet}
+    return {"metadata": metadata, "spec": spec}
+
+
+def _request(pod: PodBuilder) -> str:
+    containers = {service.label: service.request for service in (pod, *pod.guests)}
+    text = like_docker.encode(like_docker.PodRequest(containers, pod.tmpfs, pod.devices))
+    try:
+        like_docker.parse(text)
+    except like_docker.InvalidRequestError as error:
+        raise ComposeError(f"{pod.fields.path} asks for more than a node accepts: {error}") from None
+    return text
+
+
+def _with_exposed_ports(pod: PodBuilder) -> Document:
+    """The container, with the image's ports if the file names none."""
+    # On the host's network each would count as a host port, and keep other pods off the node.
+    if pod.image is None or not pod.image.ports or pod.definition.get("network_mode"):
+        return pod.container
+    ports = [{"containerPort": number, "protocol": protocol} for number, protocol in pod.image.ports]
+    return {**pod.container, "ports": pod.container.get("ports") or ports}
+
+
+def _security_context(pod: PodBuilder) -> Document:
+    """The pod's securityContext with Docker's defaults. containerd has no seccomp filter unless a pod asks for one."""
+    context: Document = {**pod.spec.get("securityContext", {}), "seccompProfile": {"type": "RuntimeDefault"}}
+    values = {entry["name"]: entry["value"] for entry in context.get("sysctls", ())}
+    # Another runtime, such as gVisor, may lack these sysctls.
+    if not pod.spec.get("hostNetwork") and "runtimeClassName" not in pod.spec:
+        values |= {name: value for name, value in _DOCKER_SYSCTLS.items() if name not in values}
+    if values:
+        context["sysctls"] = [{"name": name, "value": value} for name, value in values.items()]
+    return context
 
 
 def _object(version: str, kind: str, pod: PodBuilder, spec: Mapping[str, object]) -> Document:
-    metadata: Document = {"name": pod.label, **({"annotations": dict(pod.outer)} if pod.outer else {})}
+    services = (service.label for service in (pod, *pod.guests))
+    annotations = {**pod.outer, **inspected.annotations_of(pod.building.settings.images, services)}
+    metadata: Document = {"name": pod.label, **({"annotations": annotations} if annotations else {})}
     return {"apiVersion": version, "kind": kind, "metadata": metadata, "spec": dict(spec)}

@@ -148,7 +148,7 @@ def test_a_health_check_is_not_expanded_and_mounts_keep_their_modes(tmp_path: Pa
         ("domainname: example.com", "domainname", False),
         ("dns: 192.0.2.1", "dns", False),
         ("mem_swappiness: 0", "mem_swappiness", False),
-        ("healthcheck: {interval: 1m}", "healthcheck", False),
+        ("tmpfs: '/a:suid'", "tmpfs", False),
         ("pre_start: [{command: a}]", "pre_start", False),
         ("post_start: [{command: a, user: root}]", "post_start", False),
         ("gpus: all", "gpus", False),
@@ -161,7 +161,7 @@ def test_a_health_check_is_not_expanded_and_mounts_keep_their_modes(tmp_path: Pa
         ("logging: {options: {max-size: 1m}}", "logging.options", True),
         ("healthcheck: {test: a, start_period: 1m}", "healthcheck.start_period", True),
         ("deploy: {restart_policy: {condition: unless-stopped, delay: 5s}}", "deploy.restart_policy.delay", True),
-        ("volumes: ['data:/a:nocopy']", "volumes.volume.nocopy", True),
+        ("volumes: [/a]", "volumes", True),
     ],
 )
 def test_named_keys_and_strict(tmp_path: Path, text: str, field: str, harmless: bool) -> None:

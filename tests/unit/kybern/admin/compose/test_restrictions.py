@@ -20,13 +20,10 @@ def specs(project: ConvertedProject, kind: str) -> dict[str, Any]:
 @pytest.mark.parametrize(
     "text",
     [
-        "network_mode: 'service:vpn'",
+        "network_mode: 'container:other'",
         "security_opt: ['seccomp=./strict.json']",
         "security_opt: ['label=type:svirt_apache_t']",
-        "user: '1000:staff'",
         "userns_mode: auto",
-        "tmpfs: ['/tmp:rw,noexec']",
-        "volumes: [{type: tmpfs, target: /keys, tmpfs: {mode: 0700}}]",
     ],
 )
 def test_service_with_an_unconvertible_restriction_is_refused(tmp_path: Path, text: str) -> None:

@@ -203,3 +203,19 @@ def test_a_container_waits_until_the_container_before_it_is_ready(tmp_path: Path
         await node.until(lambda: node.entry("p")["ready"])
 
     scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(("annotations", "phase"), [({}, "Succeeded"), ({like_docker.ANNOTATION: "{}"}, "Failed")])
+def test_a_deleted_pod_has_not_completed_although_it_exits_with_0(tmp_path: Path, annotations, phase) -> None:
+    async def steps(node: Bench) -> None:
+        node.start()
+        document = pod("p", container(command=["sh", "-c", "trap; httpd"]), restartPolicy="OnFailure")
+        document["metadata"] |= {"annotations": annotations, "finalizers": ["example.com/job"]}
+        node.client.put(resources.PODS, document)
+        await node.running("p")
+        await node.client.delete(resources.PODS, "p", "default")
+        await node.until(lambda: "Killing" in node.reasons("p"))
+        node.runtime.finish((await node.containers("p"))[0].id, 0)
+        await node.until(lambda: node.status("p")["phase"] == phase)
+
+    scenario(tmp_path, steps)

@@ -1,0 +1,186 @@
+"""Asks nodes what a project's images declare, because a `VOLUME` needs a claim before its service starts.
+
+Each new image gets a short-lived pod. Its node pulls the image with the namespace's own rights, reports the facts in
+the pod's status, and runs nothing of the image.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import ProjectClient, containers_of
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.inspected import InspectedImage
+from kybern.admin.compose.ownership import Document
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.pods import image_facts, like_docker
+from kybern.api.helpers.pods.image_facts import ImageFacts
+from kybern.api.types import Node, Pod, decode
+from kybern.errors import UserError
+from kybern.formatting import several
+
+# The label of an inspection's pod; its value is the project.
+LABEL = "compose.kybern.io/inspection"
+_CONTAINER = "image"
+_NOBODY = 65534
+_POLL_INTERVAL = 0.2
+# The least wait for a node to take up a pod, whatever the user's timeout is; and the further wait for its pull.
+_MIN_TIMEOUT = 60.0
+_PULL_TIMEOUT = 3600
+
+
+@dataclass(frozen=True)
+class _Service:
+    """A service's container, and the workload that has it."""
+
+    container: Document
+    workload: Document
+
+    @property
+    def label(self) -> str:
+        return str(self.container["name"])
+
+    @property
+    def reference(self) -> str:
+        return str(self.container["image"])
+
+
+class Inspector:
+    """Inspects images for one apply. Methods raise StatusError."""
+
+    def __init__(self, client: ProjectClient, timeout: float, progress: Callable[[str], object]) -> None:
+        self._client = client
+        self._timeout = max(timeout, _MIN_TIMEOUT)
+        self._progress = progress
+        # The ready nodes that are known to ignore the requests of pods.
+        self.older_nodes: list[str] = []
+        self.lacks_nodes = False
+
+    async def read_nodes(self) -> None:
+        """Learn what the nodes can do. A user who may not list nodes learns it only from an inspection."""
+        try:
+            listed = await self._client.api.list(resources.NODES)
+        except StatusError as error:
+            if error.reason != Reason.FORBIDDEN:
+                raise
+            return
+        ready = [node for item in listed.items if (node := decode(item, Node)).ready]
+        self.older_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
+        self.lacks_nodes = not ready
+
+    async def inspect(
+        self, converted: ConvertedProject, known: Mapping[str, InspectedImage]
+    ) -> dict[str, InspectedImage]:
+        """The known images and the project's new images, for `ConvertOptions.images`. The namespace must exist.
+
+        Raises:
+            UserError: when an image cannot be pulled.
+        """
+        images = dict(known)
+        services = (_Service(c, each.document) for each in converted.workloads for c in containers_of(each.document))
+        new = [s for s in services if s.label not in known or known[s.label].reference != s.reference]
+        # On an older node, the empty claim for a VOLUME would hide the image's files.
+        if not new or self.older_nodes or self.lacks_nodes:
+            return images
+        self._progress(f"pulling the images of {several([service.label for service in new])}")
+        answers = await _ask_nodes(self._client, new, self._timeout)
+        self.older_nodes = sorted({answer for answer in answers.values() if isinstance(answer, str)})
+        for service in new:
+            if isinstance(facts := answers[service.reference], ImageFacts) and not self.older_nodes:
+                images[service.label] = InspectedImage(service.reference, facts)
+        return images
+
+
+async def _ask_nodes(
+    client: ProjectClient, services: Sequence[_Service], timeout: float
+) -> dict[str, ImageFacts | str]:
+    """By image, its facts, or else the name of the node that has ignored the question."""
+    by_image = {service.reference: service for service in services}
+    waiting = {f"inspect-{service.label[:45]}-{secrets.token_hex(4)}": service for service in by_image.values()}
+    answers: dict[str, ImageFacts | str] = {}
+    deadline = asyncio.get_running_loop().time() + timeout
+    try:
+        for name, service in waiting.items():
+            await client.apply(_pod(name, client.project, service), force=False)
+        while waiting:
+            await asyncio.sleep(_POLL_INTERVAL)
+            pods = await _pods(client)
+            overdue = asyncio.get_running_loop().time() - deadline
+            for name, service in list(waiting.items()):
+                if (answer := _answer(pods.get(name), service, overdue)) is not None:
+                    answers[waiting.pop(name).reference] = answer
+    finally:
+        # This also removes the pods that a killed apply has left.
+        for name in await _pods(client):
+            await client.delete(("Pod", name))
+    return answers
+
+
+async def _pods(client: ProjectClient) -> dict[str, Pod]:
+    listed = await client.api.list(resources.PODS, client.namespace, labels=f"{LABEL}={client.project}")
+    return {pod.name: pod for pod in (decode(item, Pod) for item in listed.items)}
+
+
+def _answer(pod: Pod | None, service: _Service, overdue: float) -> ImageFacts | str | None:
+    """What an inspection's pod says, or None to wait. `overdue` is the time since the timeout, in seconds. Pure.
+
+    Raises:
+        UserError: when there will be no answer.
+    """
+    problem = f"no service was changed, because no node gets the image of {service.label}, {service.reference}"
+    if pod is None:
+        raise UserError(f"{problem}: the pod that pulls it was deleted", "apply again")
+    status = next(iter(pod.status.container_statuses), None)
+    if status is not None and status.container_id:
+        return pod.spec.node_name
+    state = status.state.waiting if status is not None else None
+    if state is not None and state.reason == image_facts.REASON:
+        with suppress(msgspec.DecodeError):
+            return msgspec.json.decode(state.message, type=ImageFacts)
+    if state is not None and state.reason != "ContainerCreating":
+        raise UserError(f"{problem}: {state.message}", "check `image:`; `kybern image push` copies a local image")
+    is_pulling = state is not None and not state.message
+    if pod.finished or overdue > (_PULL_TIMEOUT if is_pulling else 0):
+        scheduled = pod.condition("PodScheduled")
+        cause = pod.status.message or (state and state.message) or (scheduled and scheduled.message)
+        raise UserError(f"{problem}: {cause or 'its node does not answer'}", "see `kybern status`, then apply again")
+    return None
+
+
+def _pod(name: str, project: str, service: _Service) -> dict[str, Any]:
+    """A pod that every level of Pod Security admits, on a node on which the service may run. Pure."""
+    of_service = service.workload["spec"]["template"]["spec"]
+    # A ResourceQuota or a LimitRange may demand limits. A GPU would be taken from the service's old pod.
+    limits = {k: v for k, v in service.container.get("resources", {}).get("limits", {}).items() if "/" not in k}
+    container = {
+        "name": _CONTAINER,
+        "image": service.reference,
+        "imagePullPolicy": service.container["imagePullPolicy"],
+        # An older node tries to start the container, and no image can have this program.
+        "command": ["/proc/none"],
+        "resources": {"limits": limits, "requests": dict.fromkeys(limits, "0")},
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+    }
+    spec = {
+        "containers": [container],
+        "restartPolicy": "Never",
+        "activeDeadlineSeconds": _PULL_TIMEOUT,
+        "terminationGracePeriodSeconds": 0,
+        "automountServiceAccountToken": False,
+        "securityContext": {"runAsNonRoot": True, "runAsUser": _NOBODY, "seccompProfile": {"type": "RuntimeDefault"}},
+        "nodeSelector": of_service.get("nodeSelector", {}),
+        "affinity": {key: value for key, value in of_service.get("affinity", {}).items() if key == "nodeAffinity"},
+    }
+    request = like_docker.PodRequest({_CONTAINER: like_docker.ContainerRequest(inspect_only=True)})
+    annotations = {like_docker.ANNOTATION: like_docker.encode(request)}
+    metadata = {"name": name, "labels": {naming.PROJECT: project, LABEL: project}, "annotations": annotations}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}

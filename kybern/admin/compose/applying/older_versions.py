@@ -1,0 +1,58 @@
+"""What an apply must say about older nodes, and about services that an older version has applied. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kybern.admin.compose import inspected
+from kybern.admin.compose.applying.objects import containers_of
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.service import anonymous
+from kybern.api.helpers.pods import like_docker
+from kybern.formatting import several
+
+
+def ignored_requests(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:
+    """What it means that these nodes ignore the pods' requests. A restriction that would not hold blocks the apply."""
+    if not nodes:
+        return
+    text = (
+        f"an older Kybern, or CRI-O, runs on {several(nodes)}. Services there lack their image's HEALTHCHECK, "
+        "its files in new volumes, user names, ulimits and tmpfs options. No VOLUME of a new image gets a claim. "
+        "Upgrade the nodes, and apply again"
+    )
+    yield Note("", "nodes", text)
+    for document in (workload.document for workload in converted.workloads):
+        request = like_docker.of_annotations(document["spec"]["template"]["metadata"].get("annotations", {}))
+        needs = {
+            "devices": bool(request.devices),
+            "tmpfs": any(tmpfs.executable is False or not tmpfs.mode & 0o004 for tmpfs in request.tmpfs.values()),
+            "user": any(container.group for container in request.containers.values()),
+            "network_mode": any(container.after for container in request.containers.values()),
+        }
+        for key in (key for key, is_needed in needs.items() if is_needed):
+            yield Note(document["metadata"]["name"], key, f"{several(nodes)} would not carry it out", Weight.BLOCKS)
+
+
+def data_in_containers(converted: ConvertedProject, state: State) -> Iterator[Note]:
+    """The new anonymous volumes of services that were applied without an inspection, and so without such claims."""
+    mounted_before = {
+        container["name"]: {mount["mountPath"] for mount in container.get("volumeMounts", ())}
+        for workload in state.workloads
+        if workload["spec"].get("replicas") and not inspected.recorded([workload])
+        for container in containers_of(workload)
+    }
+    for container in (each for workload in converted.workloads for each in containers_of(workload.document)):
+        service = container["name"]
+        for mount in container.get("volumeMounts", ()) if service in mounted_before else ():
+            path, claim = mount["mountPath"], anonymous.claim_name(service, mount["mountPath"])
+            is_new = path not in mounted_before[service] and claim not in state.claims
+            if is_new and mount["name"].startswith(anonymous.PREFIX):
+                text = (
+                    f"only the running container has the data in {path}. To keep it, fetch it with `kubectl cp`, "
+                    f"and run `kybern volume import {claim} FOLDER -n {converted.namespace}`; "
+                    "--force-conflicts starts without it"
+                )
+                yield Note(service, "volumes", text, Weight.BLOCKS)

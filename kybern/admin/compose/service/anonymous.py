@@ -1,0 +1,87 @@
+"""Volumes without a name: the file's anonymous volumes, and the image's `VOLUME`s.
+
+Each container has a claim of its own. The claims are named as a StatefulSet names them, so the first container keeps
+its data when the number of replicas changes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+from collections.abc import Iterable
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.api.helpers.backups.volume_transfers import new_claim
+from kybern.document import Document
+
+PREFIX = "anonymous-"
+
+
+def claim_name(label: str, target: str) -> str:
+    """The claim that the first container of the service with this DNS label has at a path."""
+    return f"{_volume_name(target)}-{label}-0"
+
+
+def mount(pod: PodBuilder, target: str, options: Document, owner: str = "") -> None:
+    """Mount an anonymous volume. With `volumes_from`, `owner` is the service that has the volume."""
+    claim = claim_name(pod.building.labels[owner or pod.service], target)
+    pod.mount(_volume_name(target), {"persistentVolumeClaim": {"claimName": claim}}, target, **options)
+    if owner:
+        _keep_claim(pod, claim)
+        pod.keeps = pod.keeps or "readOnly" not in options
+    else:
+        pod.anonymous.append(target)
+
+
+def mount_image_volumes(pod: PodBuilder, targets: Iterable[str]) -> None:
+    """Mount an anonymous volume at each `VOLUME` of the image where the file mounts nothing.
+
+    `targets` are the paths of the file's volumes, some of which are mounted later.
+    """
+    mounted = {posixpath.normpath(entry["mountPath"]) for entry in pod.container.get("volumeMounts", ())}
+    mounted.update(map(posixpath.normpath, targets))
+    for target in pod.image.volumes if pod.image is not None else ():
+        if target not in mounted:
+            mount(pod, target, {})
+            pod.fill(target)
+
+
+def add_claims(pod: PodBuilder, replicas: int) -> list[Document]:
+    """Add the claims of a service's anonymous volumes. Returns the volumeClaimTemplates that several replicas need."""
+    templates = []
+    for target in pod.anonymous:
+        name = _volume_name(target)
+        pod.keeps = True
+        pod.remark("volumes", f"{target} is kept in the volume {claim_name(pod.label, target)}")
+        for ordinal in range(max(replicas, 1)):
+            _keep_claim(pod, f"{name}-{pod.label}-{ordinal}")
+        if replicas > 1:
+            _remove_volume(pod, name)
+            templates.append(
+                {"metadata": {"name": name}, "spec": new_claim(name, pod.building.settings.volume_size)["spec"]}
+            )
+    return templates
+
+
+def keep_with_pod(pod: PodBuilder) -> None:
+    """Give each pod folders of its own. The pods of a DaemonSet or a parallel Job have no lasting names for claims."""
+    for target in pod.anonymous:
+        _remove_volume(pod, _volume_name(target))
+        pod.spec.setdefault("volumes", []).append({"name": _volume_name(target), "emptyDir": {}})
+        pod.note("volumes", f"{target}: this anonymous volume is deleted with its pod; name it to keep the data")
+
+
+def _volume_name(target: str) -> str:
+    path = posixpath.normpath(target)
+    return f"{PREFIX}{naming.label(posixpath.basename(path), 20)}-{hashlib.sha256(path.encode()).hexdigest()[:6]}"
+
+
+def _remove_volume(pod: PodBuilder, name: str) -> None:
+    # An empty list is not stored, so each apply would count as a change.
+    if others := [volume for volume in pod.spec.pop("volumes") if volume["name"] != name]:
+        pod.spec["volumes"] = others
+
+
+def _keep_claim(pod: PodBuilder, name: str) -> None:
+    pod.building.keep(new_claim(name, pod.building.settings.volume_size))

@@ -1,0 +1,47 @@
+"""An apply asks a node about each image, and reports what older nodes and older applies mean for the services."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kybern.admin.compose import inspected
+from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.service import anonymous
+from kybern.api import resources
+from kybern.errors import UserError
+from tests.integration.control.compose_shop import Shop, open_shop
+
+
+@pytest.fixture
+async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+async def test_an_images_volume_gets_a_claim_unless_a_container_has_its_data(shop: Shop) -> None:
+    await shop.apply("")
+    shop.world.agents.inspection["message"] = '{"volumes": ["/db"]}'
+    await shop.apply("")
+    assert "deployment/db unchanged" in shop.said
+    as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
+    await shop.client.api.patch(resources.DEPLOYMENTS, "db", as_released, "shop")
+    with pytest.raises(UserError, match="only the running container has the data in /db"):
+        await shop.apply("")
+    await shop.apply("", options=ApplyOptions(force=True))
+    assert shop.claims() == {"/db": anonymous.claim_name("db", "/db")}
+
+
+async def test_a_bad_image_and_an_older_node_are_reported_before_anything_runs(shop: Shop) -> None:
+    shop.world.agents.inspection = {"reason": "ErrImagePull", "message": "not found"}
+    with pytest.raises(UserError, match="no node gets the image of db, a: not found"):
+        await shop.apply("")
+    older = {"metadata": {"name": "old"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+    await shop.world.client.create(resources.NODES, older)
+    with pytest.raises(UserError, match="old would not carry it out"):
+        await shop.apply("tmpfs: '/t:noexec'")
+    assert not shop.has(resources.DEPLOYMENTS, "db")
+    await shop.apply("tmpfs: /t")
+    assert "an older Kybern, or CRI-O, runs on old" in shop.said

@@ -92,13 +92,11 @@ class RevokedCertificates:
 
 
 async def _end(context: Context, handler: asyncio.Task[Any]) -> None:
-    try:
-        with contextlib.suppress(grpc.aio.BaseError, TimeoutError):
-            async with asyncio.timeout(_ABORT_TIMEOUT):
-                await abort(context, errors.unauthorized(REVOKED))
-    finally:
-        # gRPC does not cancel a handler whose call has got its status.
-        handler.cancel()
+    # First, or the handler would take the abort for a failure of its own next read.
+    handler.cancel()
+    with contextlib.suppress(grpc.aio.BaseError, TimeoutError):
+        async with asyncio.timeout(_ABORT_TIMEOUT):
+            await abort(context, errors.unauthorized(REVOKED))
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

@@ -1,7 +1,4 @@
-"""Runs `kybern user` on a master over SSH: for this computer's own credential, and for a machine that has left.
-
-`access` are the options with which a command there reaches the API.
-"""
+"""Runs `kybern user` on a master over SSH: for this computer's own credential, and for a machine that has left."""
 
 from __future__ import annotations
 
@@ -16,6 +13,8 @@ from datetime import timedelta
 import msgspec
 import yaml
 
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.masters import access_options
 from kybern.admin.fleet.shell import HostError, Report, Shell
 from kybern.admin.users.accounts import VALID, User
 from kybern.admin.users.tokens import claims_of
@@ -28,13 +27,26 @@ _MAX_NAME_PREFIX_LENGTH = 40
 _IF_SUPPORTED = "kybern user --help >/dev/null 2>&1 || exit 0; "
 
 
-async def laptop_token(master: Shell, access: Sequence[str], present: str, report: Report) -> str:
+async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, report: Report) -> str:
     """The token for this computer: `present` while that is good, or a new one. Empty if only the shared key will do.
 
     Raises:
-        HostError: when the master gives none.
+        HostError: when it has none, and no master gives one.
     """
-    output = await master.ask(_IF_SUPPORTED + _command(access, "list", "--output=json"))
+    failures = []
+    for master in masters:
+        try:
+            return await _token_from(master, cluster, present, report)
+        except HostError as error:
+            failures.append(error)
+    if not present:
+        raise failures[0]
+    report(f"This computer's credential was not checked. {failures[0]}")
+    return present
+
+
+async def _token_from(master: Shell, cluster: str, present: str, report: Report) -> str:
+    output = await master.ask(_IF_SUPPORTED + _command(master, cluster, "list", "--output=json"))
     if not output.strip():
         if not present:
             report("This computer gets the shared key. After an upgrade, `kybern cluster up` gives it its own.")
@@ -47,12 +59,12 @@ async def laptop_token(master: Shell, access: Sequence[str], present: str, repor
     user = next((user for user in users if claims is not None and user.uid == claims.uid), None)
     if claims is None or user is None:
         name = new_name(_login(), socket.gethostname())
-        token = await _issue(master, access, "add", name, "--role=cluster-admin", "--all-namespaces")
+        token = await _issue(master, cluster, "add", name, "--role=cluster-admin", "--all-namespaces")
         report(f"This computer is the user {name}.")
         return token
     if user.state == VALID and user.key_id == claims.key_id and claims.expires - utc_now() > _MIN_TIME_LEFT:
         return present
-    return await _issue(master, access, "renew", user.name)
+    return await _issue(master, cluster, "renew", user.name)
 
 
 def new_name(login: str, host: str) -> str:
@@ -61,10 +73,10 @@ def new_name(login: str, host: str) -> str:
     return "-".join([*re.findall("[a-z0-9]+", prefix), secrets.token_hex(2)])
 
 
-async def revoke_machine(master: Shell, access: Sequence[str], name: str, report: Report) -> bool:
-    """Revoke a removed machine's certificates. Returns whether that has worked; the removal goes on either way."""
+async def revoke_machine(master: Shell, cluster: str, name: str, report: Report) -> None:
+    """Revoke a removed machine's certificates. A failure is reported, and does not stop the removal."""
     try:
-        output = await master.ask(f"{_IF_SUPPORTED}{_command(access, 'remove', '--machine', '--yes', name)}")
+        output = await master.ask(f"{_IF_SUPPORTED}{_command(master, cluster, 'remove', '--machine', '--yes', name)}")
         problem = "" if output.strip() else f"The version on {master.name} cannot revoke certificates."
     except HostError as error:
         output, problem = "", str(error)
@@ -72,12 +84,11 @@ async def revoke_machine(master: Shell, access: Sequence[str], name: str, report
         report(line)
     if problem:
         report(f"The certificates of {name} may still work. Later, run: kybern user remove --machine {name}")
-    return not problem
 
 
-async def _issue(master: Shell, access: Sequence[str], *arguments: str) -> str:
+async def _issue(master: Shell, cluster: str, *arguments: str) -> str:
     # Not with `Shell.change`, whose output goes into the machine's journal.
-    output = await master.ask(_command(access, *arguments, "--out=-"))
+    output = await master.ask(_command(master, cluster, *arguments, "--out=-"))
     try:
         return str(yaml.safe_load(output)["users"][0]["user"]["token"])
     except (yaml.YAMLError, LookupError, TypeError):
@@ -85,8 +96,8 @@ async def _issue(master: Shell, access: Sequence[str], *arguments: str) -> str:
         raise HostError(f"{master.name}: `kybern user {arguments[0]}` has printed no kubeconfig") from None
 
 
-def _command(access: Sequence[str], *arguments: str) -> str:
-    return shlex.join(["kybern", "user", *arguments, *access])
+def _command(master: Shell, cluster: str, *arguments: str) -> str:
+    return shlex.join(["kybern", "user", *arguments, *access_options(master, Inventory(name=cluster))])
 
 
 def _login() -> str:

@@ -26,6 +26,8 @@ from kybern.client.kubeconfig import Access, read_access
 from kybern.client.objects import ObjectsClient
 from kybern.config.loading import dump, load
 from kybern.config.models import Audit, Cluster, FakeRuntime, MasterConfig, NodeConfig, Tls
+from kybern.pb.v1 import nodes_pb2, nodes_pb2_grpc
+from kybern.rpc.credentials import open_channel
 from kybern.struct import replace
 from tests.integration.store import members
 from tests.ports import free_port
@@ -118,7 +120,8 @@ def machine(tmp_path_factory):
         for name in ("store", "master", "node"):
             command = [sys.executable, "-m", f"{name}.main", "--config", str(folder / f"{name}.yaml")]
             environment = {**members.environment(top / f"{name}.ready"), "RUNTIME_DIRECTORY": str(top)}
-            stack.callback(stack.enter_context(subprocess.Popen(command, env=environment)).terminate)
+            log = stack.enter_context((folder / f"{name}.log").open("w"))
+            stack.callback(stack.enter_context(subprocess.Popen(command, env=environment, stderr=log)).terminate)
         for name in ("master", "node"):
             eventually((top / f"{name}.ready").exists, f"the {name} is ready", timeout=TIMEOUT)
         api = ObjectsClient(read_access([folder / "admin.kubeconfig"]))
@@ -222,7 +225,13 @@ async def test_a_removed_machine_is_refused_and_a_new_one_of_its_name_is_not(mac
     old = machine.node_certificate(tmp_path / "old", "n2")
     await until(old, [True, True])
     assert await machine.as_root("user remove --machine m1 -y") == 1
-    assert await machine.as_root("user remove --machine n2 -y") == 0
+    async with open_channel(machine.master.grpc_address, old) as channel:
+        stream = nodes_pb2_grpc.NodesStub(channel).Connect()
+        await stream.write(nodes_pb2.NodeMessage(heartbeat=nodes_pb2.Heartbeat()))
+        await stream.read()
+        assert await machine.as_root("user remove --machine n2 -y") == 0
+        assert "revoked" in await asyncio.wait_for(stream.details(), 60)
+    assert "Traceback" not in (machine.folder / "master.log").read_text()
     new = machine.node_certificate(tmp_path / "new", "n2")
     await until(old, [False, False])
     await until(new, [True, True])

@@ -109,9 +109,11 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
     claims = tokens.claims_of(present)
     assert claims is not None
     user = {"name": "ada", "rights": [], "state": "valid", "uid": "1", "key_id": claims.key_id, **stored}
-    master = AsyncMock()
+    down, master = AsyncMock(ask=AsyncMock(side_effect=HostError("down"))), AsyncMock()
     master.ask.side_effect = [msgspec.json.encode([user]).decode(), "users: [{user: {token: new}}]"]
-    assert await credentials.laptop_token(master, [], present, print) == (present if command == "user list" else "new")
+    assert await credentials.laptop_token([down, master], "shop", present, print) == (
+        present if command == "user list" else "new"
+    )
     assert command in master.ask.call_args.args[0]
 
 
@@ -119,7 +121,7 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
 async def test_a_removal_says_when_the_certificates_still_work(answer):
     master, lines = AsyncMock(), list[str]()
     master.ask.side_effect = [answer]
-    assert not await credentials.revoke_machine(master, [], "n1", lines.append)
+    await credentials.revoke_machine(master, "shop", "n1", lines.append)
     assert lines[-1].endswith("kybern user remove --machine n1")
 
 

@@ -103,12 +103,22 @@ def _restore_id(certificate: object) -> str:
     return next((group.removeprefix(prefix) for group in groups if group.startswith(prefix)), "")
 
 
+def _noted_restore_id(cluster: Document) -> str:
+    """The same from a cluster's entry, since a token does not name the restore."""
+    for extension in cluster.get("extensions") or ():
+        match extension:
+            case {"name": name, "extension": {"restore": str(restore_id)}} if name == _MASTERS:
+                return restore_id
+    return ""
+
+
 def _is_same_cluster(document: Document, name: str, credentials: Credentials, masters: Sequence[str]) -> bool:
     """Whether the entries of this name are for the cluster. The CA is not enough: a drill has the original's."""
     if not _is_ours(_entries(document, "clusters").get(name, {}), credentials.ca):
         return False
     certificate = _entries(document, "users").get(name, {}).get("client-certificate-data")
-    if _restore_id(certificate) == _restore_id(credentials.certificate):
+    restore_id = _restore_id(certificate) if certificate else _noted_restore_id(_entries(document, "clusters")[name])
+    if restore_id == _restore_id(credentials.certificate):
         return True
     # A cluster that runs on all masters of the original has replaced the original.
     noted = masters_of([document], name)
@@ -143,21 +153,33 @@ def server_of(document: Document, name: str) -> str:
     return str(_entries(document, "clusters").get(name, {}).get("server", ""))
 
 
+def token_of(document: Document, name: str) -> str:
+    """The token of a user; empty if the document has none."""
+    return str(_entries(document, "users").get(name, {}).get("token") or "")
+
+
 def merged(
-    document: Document, name: str, credentials: Credentials, servers: Mapping[str, str], masters: Sequence[str] = ()
+    document: Document,
+    name: str,
+    credentials: Credentials,
+    servers: Mapping[str, str],
+    masters: Sequence[str] = (),
+    token: str = "",
 ) -> Document:
     """The document with a context for each of `servers`: `NAME` for the key "", and `NAME/KEY` for the others. Pure.
 
     Those that the cluster had for other keys are dropped. What the user has added, such as a namespace, stays.
-    `masters` are the ssh destinations of the masters, for `masters_of`.
+    `masters` are the ssh destinations of the masters, for `masters_of`. A `token` takes the shared key's place.
     """
     urls = {f"{name}/{key}" if key else name: url for key, url in servers.items()}
     cluster: Document = {"certificate-authority-data": credentials.ca, "tls-server-name": _SERVER_NAME}
     if masters:
-        cluster["extensions"] = [{"name": _MASTERS, "extension": {"ssh": list(masters)}}]
+        noted = {"ssh": list(masters), "restore": _restore_id(credentials.certificate)}
+        cluster["extensions"] = [{"name": _MASTERS, "extension": noted}]
+    shared_key = {"client-certificate-data": credentials.certificate, "client-key-data": credentials.key}
     ours: dict[str, dict[str, Document]] = {
         "clusters": {entry: {"server": url, **cluster} for entry, url in urls.items()},
-        "users": {name: {"client-certificate-data": credentials.certificate, "client-key-data": credentials.key}},
+        "users": {name: {"token": token} if token else shared_key},
         "contexts": {entry: {"cluster": entry, "user": name} for entry in urls},
     }
     clusters = _entries(document, "clusters")
@@ -168,7 +190,8 @@ def merged(
         entries += [{"name": entry} for entry in ours[section] if entry not in _entries(document, section)]
         for entry in entries:
             if values := ours[section].get(str(entry.get("name"))):
-                entry[field] = {**(entry.get(field) or {}), **values}
+                kept = {key: value for key, value in (entry.get(field) or {}).items() if key not in shared_key}
+                entry[field] = {**kept, **values}
         result[section] = entries
     if result.get("current-context") in gone:
         result["current-context"] = name

@@ -24,6 +24,7 @@ from kybern.admin.fleet import (
     up,
     upgrading,
 )
+from kybern.admin.fleet.credentials import revoke_machine
 from kybern.admin.fleet.emptying import Emptying
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
@@ -268,7 +269,9 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     for line in left_behind:
         report(line)
     after = record.after_removal(fleet.cluster.record if fleet.cluster else record.Record(), wanted, name)
-    if staying:
+    if (serving := _serving(staying, state, shells)) is not None:
+        # First, or a node that still runs would register again.
+        await revoke_machine(serving, wanted.name, name, report)
         addresses = {m.name: m.member.address for m in staying if m.member}
         await _delete_node(name, staying, addresses, shells, report)
         if name not in wanted.hosts or wanted.hosts[name].role != NODE:

@@ -73,7 +73,10 @@ async def until_serving(master: Shell, daemons: Mapping[str, tuple[str, ...]]) -
     while problems := not_serving(state := await status(master), daemons):
         if asyncio.get_running_loop().time() > deadline:
             text = f"not serving after {SERVING_TIMEOUT:.0f} s: {'; '.join(problems)}"
-            raise HostError(text, "`kybern cluster status` says why")
+            hint = "`kybern cluster status` says why"
+            if unknown := sorted(daemons.keys() - {row.name for row in state.daemons}):
+                hint += f". If {unknown[0]} was removed with --gone, it is revoked: remove it again, and then add it"
+            raise HostError(text, hint)
         await asyncio.sleep(_POLL_INTERVAL)
     return state
 

@@ -23,6 +23,7 @@ from kybern.admin.fleet import (
     record,
     upgrading,
 )
+from kybern.admin.fleet.credentials import laptop_token
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
 from kybern.admin.fleet.shell import BusyError, HostError, Report, Shell, on_all
@@ -377,7 +378,7 @@ async def update_kubeconfig(
     Without `create`, files that do not have the cluster stay as they are.
 
     Raises:
-        HostError: when the first master has no credentials.
+        HostError: when the first master has no credentials, or no master gives this computer a token.
     """
     urls = {m.name: api_urls(m, addresses[m.name], shells[m.name]) for m in machines if m.is_master}
     first = next(machine for machine in machines if machine.is_master)
@@ -399,7 +400,9 @@ async def update_kubeconfig(
     if not any(answering):
         servers["ssh.tunnel"] = f"https://127.0.0.1:{_TUNNEL_PORT}"
     by_context = {"": default or servers[first.name], **servers}
-    document = kubeconfig.merged(documents[file], name, credentials, by_context, destinations)
+    token = kubeconfig.token_of(documents[file], name)
+    token = await laptop_token([shells[master] for master in urls], cluster, token, report)
+    document = kubeconfig.merged(documents[file], name, credentials, by_context, destinations, token)
     current = kubeconfig.current_context({**documents, file: document}.values())
     if not current:
         document["current-context"] = current = name

@@ -102,6 +102,7 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr(facts, "look", AsyncMock(side_effect=lambda shell, _: member(int(shell.name[1]))))
     monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [], [])))
     monkeypatch.setattr(masters, "write_record", AsyncMock())
+    monkeypatch.setattr(maintenance, "revoke_machine", AsyncMock())
     monkeypatch.setattr(maintenance, "_delete_node", AsyncMock())
     return site
 

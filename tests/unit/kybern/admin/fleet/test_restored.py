@@ -20,8 +20,8 @@ ORIGINAL = "https://127.0.0.11:6443"
 DRILL = "https://127.0.0.12:6443"
 
 
-@pytest.fixture
-def cluster_up(tmp_path, monkeypatch):
+@pytest.fixture(params=["", "token"])
+def cluster_up(request, tmp_path, monkeypatch):
     """Writes the contexts of a cluster with one master; returns all servers of the kubeconfig, by name."""
     now, file = pki.utc_now(), tmp_path / "config"
     ca = pki.new_ca("kybern-ca", now)
@@ -47,7 +47,16 @@ def cluster_up(tmp_path, monkeypatch):
         return {entry["name"]: entry["cluster"]["server"] for entry in kubeconfig.read([file])[file]["clusters"]}
 
     monkeypatch.setattr(kubeconfig, "Api", api)
+    monkeypatch.setattr(up, "laptop_token", AsyncMock(return_value=request.param))
     return run
+
+
+async def test_a_laptops_token_takes_the_place_of_the_shared_key(cluster_up, tmp_path, monkeypatch):
+    await cluster_up("m1", "127.0.0.11", "abc")
+    monkeypatch.setattr(up, "laptop_token", AsyncMock(return_value="own"))
+    await cluster_up("m1", "127.0.0.11", "abc")
+    (document,) = kubeconfig.read([tmp_path / "config"]).values()
+    assert document["users"] == [{"name": "kybern", "user": {"token": "own"}}]
 
 
 @pytest.mark.parametrize("original_id", ["", "earlier"])

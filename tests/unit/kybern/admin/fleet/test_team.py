@@ -83,6 +83,7 @@ def team(tmp_path, monkeypatch, request):
         (up, "act", team.act),
         (up, "version", lambda: VERSION),
         (up, "update_kubeconfig", AsyncMock()),
+        (maintenance, "revoke_machine", AsyncMock()),
         (maintenance, "_delete_node", AsyncMock()),
     ):
         monkeypatch.setattr(target, name, value)

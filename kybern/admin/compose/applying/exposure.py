@@ -1,0 +1,153 @@
+"""What the rest of the cluster has against a project's new ports and hosts. Reads nodes, Services and Ingresses.
+
+Ports and hosts that the project has already are not examined, so a project that runs can always be applied again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import RESOURCES, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.docker_network import LOCALHOST, asks_for
+from kybern.api.helpers.pods.pod_security import is_confined
+from kybern.api.types import Node, Service, ServicePort
+from kybern.api.types.base import Object
+from kybern.api.types.ingresses import AUTOSTARTED, DEFAULT_PORTS, SERVING, Ingress, proxy_ports
+from kybern.config import settings
+from kybern.config.models import Cluster
+
+T = TypeVar("T", bound=Object)
+
+
+@dataclass(frozen=True)
+class _Others:
+    """The cluster without the objects that this apply replaces or removes."""
+
+    nodes: Sequence[Node]
+    services: Sequence[Service]
+    ingresses: Sequence[Ingress]
+    settings: Cluster
+    is_confined: bool
+
+    def holder(self, port: ServicePort) -> Service | None:
+        """The Service that has a port on the nodes' addresses."""
+        addresses = {node.internal_ip for node in self.nodes}
+        for service in (service for service in self.services if _lists(service, port)):
+            if any(entry.ip in addresses and entry.serves(port) for entry in service.status.load_balancer.ingress):
+                return service
+        return None
+
+
+async def conflicts(
+    client: ProjectClient, manifests: Sequence[Document], state: State, removed: Collection[ObjectName], *, force: bool
+) -> list[Note]:
+    """Notes about ports and hosts that would not be served. A user who may not see the whole cluster gets none.
+
+    Raises:
+        StatusError: the API cannot be reached.
+    """
+    ports = [pair for document in manifests if document["kind"] == "Service" for pair in _new_ports(document, state)]
+    ingresses = [
+        msgspec.convert(d, Ingress) for d in manifests if d["kind"] == "Ingress" and name_of(d) not in state.owned
+    ]
+    if not ports and not ingresses:
+        return []
+    try:
+        others = await _read_others(client, {*removed, *map(name_of, manifests)})
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return []
+    blocks = Weight.DIFFERENCE if force else Weight.BLOCKS
+    notes = [note for service, port in ports for note in _about_port(service, port, others, blocks)]
+    notes += [note for ingress in ingresses for note in _about_host(ingress, others, blocks)]
+    return list(dict.fromkeys(notes))
+
+
+def _new_ports(document: Document, state: State) -> Iterator[tuple[Service, ServicePort]]:
+    service = msgspec.convert(document, Service)
+    if asks_for(service, LOCALHOST):
+        present = state.owned.get(name_of(document))
+        known = {port.get("name") for port in present["spec"].get("ports", ())} if present else set()
+        yield from ((service, port) for port in service.spec.ports if port.name not in known)
+
+
+async def _read_others(client: ProjectClient, own: Collection[ObjectName]) -> _Others:
+    async def listed(view: type[T]) -> list[T]:
+        kind = view.__name__
+        objects = (msgspec.json.decode(item, type=view) for item in (await client.api.list(RESOURCES[kind])).items)
+        return [each for each in objects if each.namespace != client.namespace or (kind, each.name) not in own]
+
+    stored = await ProjectClient(client.api, client.project, settings.NAMESPACE).find(("ConfigMap", settings.NAME))
+    try:
+        cluster = settings.overlay(Cluster(), settings.parse((stored or {}).get("data", {}).get(settings.KEY, "")))
+    except ValueError:
+        # A newer cluster may have settings that this command does not know.
+        cluster = Cluster(load_balancer_addresses=())
+    namespace = await client.find(("Namespace", client.namespace))
+    confined = namespace is not None and is_confined(namespace["metadata"].get("labels", {}))
+    return _Others(await listed(Node), await listed(Service), await listed(Ingress), cluster, confined)
+
+
+def _about_port(service: Service, port: ServicePort, others: _Others, blocks: Weight) -> Iterator[Note]:
+    name = service.spec.selector[naming.SERVICE]
+    if service.spec.type != "LoadBalancer":
+        if reason := _why_not_on_localhost(port, others):
+            yield Note(name, "ports", f"{port.port} is not served on localhost, because {reason}")
+    elif holder := others.holder(port):
+        yield Note(name, "ports", f"the Service {holder.key} has port {port.port} of the nodes", blocks)
+    elif _is_the_proxys(port, others):
+        remedy = f"--https {name}:{port.target_port}=HOST puts it behind the proxy; --force-conflicts skips this check"
+        yield Note(name, "ports", f"the Ingress proxy has port {port.port} of the nodes; {remedy}", blocks)
+
+
+def _why_not_on_localhost(port: ServicePort, others: _Others) -> str:
+    if others.is_confined:
+        return "the namespace's Pod Security level allows no ports of the host"
+    if port.protocol == "TCP" and port.port in DEFAULT_PORTS.values():
+        return "the port is kept free for the Ingress proxy"
+    holders = (service for service in others.services if asks_for(service, LOCALHOST) and _lists(service, port))
+    return next((f"the Service {service.key} has it" for service in holders), "")
+
+
+def _is_the_proxys(port: ServicePort, others: _Others) -> bool:
+    if port.protocol != "TCP" or "nodes" not in others.settings.load_balancer_addresses or not others.nodes:
+        return False
+    # Address pools from `kybern init` are not among the stored settings, and show only in the Services that use them.
+    assigned = {entry.ip for service in others.services for entry in service.status.load_balancer.ingress}
+    if assigned - {node.internal_ip for node in others.nodes}:
+        return False
+    # A proxy that has started by itself ends with the last Ingress.
+    stays = bool(others.ingresses) or all(node.metadata.labels.get(SERVING) != AUTOSTARTED for node in others.nodes)
+    return stays and all(port.port in proxy_ports(node).values() for node in others.nodes)
+
+
+def _about_host(ingress: Ingress, others: _Others, blocks: Weight) -> Iterator[Note]:
+    host = ingress.spec.rules[0].host
+    holders = (others.holder(ServicePort(number)) for number in DEFAULT_PORTS.values())
+    if not any(map(proxy_ports, others.nodes)) and (holder := next(filter(None, holders), None)):
+        remedy = "--prune removes it" if holder.namespace == ingress.namespace else "put its project behind --https too"
+        yield Note(
+            "",
+            "https",
+            f"the Ingress proxy needs the ports 80 and 443, and the Service {holder.key} has one; {remedy}",
+            blocks,
+        )
+    for other in others.ingresses:
+        if any(rule.host == host for rule in other.spec.rules):
+            yield Note("", "https", f"the Ingress {other.key} has rules for {host} too, and the older rules win")
+    if not others.settings.acme.email:
+        yield Note("", "https", "certificates need one setting: `kybern config set acme.email=ADDRESS`", Weight.REMARK)
+
+
+def _lists(service: Service, port: ServicePort) -> bool:
+    return any((own.protocol, own.port) == (port.protocol, port.port) for own in service.spec.ports)

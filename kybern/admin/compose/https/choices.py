@@ -1,0 +1,86 @@
+"""What the command line has said about a project's hosts. Pure.
+
+The choices are stored with the project, so that an apply without the flags does not take a site down.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.project import did_you_mean
+from kybern.admin.compose.service.config_objects import content_object
+from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
+from kybern.document import Document
+
+_CONFIG_MAP = "kybern-https"
+_KEY = "choices"
+_FLAG = re.compile(r"([\w.-]+)(?::([0-9]{1,5}))?=(.*)")
+
+
+class Site(msgspec.Struct, frozen=True):
+    """One `--https`. An empty host removes the sites of the service."""
+
+    service: str
+    host: str
+    port: int | None = None
+
+
+class HttpsChoices(msgspec.Struct, frozen=True):
+    """The sites, and whether labels become routes. They do unless somebody has said otherwise."""
+
+    sites: tuple[Site, ...] = ()
+    route_labels: bool | None = None
+    # Whether the cluster has a record, which must then be kept up to date.
+    stored: bool = False
+
+    def on_top_of(self, owned: Mapping[tuple[str, str], Mapping[str, Any]]) -> HttpsChoices:
+        """These flags and the earlier ones, given the project's objects. A service's flags replace its earlier ones.
+
+        Raises:
+            ComposeError: when the record cannot be read.
+        """
+        earlier = _recorded(owned)
+        kept = (site for site in earlier.sites if all(site.service != new.service for new in self.sites))
+        sites = sorted((site for site in (*kept, *self.sites) if site.host), key=lambda site: site.host)
+        route_labels = earlier.route_labels if self.route_labels is None else self.route_labels
+        return HttpsChoices(tuple(sites), route_labels, earlier.stored)
+
+    def documents(self, *, has_labels: bool) -> list[Document]:
+        """The ConfigMap that records the choices, if there is anything to record."""
+        record = HttpsChoices(self.sites, self.route_labels if has_labels or self.stored else None, stored=True)
+        needed = self.stored or self.sites or record.route_labels is False
+        return [content_object("ConfigMap", _CONFIG_MAP, {_KEY: msgspec.json.encode(record)})] if needed else []
+
+
+def parse_flags(https: Sequence[str], route_labels: bool | None, services: Collection[str]) -> HttpsChoices:
+    """The choices of one command line.
+
+    Raises:
+        ComposeError: when a flag is malformed, or names none of the `services`.
+    """
+    sites = []
+    for text in https:
+        if not (match := _FLAG.fullmatch(text)):
+            raise ComposeError(f"--https must be SERVICE=HOST or SERVICE:PORT=HOST, not {text!r}")
+        service, port, host = match.groups()
+        if service not in services:
+            raise ComposeError(f"--https: there is no service {service}{did_you_mean(service, services)}")
+        sites.append(Site(service, host.lower(), int(port) if port else None))
+    return HttpsChoices(tuple(sites), route_labels)
+
+
+def _recorded(owned: Mapping[tuple[str, str], Mapping[str, Any]]) -> HttpsChoices:
+    if (record := owned.get(("ConfigMap", _CONFIG_MAP))) is not None:
+        try:
+            return msgspec.json.decode(record.get("data", {}).get(_KEY, ""), type=HttpsChoices)
+        except msgspec.DecodeError as error:
+            hint = "delete it, and repeat the flags --https and --no-route-labels of earlier applies"
+            raise ComposeError(f"the ConfigMap {_CONFIG_MAP} cannot be read: {error}", hint) from error
+    # Legacy (0.2.0): it ignored the labels. An upgrade must not publish a service, or take a proxy's ports away.
+    labels = [document["metadata"]["labels"] for (kind, _), document in owned.items() if kind == "Service"]
+    return HttpsChoices(route_labels=False if labels and all(INGRESS_READY_ONLY not in own for own in labels) else None)

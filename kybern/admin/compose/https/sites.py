@@ -1,0 +1,196 @@
+"""Decides a project's routes, and what they change in its services, before the services are converted."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+
+from kybern.admin.compose import extension, naming
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.https import label_proxies, nginx_proxy
+from kybern.admin.compose.https.choices import HttpsChoices
+from kybern.admin.compose.https.definitions import (
+    fields_of,
+    labels_of,
+    listed_ports,
+    network_owner,
+    variables_of,
+    web_ports,
+)
+from kybern.admin.compose.https.routes import Route, RouteError, documents, merged
+from kybern.admin.compose.https.traefik import PASSWORDS, TraefikLabels
+from kybern.admin.compose.notes import Blocker, Notes, Remark
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.document import Document
+
+_FIELD = f"{extension.KEY}.https"
+
+
+@dataclass
+class _Labelled:
+    """What the labels and variables of all services ask for."""
+
+    proxies: list[str]
+    routes: list[Route] = field(default_factory=list)
+    errors: list[RouteError] = field(default_factory=list)
+    notes: Notes = field(default_factory=Notes)
+    # The services whose labels keep some requests out, or may do so.
+    restricted: set[str] = field(default_factory=set)
+
+    @property
+    def origins(self) -> list[tuple[str, str]]:
+        """The service and the field of everything that asks for a route."""
+        return [(r.service, r.field) for r in self.routes] + [(e.service, e.field) for e in self.errors]
+
+
+def plan(project: Project, settings: ConvertOptions, notes: Notes) -> tuple[Project, list[Document]]:
+    """The project as it runs behind the Ingress proxy, and the objects of its routes in the order to apply them.
+
+    If one route cannot be served, there is a blocking note and no Ingress: a wider route would get its requests.
+
+    Raises:
+        ComposeError: when `x-kybern` is malformed.
+    """
+    choices, labelled = settings.https, _read_labels(project, notes)
+    record = choices.documents(has_labels=bool(labelled.origins))
+    try:
+        routes = list(_named_routes(project, choices))
+        behind = {network_owner(project, route.service) for route in routes}
+        for route in routes:
+            if route.service in labelled.restricted:
+                raise route.error(f"{route.host} would be a way around what its labels restrict; name the host there")
+        replaced: list[str] = []
+        if _uses_labels(project, labelled, choices, behind, notes):
+            for error in labelled.errors:
+                notes.add(
+                    error.service, error.field, Blocker(f"{error}; --no-route-labels runs the project without routes")
+                )
+            if labelled.errors:
+                return project, record
+            notes.entries += labelled.notes.entries
+            routes, replaced = [*routes, *labelled.routes], labelled.proxies
+        if routes and (holder := _own_proxy(project, {*behind, *replaced})):
+            raise routes[0].error(f"the Ingress proxy needs the ports 80 and 443, and {holder} publishes one of them")
+        routes = merged(
+            _with_backend(project, route, notes, settings) for route in routes if route.service not in replaced
+        )
+    except RouteError as error:
+        notes.add(error.service, error.field, Blocker(str(error)))
+        return project, record
+    objects = [document for route in routes for document in documents(route)]
+    return _behind_ingress(project, routes, replaced, notes) if routes else project, [*record, *objects]
+
+
+def _read_labels(project: Project, notes: Notes) -> _Labelled:
+    proxies = label_proxies.find(project)
+    labelled = _Labelled(proxies.services)
+    labels = {service: labels_of(project, service) for service in project.services}
+    visible = {
+        service: own
+        for service, own in labels.items()
+        if proxies.required_labels.items() <= {(key.lower(), value.lower()) for key, value in own.items()}
+    }
+    traefik = TraefikLabels(visible, labelled.notes, by_default=proxies.exposes_by_default)
+    for outcome in traefik.routes(proxies.entry_points):
+        if isinstance(outcome, Route):
+            labelled.routes.append(outcome)
+        else:
+            labelled.errors.append(outcome)
+    for service in project.services:
+        try:
+            labelled.routes += nginx_proxy.routes(service, variables_of(project, service), labels[service])
+        except RouteError as error:
+            labelled.errors.append(error)
+    for service, keys in traefik.unread.items():
+        notes.add(service, "labels", f"{keys[0]} has no effect: only the HTTP routers of Traefik 2 and 3 are converted")
+        if any("auth" in key or "list" in key for key in keys):
+            labelled.restricted.add(service)
+    if labelled.origins:
+        labelled.errors += proxies.errors
+    labelled.restricted |= {error.service for error in labelled.errors}
+    labelled.restricted |= {route.service for route in labelled.routes if route.access.restricted or proxies.errors}
+    return labelled
+
+
+def _uses_labels(project: Project, labelled: _Labelled, choices: HttpsChoices, behind: set[str], notes: Notes) -> bool:
+    """Whether there are labels to follow. Adds a note for those that are not followed."""
+    if choices.route_labels is False:
+        text: str = Remark("its routes get no Ingress until you apply with --route-labels")
+    elif holder := _own_proxy(project, {*behind, *labelled.proxies}):
+        text = f"its routes get no Ingress, because {holder} publishes port 80 or 443 itself"
+    else:
+        return bool(labelled.origins)
+    for service, name in labelled.origins:
+        notes.add(service, name, text)
+    return False
+
+
+def _own_proxy(project: Project, excluded: Collection[str]) -> str:
+    """The first other service that publishes port 80 or 443; empty if there is none."""
+    return next((name for name in project.services if name not in excluded and web_ports(project, name)), "")
+
+
+def _named_routes(project: Project, choices: HttpsChoices) -> Iterator[Route]:
+    for service in project.services:
+        fields = extension.of_service(project, service)
+        value = fields.take("https")
+        for item in [] if value is None else value if isinstance(value, list) else [value]:
+            if not isinstance(item, str | dict):
+                raise fields.wrong("https", item, "a host name, a mapping with a host, or a list of those")
+            entry = Fields({"host": item} if isinstance(item, str) else item, f"{fields.path}.https")
+            extension.require_known_keys(entry, ("host", "port", "path"))
+            yield Route(
+                service, _FIELD, (entry.text("host") or "").lower(), entry.whole("port"), entry.text("path") or "/"
+            )
+        yield from (Route(service, "--https", s.host, s.port) for s in choices.sites if s.service == service and s.host)
+
+
+def _with_backend(project: Project, route: Route, notes: Notes, settings: ConvertOptions) -> Route:
+    """The route with its port, and with the service whose network has that port."""
+    port = route.port
+    if port is None:
+        ports = listed_ports(project, route.service)
+        if not ports and (image := settings.images.get(naming.label(route.service))) is not None:
+            ports = {number for number, protocol in image.facts.ports if protocol == "TCP"}
+        if len(ports) > 1 and 80 not in ports:
+            raise route.error(
+                f"{route.host} needs a port, because the service has {', '.join(map(str, sorted(ports)))}"
+            )
+        if not ports:
+            notes.add(
+                route.service, route.field, f"{route.host} leads to the port that the image exposes, or else to 80"
+            )
+        port = min(ports) if len(ports) == 1 else 80
+    service = network_owner(project, route.service)
+    if project.services[service].get("network_mode") == "none":
+        raise route.error(f"{route.host} cannot lead to a service with `network_mode: none`")
+    protocol = "HTTPS" if port == 443 and route.backend_protocol == "HTTP" else route.backend_protocol
+    return replace(route, service=service, port=port, backend_protocol=protocol)
+
+
+def _behind_ingress(project: Project, routes: Sequence[Route], replaced: Collection[str], notes: Notes) -> Project:
+    services = {}
+    for name, definition in project.services.items():
+        if name in replaced:
+            text = "left out: the Ingress proxy takes its place. Configuration in its named volumes is not read"
+            notes.add(name, "image", text)
+            continue
+        service = services[name] = dict(definition)
+        if taken := web_ports(project, name):
+            service["ports"] = [port for port in service["ports"] if port not in taken]
+            notes.add(name, "ports", Remark("the Ingress proxy has the ports 80 and 443, and passes its requests on"))
+        if ports := [str(route.port) for route in routes if route.service == name]:
+            service["expose"] = [*fields_of(project, name).texts("expose"), *ports]
+        if isinstance(service.get("depends_on"), dict):
+            service["depends_on"] = {key: value for key, value in service["depends_on"].items() if key not in replaced}
+        service |= _without_passwords(service)
+        if isinstance(service.get("deploy"), dict):
+            service["deploy"] = service["deploy"] | _without_passwords(service["deploy"])
+    return replace(project, services=services)
+
+
+def _without_passwords(section: Document) -> Document:
+    """Labels become annotations, which users can read who may not read Secrets."""
+    labels = section.get("labels")
+    return {"labels": {key: value for key, value in labels.items() if not PASSWORDS.fullmatch(key)}} if labels else {}

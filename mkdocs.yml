@@ -113,6 +113,7 @@ nav:
           - reference/replication.md
           - reference/images.md
           - reference/compose.md
+          - reference/compose-networks.md
           - reference/compose-containers.md
           - reference/usage.md
           - reference/devices.md

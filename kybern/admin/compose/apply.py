@@ -9,7 +9,7 @@ from functools import partial
 from typing import Protocol
 
 from kybern.admin.compose import building, inspected
-from kybern.admin.compose.applying import copying, older_versions, pinning
+from kybern.admin.compose.applying import copying, exposure, older_versions, pinning
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
 from kybern.admin.compose.applying.history import History, Revision
@@ -29,6 +29,7 @@ from kybern.admin.compose.applying.planning import Action, Plan, make_plan
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
 from kybern.admin.compose.applying.state import State, read_state, record_object
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
+from kybern.admin.compose.https.routes import is_restricted
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Weight, require_no_blockers
 from kybern.admin.compose.ownership import COPY, ROLE, Document
@@ -89,6 +90,7 @@ class Applier:
         client, options = self._client, self._options
         state, _ = await asyncio.gather(self._settled_state(), self._inspector.read_nodes())
         settings = replace(settings, mounted=state.mounted(), images=inspected.recorded(state.workloads))
+        settings = replace(settings, https=settings.https.on_top_of(state.owned))
         unpinned = convert(project, settings, namespace)
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = pinning.pinned(unpinned, digests)
@@ -156,6 +158,8 @@ class Applier:
         if self._inspector.lacks_nodes:
             text = "none is ready, so no VOLUME of a new image gets a claim; apply again when a node is ready"
             plan.notes.append(Note("", "nodes", text, Weight.DATA))
+        removed = [*plan.outdated, *(plan.orphans if options.prune else ())]
+        plan.notes += await exposure.conflicts(self._client, converted.shared, state, removed, force=options.force)
         require_no_blockers(plan.notes, strict=options.strict)
         if options.prune:
             plan.outdated, plan.orphans = [*plan.outdated, *plan.orphans], []
@@ -234,6 +238,8 @@ class Applier:
             await self._client.api.patch(RESOURCES[kind], name, label, self._client.namespace)
         # These go first, so that a service's old pods are gone before new ones use their volumes and ports.
         first = [name for name in plan.outdated if name[0] in (*WORKLOADS, "Service", "Ingress")]
+        # A restricted Ingress goes last, or an open one for a shorter path would get its requests meanwhile.
+        first = [name for name in first if not is_restricted(state.owned[name])]
         await self._remove(first)
         for document in converted.shared:
             if document["kind"] != CLAIM or document["metadata"]["name"] not in filled:

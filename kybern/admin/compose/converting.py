@@ -9,6 +9,7 @@ from graphlib import CycleError, TopologicalSorter
 from kybern.admin.compose import naming, notes
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.https import sites
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
@@ -68,7 +69,11 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     labels = naming.labels_of(project.services, "the services")
     naming.labels_of(project.networks, "the networks")
     where = namespace or project.name
-    building = ProjectBuilder(project, where, settings or ConvertOptions(), Notes(), labels)
+    settings, collected = settings or ConvertOptions(), Notes()
+    project, routes = sites.plan(project, settings, collected)
+    building = ProjectBuilder(project, where, settings, collected, labels)
+    for document in routes:
+        building.keep(document)
     _add_project_notes(building)
     conditions = {name: _dependencies(building, name) for name in project.services}
     awaited = {
@@ -93,7 +98,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         _note_dependencies(pods, name, conditions[name])
     conditions = shared_network.join(pods, hosts, conditions)
     refused = [name for name, pod in pods.items() if pod.refused]
-    left_out = frozenset(project.services.keys() - pods.keys()).union(refused)
+    left_out = frozenset(labels.keys() - pods.keys()).union(refused)
     for name in {*refused, *hosts}:
         del pods[name], service_networks[name]
     shared = [*networks.services(service_networks, pods), *networks.policies(service_networks, pods)]
@@ -209,6 +214,7 @@ def _read(pod: PodBuilder, storage: Storage) -> networks.Network:
     """Read all fields that affect the pod."""
     pod.fields.take("depends_on")
     container.read(pod)
+    networks.take_host_gateways(pod)
     container.read_pod_settings(pod)
     volumes.read(pod, storage)
     return networks.read(pod)

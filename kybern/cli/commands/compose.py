@@ -70,6 +70,21 @@ def apply(
             help="What a mounted path becomes: `data`, a volume; `files`, a copy at each apply; or `NODE:/PATH`.",
         ),
     ] = None,
+    https: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--https",
+            metavar="SERVICE[:PORT]=HOST",
+            help="Serve a service at this host name, with a certificate. It stays until you give SERVICE= alone.",
+        ),
+    ] = None,
+    route_labels: Annotated[
+        bool | None,
+        typer.Option(
+            "--route-labels/--no-route-labels",
+            help="Serve the hosts in Traefik's labels and VIRTUAL_HOST. Default: as before, or yes for a new project.",
+        ),
+    ] = None,
     no_data: Annotated[bool, typer.Option("--no-data", help="Start new volumes without this computer's data.")] = False,
     folders_on: Annotated[
         str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the bind-mounted folders.")
@@ -97,6 +112,7 @@ def apply(
     # Imported here because it takes half a second.
     from kybern.admin.compose import building, exporting  # noqa: PLC0415
     from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415
+    from kybern.admin.compose.https.choices import parse_flags  # noqa: PLC0415
     from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
@@ -110,12 +126,15 @@ def apply(
             compose_project.run_with_client(access, name, namespace, lambda c: work(Applier(c, options, terminal)))
 
     if rollback:
-        if output != "table" or mount or skip_mount or folders_on:
-            raise UserError("--rollback repeats an earlier apply, so it takes neither -o nor options for mounts")
+        if output != "table" or mount or skip_mount or folders_on or https or route_labels is not None:
+            raise UserError("--rollback repeats an earlier apply, so it takes no -o and no options for mounts or hosts")
         run(compose_project.project_name(compose, project_name, env_file), Applier.roll_back)
         return
     project = compose_project.load_project(compose, project_name, profile, env_file)
+    with compose_project.user_errors():
+        sites = parse_flags(https or (), route_labels, project.services)
     settings = ConvertOptions(
+        https=sites,
         folders_on=folders_on,
         volume_size=volume_size,
         skipped=frozenset(absolute_path(path, project.folder) for path in skip_mount or ()),

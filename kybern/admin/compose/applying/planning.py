@@ -211,7 +211,7 @@ def _removals(converted: ConvertedProject, state: State) -> Plan:
             continue
         if name in copies:
             plan.unlabelled.append(name)
-        elif _service_of(document) in services:
+        elif _service_of(document) in services or name[0] == "Ingress":
             plan.outdated.append(name)
         else:
             plan.orphans.append(name)
@@ -236,8 +236,6 @@ def _service_of(document: Document) -> str | None:
         labels = spec.get("selector", {})
     elif document["kind"] == POLICY:
         labels = spec.get("podSelector", {}).get("matchLabels", {})
-    elif document["kind"] == "Ingress":
-        labels = document["metadata"]["labels"]
     return labels.get(naming.SERVICE)
 
 

@@ -18,7 +18,7 @@ _KEYS = {"node.hostname": LABEL_HOSTNAME, "node.platform.os": LABEL_OS, "node.pl
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 FIELD_NOTES: Mapping[str, str] = {
     "rollback_config": "nothing goes back by itself; `kybern apply --compose . --rollback` does",
-    "endpoint_mode": Remark("the name resolves to the pods, as with dnsrr"),
+    "endpoint_mode": Remark("it needs a network of the project"),
 }
 
 

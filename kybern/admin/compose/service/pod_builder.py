@@ -11,6 +11,7 @@ import msgspec
 
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.https.choices import HttpsChoices
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.notes import Blocker, Notes, Remark
@@ -41,6 +42,7 @@ class ConvertOptions:
     chosen: Mapping[str, str] = field(default_factory=dict)
     # What nodes have reported about the images, by the DNS label of the service.
     images: Mapping[str, InspectedImage] = field(default_factory=dict)
+    https: HttpsChoices = field(default_factory=HttpsChoices)
 
 
 @dataclass

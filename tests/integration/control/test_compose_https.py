@@ -1,0 +1,51 @@
+"""A Compose project's hosts and ports over several applies, on a real API server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kybern.admin.compose.https.choices import parse_flags
+from kybern.api import resources
+from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
+from kybern.api.kinds.networking import INGRESSES
+from kybern.errors import UserError
+from tests.integration.control.compose_shop import open_shop
+
+
+async def test_flags_are_remembered_and_an_upgrade_publishes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    labelled = "ports: ['81:80'], environment: {VIRTUAL_HOST: label.test}"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply("ports: ['81:80']")
+        # This is how an earlier version has left the Service.
+        await shop.world.client.patch(
+            resources.SERVICES, "db", {"metadata": {"labels": {INGRESS_READY_ONLY: None}}}, "shop"
+        )
+        await shop.apply(labelled, https=parse_flags(["db=flag.test"], None, ["db"]))
+        assert "acme.email" in shop.said
+        await shop.apply(labelled)
+        assert [shop.has(INGRESSES, host) for host in ("flag.test", "label.test")] == [True, False]
+        await shop.apply(labelled, https=parse_flags(["db="], True, ["db"]))
+        assert [shop.has(INGRESSES, host) for host in ("flag.test", "label.test")] == [False, True]
+        assert shop.has(resources.SERVICES, "db-published")
+
+
+async def test_port_of_another_project_blocks_a_proxy_and_an_ingress(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        client = shop.world.client
+        spec = {"type": "LoadBalancer", "loadBalancerClass": "example.test/by-hand", "ports": [{"port": 80}]}
+        await client.create(resources.SERVICES, {"metadata": {"name": "caddy"}, "spec": spec}, "default")
+        address = "192.0.2.1"
+        addresses = {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}
+        await client.patch(resources.NODES, "n1", addresses, subresource="status")
+        status = {"status": {"loadBalancer": {"ingress": [{"ip": address}]}}}
+        await client.patch(resources.SERVICES, "caddy", status, "default", subresource="status")
+        for service in ("ports: ['80:80']", "x-kybern: {https: a.test}"):
+            with pytest.raises(UserError, match="the Service default/caddy has"):
+                await shop.apply(service)
+        assert not shop.has(resources.NAMESPACES, "shop")

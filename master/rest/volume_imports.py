@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from kybern.api import errors, resources
 from kybern.api.helpers.backups import volume_transfers
@@ -13,9 +15,24 @@ from kybern.api.types import Node, decode
 from kybern.client.interface import Client
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer
+from kybern.rpc.connections import Connection
+from kybern.tasks import spawn
 from master.interface import Handlers, Target, User
 
 _PARAMETERS = ("namespace", "claim", "request", "offset", "last")
+_IDLE_TIMEOUT = 2.0
+
+# The namespace, the claim and the id of its request.
+_ImportKey = tuple[str, str, str]
+
+
+@dataclass(slots=True)
+class _Route:
+    """The way to the node of one import. The node refuses pieces once that import has ended."""
+
+    connection: Connection
+    directory: pb.VolumeDirectory
+    expiry: asyncio.TimerHandle | None = None
 
 
 class ImportHandler:
@@ -25,6 +42,8 @@ class ImportHandler:
         self._handlers = handlers
         self._client = client
         self._dialer = dialer
+        # A handshake and three reads for each piece would take longer than sending it.
+        self._idle: dict[_ImportKey, _Route] = {}
 
     async def receive(self, user: User, query: Mapping[str, str], data: bytes) -> None:
         """Return once the node has taken a piece.
@@ -33,7 +52,6 @@ class ImportHandler:
             StatusError: 400 when no import waits for it; 502 or 503 when it should be sent again.
         """
         from master.controllers.backups import agents  # noqa: PLC0415
-        from master.controllers.storage.persistent_volumes import volume_name  # noqa: PLC0415
 
         namespace, name, request_id, offset, last = (query.get(key, "") for key in _PARAMETERS)
         valid = offset.isascii() and offset.isdecimal() and len(offset) < 19 and last in ("true", "false")
@@ -42,6 +60,29 @@ class ImportHandler:
                 "the parameters are namespace and claim (names), request, offset (a number) and last (true or false)"
             )
         await self._handlers.permit(user, "patch", Target(PERSISTENT_VOLUME_CLAIMS, namespace, name))
+        key = (namespace, name, request_id)
+        route = self._idle.pop(key, None) or await self._open(*key)
+        if route.expiry is not None:
+            route.expiry.cancel()
+        step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=route.directory)
+        step.piece.offset, step.piece.data, step.piece.last = int(offset), data, last == "true"
+        try:
+            await agents.ask_over(route.connection, step)
+        except BaseException:
+            await route.connection.close()
+            raise
+        if step.piece.last or self._idle.setdefault(key, route) is not route:
+            await route.connection.close()
+        else:
+            route.expiry = asyncio.get_running_loop().call_later(_IDLE_TIMEOUT, self._expire, key)
+
+    def _expire(self, key: _ImportKey) -> None:
+        spawn(self._idle.pop(key).connection.close(), name="import-route")
+
+    async def _open(self, namespace: str, name: str, request_id: str) -> _Route:
+        from master.controllers.backups import agents  # noqa: PLC0415
+        from master.controllers.storage.persistent_volumes import volume_name  # noqa: PLC0415
+
         claim = decode(await self._client.get(PERSISTENT_VOLUME_CLAIMS, name, namespace), StorageObject)
         request = volume_transfers.request_of(claim.metadata.annotations)
         refusal = errors.bad_request(f"claim {name} does not wait for this archive")
@@ -55,9 +96,5 @@ class ImportHandler:
         if transfer is None or transfer.request != request_id or claim.uid not in (transfer.new_for, owner.get("uid")):
             raise refusal
         node = decode(await self._client.get(resources.NODES, transfer.target.node), Node)
-        step = pb.VolumeRequest(
-            step=pb.VolumeRequest.RECEIVE,
-            directory=pb.VolumeDirectory(path=transfer.target.path, identity=transfer.target.identity),
-            piece=pb.ArchivePiece(offset=int(offset), data=data, last=last == "true"),
-        )
-        await agents.over_grpc(self._dialer)(node, step)
+        directory = pb.VolumeDirectory(path=transfer.target.path, identity=transfer.target.identity)
+        return _Route(await agents.connect_to(self._dialer, node), directory)

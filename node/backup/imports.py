@@ -17,18 +17,21 @@ from node.volumes.fs.confinement import Confinement
 IDLE_TIMEOUT = 45.0
 _DISK_TIMEOUT, _KILL_TIMEOUT = 300.0, 5.0
 _MAX_ERROR_LENGTH = 400
+# Pieces that wait for tar, so that the network and the disk work at the same time.
+_MAX_QUEUED = 4
 _END_OF_ARCHIVE = bytes(1024)
 # Only the attributes that a container could set itself. `--ignore-zeros` makes tar read all of its input.
 _TAR = (
     "tar", "--extract", "--file=-", "--ignore-zeros", "--preserve-permissions", "--same-owner", "--numeric-owner",
     "--delay-directory-restore", "--acls", "--xattrs", "--xattrs-include=user.*",
     "--xattrs-include=security.capability", "--warning=no-timestamp", "--warning=no-unknown-keyword",
+    "--record-size=256K", "--read-full-records",
 )  # fmt: skip
 
 
 @dataclass(slots=True)
 class _Upload:
-    pieces: asyncio.Queue[pb.ArchivePiece] = field(default_factory=lambda: asyncio.Queue(1))
+    pieces: asyncio.Queue[pb.ArchivePiece] = field(default_factory=lambda: asyncio.Queue(_MAX_QUEUED))
     # The bytes that were accepted so far.
     offset: int = 0
 
@@ -109,10 +112,11 @@ async def _feed(upload: _Upload, process: asyncio.subprocess.Process, output: in
                 raise BackupError(f"nothing of the archive has arrived for {IDLE_TIMEOUT:g} s") from None
             if pipe.is_closing():
                 break
-            pipe.write(piece.data)
+            # Each access to the field copies its bytes.
+            pipe.write(data := piece.data)
             async with asyncio.timeout(_DISK_TIMEOUT):
                 await pipe.drain()
-            tail = (tail + piece.data[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
+            tail = (tail + data[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
             if piece.last:
                 return tail == _END_OF_ARCHIVE
     except ConnectionError:

@@ -90,7 +90,9 @@ def _packed(path: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]:
     directory, members = (path, ["."]) if path.is_dir() else (path.parent, ["--dereference", f"./{path.name}"])
     with tempfile.TemporaryFile() as said:
         try:
-            tar = subprocess.Popen([*PACK, *members], cwd=directory, stdout=subprocess.PIPE, stderr=said)
+            tar = subprocess.Popen(
+                [*PACK, "--record-size=256K", *members], cwd=directory, stdout=subprocess.PIPE, stderr=said
+            )
         except FileNotFoundError:
             raise UserError("importing a directory needs the program tar", "install it, or name a tar file") from None
         # Leaving this closes the pipe, which ends a tar that has more to write.

@@ -30,6 +30,8 @@ T = TypeVar("T")
 Progress = Callable[[int], object]
 
 _POLL_INTERVAL = 0.5
+# A Compose project imports many small volumes, one after the other.
+_IMPORT_POLL_INTERVAL = 0.15
 # Several nodes may be asked in turn.
 _LIST_TIMEOUT = 200.0
 # Seconds for which the API may be away, or a request unanswered, before the user is told.
@@ -260,9 +262,10 @@ class VolumeRequests:
         self, made: Mapping[str, Request], archive: Iterator[bytes] | None, progress: Progress
     ) -> dict[str, Result]:
         now = asyncio.get_running_loop().time
+        interval = _POLL_INTERVAL if archive is None else _IMPORT_POLL_INTERVAL
         began, told, results = now(), dict.fromkeys(made, ""), dict[str, Result]()
         while len(results) < len(made):
-            await asyncio.sleep(_POLL_INTERVAL)
+            await asyncio.sleep(interval)
             for name, request in made.items():
                 if name in results:
                     continue

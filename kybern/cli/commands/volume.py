@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import closing
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -28,6 +30,7 @@ from kybern.cli.util import trash
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.progress import ProgressLine
 from kybern.cli.util.tables import OutputOption, format_size, render
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
@@ -263,7 +266,9 @@ def import_(
         if overwrite:
             await _name_overwritten(requests, [name])
         fields = {name: {"action": "import", "node": to, "overwrite": overwrite}}
-        _report("import", await requests.run_together(fields, {name: document}, archive))
+        with closing(ProgressLine()) as line:
+            results = await requests.run_together(fields, {name: document}, archive, partial(line.progress, name))
+        _report("import", results)
 
     _call(run, namespace, kubeconfig, context, folder)
 
@@ -336,7 +341,8 @@ def _call(
         raise UserError(f"--namespace: {problems[0]}")
 
     async def main() -> None:
-        await run(VolumeRequests(ObjectsClient(access), namespace or access.namespace, _tell))
+        async with ObjectsClient(access) as api:
+            await run(VolumeRequests(api, namespace or access.namespace, _tell))
 
     try:
         asyncio.run(main())

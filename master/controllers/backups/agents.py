@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Awaitable, Callable
 
 import grpc
@@ -15,7 +14,7 @@ from kybern.backups.steps import UNKNOWN_STEP, Step
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.agents import AgentAddress, AgentDialer
-from kybern.rpc.connections import PATIENT_OPTIONS
+from kybern.rpc.connections import PATIENT_OPTIONS, Connection
 from kybern.rpc.errors import from_rpc
 
 # Has a node do a step. Raises StatusError.
@@ -37,33 +36,42 @@ def over_grpc(dialer: AgentDialer) -> AskNode:
     """Calls to node agents. Each has a connection of its own, which ends with it."""
 
     async def ask(node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        host = f"[{node.internal_ip}]" if ":" in node.internal_ip else node.internal_ip
-        address = f"{host}:{node.status.daemon_endpoints.kubelet_endpoint.port or _DEFAULT_PORT}"
-        timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
+        connection = await connect_to(dialer, node)
         try:
-            connection = await dialer.connect(
-                AgentAddress(node.name, address), _OPTIONS, connect_timeout=_CONNECT_TIMEOUT
-            )
-        except StatusError as error:
-            raise StatusError(502, Reason.INTERNAL, f"its agent does not answer: {error.message}") from error
-        async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(connection.close)
-            stub = node_agent_pb2_grpc.NodeAgentStub(connection.channel)
-            try:
-                response: pb.VolumeResponse = await stub.Volume(request, timeout=timeout)
-            except grpc.aio.AioRpcError as error:
-                texts = {
-                    # Legacy (0.1.0): its agents make no backups.
-                    grpc.StatusCode.UNIMPLEMENTED: "its agent is too old for backups: upgrade it",
-                    grpc.StatusCode.UNAVAILABLE: "its agent does not answer",
-                    grpc.StatusCode.DEADLINE_EXCEEDED: f"its agent has not finished within {timeout:g} s",
-                }
-                if error.code() in texts:
-                    raise StatusError(502, Reason.INTERNAL, texts[error.code()]) from error
-                raise from_rpc(error) from error
-        return response
+            return await ask_over(connection, request)
+        finally:
+            await connection.close()
 
     return ask
+
+
+async def connect_to(dialer: AgentDialer, node: Node) -> Connection:
+    """A connection to a node's agent, which the caller closes. Raises StatusError."""
+    host = f"[{node.internal_ip}]" if ":" in node.internal_ip else node.internal_ip
+    address = f"{host}:{node.status.daemon_endpoints.kubelet_endpoint.port or _DEFAULT_PORT}"
+    try:
+        return await dialer.connect(AgentAddress(node.name, address), _OPTIONS, connect_timeout=_CONNECT_TIMEOUT)
+    except StatusError as error:
+        raise StatusError(502, Reason.INTERNAL, f"its agent does not answer: {error.message}") from error
+
+
+async def ask_over(connection: Connection, request: pb.VolumeRequest) -> pb.VolumeResponse:
+    """Have the agent at the other end do a step. Raises StatusError."""
+    timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
+    stub = node_agent_pb2_grpc.NodeAgentStub(connection.channel)
+    try:
+        response: pb.VolumeResponse = await stub.Volume(request, timeout=timeout)
+    except grpc.aio.AioRpcError as error:
+        texts = {
+            # Legacy (0.1.0): its agents make no backups.
+            grpc.StatusCode.UNIMPLEMENTED: "its agent is too old for backups: upgrade it",
+            grpc.StatusCode.UNAVAILABLE: "its agent does not answer",
+            grpc.StatusCode.DEADLINE_EXCEEDED: f"its agent has not finished within {timeout:g} s",
+        }
+        if error.code() in texts:
+            raise StatusError(502, Reason.INTERNAL, texts[error.code()]) from error
+        raise from_rpc(error) from error
+    return response
 
 
 async def ask_node(ask: AskNode, node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:

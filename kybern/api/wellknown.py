@@ -7,6 +7,7 @@ The counterparts are `well_known_labels.go`, `well_known_taints.go` and
 from typing import Final
 
 # Labels of nodes.
+LABEL_COMPOSE_PROJECT: Final = "compose.kybern.io/project"
 LABEL_HOSTNAME: Final = "kubernetes.io/hostname"
 LABEL_OS: Final = "kubernetes.io/os"
 LABEL_ARCH: Final = "kubernetes.io/arch"

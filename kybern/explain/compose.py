@@ -1,0 +1,65 @@
+"""Puts the advice for a Compose service in the terms of its file. Pure.
+
+A change with kubectl would be missing from the file, and would stop the next apply with a conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from kybern import reasons
+from kybern.api.types.base import Object
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.explain.model import Diagnosis
+from kybern.findings import Finding, Next
+from kybern.formatting import argument, command_line
+from kybern.struct import replace
+
+_CHANGING_VERBS = ("edit", "set", "scale", "delete", "replace", "undo")
+_WORKLOADS = ("deployment/", "statefulset/", "daemonset/", "job/")
+_IMAGE = "Correct `image`"
+_COMMAND = "Correct `command` or `entrypoint`"
+_HEALTH = "Fix what the health check reports, or change `healthcheck`"
+_RESERVATION = "Add a node, or lower `mem_reservation` or `deploy.resources.reservations`"
+_LIMITS = "Set `mem_limit` and `cpus` within the namespace's rules"
+_PLACEMENT = "Change `deploy.placement` or `platform`"
+_ADVICE: Mapping[str, str] = {
+    reasons.OUT_OF_MEMORY: "Give it more memory with `mem_limit` or `deploy.resources`",
+    reasons.IMAGE_MISSING: _IMAGE,
+    reasons.IMAGE_NAME_INVALID: _IMAGE,
+    reasons.IMAGE_PLATFORM_MISSING: _IMAGE,
+    reasons.IMAGE_NOT_ON_NODE: "Remove `pull_policy: never`",
+    reasons.COMMAND_MISSING: _COMMAND,
+    reasons.COMMAND_DENIED: _COMMAND,
+    reasons.ENDS_AT_ONCE: 'Keep `command` in the foreground, or set `restart: "no"`',
+    reasons.READINESS_PROBE_FAILS: _HEALTH,
+    reasons.STARTUP_PROBE_FAILS: _HEALTH,
+    reasons.RUNS_AS_ROOT: "Set `user`",
+    reasons.VOLUME_NOT_MOUNTED: "Correct `volumes`",
+    reasons.NO_ROOM: _RESERVATION,
+    reasons.LARGER_THAN_ANY_NODE: _RESERVATION,
+    reasons.QUOTA_NEEDS_AMOUNTS: _LIMITS,
+    reasons.LIMIT_RANGE: _LIMITS,
+    reasons.NODE_SELECTOR_MATCHES_NONE: _PLACEMENT,
+    reasons.VOLUME_ELSEWHERE: _PLACEMENT,
+}
+
+
+def in_terms_of_the_file(subject: Object, verdict: Diagnosis) -> Diagnosis:
+    """The verdict, with an apply in the place of each command that would change a Compose project's workload."""
+    if not (project := subject.metadata.labels.get(LABEL_COMPOSE_PROJECT)):
+        return verdict
+    return replace(verdict, findings=tuple(_reworded(each, project, subject.namespace) for each in verdict.findings))
+
+
+def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
+    words = finding.next.command.split()
+    service = next((word.partition("/")[2] for word in words if word.startswith(_WORKLOADS)), "")
+    if words[:3] != ["kubectl", "-n", namespace] or not service or not any(w in _CHANGING_VERBS for w in words[3:]):
+        return finding
+    apply = command_line("kybern", "apply", "-p", argument(project), "-n", argument(namespace))
+    if finding.reason == reasons.ROLLOUT_STUCK:
+        return replace(finding, next=Next("Return to the previous apply", f"{apply} --rollback"))
+    advice = _ADVICE.get(finding.reason, "Remove the cause")
+    text = f"{advice} in the service {service} of the Compose file, and apply again"
+    return replace(finding, next=Next(text, f"{apply} --compose FILE"))

@@ -13,6 +13,7 @@ from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.resources import PODS, Resource
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
@@ -144,6 +145,9 @@ def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
     service = world.get(resources.SERVICES, Service, subject.name, subject.namespace)
     if service is None or not service.spec.selector:
         # Its endpoints are somebody else's business, such as the API's own and the cluster DNS.
+        return False
+    # Every Compose service has a Service, also one that runs once. A restore leaves out a Job that has ended.
+    if LABEL_COMPOSE_PROJECT in service.metadata.labels and service.spec.type == "ClusterIP":
         return False
     for resource in (resources.DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS):
         for workload in world.find(resource, AnyObject, subject.namespace):

@@ -6,6 +6,7 @@ import json
 from datetime import UTC, datetime, timedelta
 from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 
 from kybern.admin.backups.restoring import namespace, progress
@@ -13,7 +14,9 @@ from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
+from kybern.api.helpers.backups.volume_transfers import RESULT, Result
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.types import Object
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.backups.cluster_state import SavedState
 from kybern.client.kubeconfig import read_access
@@ -155,6 +158,12 @@ async def test_releasing_a_claim_of_another_provisioner_is_said_to_give_an_empty
     lines: list[str] = []
     await progress.follow(cluster.api, "shop", lines.append)
     assert lines[0].endswith("To start with an empty volume:")
+
+
+def test_a_claim_that_is_restored_before_the_command_looks_is_named():
+    result = volume_backups.encode(Result("1", "Succeeded", "restored backup 1"))
+    claim = msgspec.convert({"metadata": {"name": "db", "namespace": "shop", "annotations": {RESULT: result}}}, Object)
+    assert progress.picture_of(None, [claim], 1, set()).lines == {"claim shop/db": "restored backup 1"}
 
 
 async def test_a_helm_release_that_is_too_large_is_not_copied_and_stops_nothing_else(cluster):

@@ -49,7 +49,7 @@ def picture_of(record: Recovery | None, claims: Sequence[Object], ready_nodes: i
             lacking = awaited.min_nodes - ready_nodes
             more = "a node" if lacking == 1 else f"{lacking} nodes"
             picture.lines[name] = f"waiting for {more} to join" if lacking > 0 else details or "waiting for its turn"
-        elif name in followed or (record is not None and details.startswith("restored")):
+        elif name in followed or details.startswith(("restored", "the restore is done")):
             picture.lines[name] = details or "released"
             # The result is written after the claim is released.
             picture.waiting |= {name} if volume_transfers.REQUEST in values else set()

@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from kybern.admin.compose.notes import Note, Weight
 from kybern.cli.main import run
+from kybern.cli.util.compose_project import format_notes
 
 
 def test_strings_that_kubectl_would_misread_are_quoted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -14,3 +16,27 @@ def test_strings_that_kubectl_would_misread_are_quoted(tmp_path: Path, capsys: p
     file.write_text("name: shop\nservices: {db: {image: db, environment: [ACCEPT_EULA=Y, SIZE=1e3]}}\n")
     assert run(["apply", "--compose", str(file), "-o", "yaml"]) == 0
     assert {"value: 'Y'", "value: '1e3'"} <= {line.strip() for line in capsys.readouterr().out.splitlines()}
+
+
+def test_manifests_have_no_service_without_its_mount_or_data(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "data/tables").mkdir(parents=True)
+    (tmp_path / "compose.yaml").write_text("services: {db: {image: db, volumes: ['./data:/data', './db.conf:/conf']}}")
+    command = ["apply", "--compose", str(tmp_path), "-o", "yaml"]
+    assert (run(command), capsys.readouterr().out) == (1, "")
+    assert run([*command, "--skip-mount", "db.conf"]) == 0
+    out, err = capsys.readouterr()
+    assert "claimName: folder-data" in out
+    assert "kind: PersistentVolumeClaim" not in out
+    assert "kybern volume import folder-data" in err
+    for choice in ("data", "data=volume", "data=n1:relative", "date=data"):
+        assert run([*command, "--mount", choice]) == 1
+        assert capsys.readouterr().err.startswith("kybern: --mount")
+
+
+def test_notes_fit_a_screen_with_the_most_serious_first() -> None:
+    notes = [Note(service, f"key{number}", "differs") for number in range(100) for service in "ab"]
+    lines = format_notes([*notes, Note("z", "volumes", "missing", Weight.BLOCKS)], complete=False).splitlines()
+    assert lines[:4] == ["In the way:", "  z: volumes: missing", "Not taken over as it is:", "  a and b: key0: differs"]
+    assert lines[20:] == ["--all-notes shows 83 more notes."]

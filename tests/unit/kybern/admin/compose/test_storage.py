@@ -1,0 +1,191 @@
+"""What the files, folders and volumes of a project become."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.admin.compose.applying.copying import plan_copies
+from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.mounted import Kind, Location, Mounted, Record, locations_of
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage.local_files import Tree
+from kybern.api.helpers.volume_binding import SAME_NODE_AS
+from tests.unit.kybern.admin.compose.test_converting import converted, service
+
+COPY = "a read-only copy"
+NEW = State("shop", {}, {})
+
+
+def write(folder: Path, *names: str, content: str = "x") -> None:
+    for name in names:
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(content)
+
+
+def project(folder: Path, *mounts: str, **settings: Any) -> ConvertedProject:
+    """The services s0, s1 and so on. Each argument has the mounts of one, separated by spaces."""
+    services = {f"s{n}": {"image": "a", "volumes": each.split()} for n, each in enumerate(mounts)}
+    return converted(folder, json.dumps({"services": services, "volumes": {"db": None}}), ConvertOptions(**settings))
+
+
+def mounted(result: ConvertedProject) -> dict[str, str]:
+    services = (mounts for workload in result.workloads for mounts in locations_of(workload.document).values())
+    return {target: str(at).removeprefix("the volume ") for mounts in services for target, at in mounts.items()}
+
+
+def claims(result: ConvertedProject) -> dict[str, Any]:
+    return {each["metadata"]["name"]: each for each in result.shared if each["kind"] == "PersistentVolumeClaim"}
+
+
+@pytest.mark.parametrize(
+    ("mounts", "expected"),
+    [
+        (["./data:/a"], {"/a": "folder-data"}),
+        (["./data:/a:ro"], {"/a": COPY}),
+        (["./data:/a:ro", "./data:/b"], {"/a": "folder-data", "/b": "folder-data"}),
+        (["./data/db:/a", "./data:/b"], {"/a": "folder-data/db", "/b": "folder-data"}),
+        (["./data/db:/a", "./data:/b:ro"], {"/a": "folder-data-db", "/b": COPY, "/b/db": "folder-data-db"}),
+        (["./app.conf:/a ./app.db:/b"], {"/a": COPY, "/b": "folder-app-db/app.db"}),
+    ],
+)
+def test_what_a_path_becomes(tmp_path: Path, mounts: list[str], expected: dict[str, str]) -> None:
+    write(tmp_path, "data/db/table", "app.conf", "app.db")
+    assert mounted(project(tmp_path, *mounts)) == expected
+
+
+def test_a_claim_is_filled_from_its_outermost_folder_and_similar_names_stay_apart(tmp_path: Path) -> None:
+    write(tmp_path, "a_b/inner/file", "a-b/file")
+    origins = project(tmp_path, "./a_b/inner:/a ./a_b:/b ./a-b:/c").origins
+    assert list(origins.values()) == [tmp_path / "a_b", tmp_path / "a-b"]
+
+
+def test_a_writable_folder_follows_only_if_git_tracks_all_of_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {"code": (b"a/main.py\0", b"a/__pycache__/\0"), "used": (b"seed\0", b"row\0"), "kept": (b".gitkeep\0", b"")}
+
+    def git(command: list[str], cwd: Path, **_: object) -> subprocess.CompletedProcess[bytes]:
+        return subprocess.CompletedProcess(command, 0, files[cwd.name]["--others" in command], b"")
+
+    monkeypatch.setattr(subprocess, "run", git)
+    write(tmp_path, "code/a/main.py", "used/seed", "kept/.gitkeep")
+    result = project(tmp_path, "./code:/a ./used:/b ./kept:/c")
+    assert mounted(result) == {"/a": COPY, "/b": "folder-used", "/c": "folder-kept"}
+
+
+@pytest.mark.parametrize("folders_on", ["", "n1"])
+def test_another_checkout_without_data_and_options_gives_the_same_manifests(tmp_path: Path, folders_on: str) -> None:
+    ours, theirs = tmp_path / "ours", tmp_path / "ci/theirs"
+    write(ours, "data/row", "app.db", "conf/a/b.conf", "../outside/row", "films/one")
+    shutil.copytree(ours / "conf", theirs / "conf")
+    mounts = f"./data:/a ./app.db:/b ./conf:/c:ro {tmp_path}/outside:/d ./films:/e /proc:/f db:/g"
+    options = {"chosen": {f"{ours}/films": "n1:/srv/films"}, "skipped": frozenset(["/proc"]), "volume_size": "2Gi"}
+    first = project(ours, mounts, folders_on=folders_on, **options)
+    second = project(theirs, mounts, mounted=Mounted(dict.fromkeys(claims(first), "2Gi"), record=first.record))
+    assert (second.manifests(), second.record) == (first.manifests(), first.record)
+    assert (mounted(first)["/c"], mounted(first)["/e"]) == (COPY, "n1:/srv/films")
+
+
+def test_a_project_without_a_record_keeps_what_it_mounts(tmp_path: Path) -> None:
+    write(tmp_path, "a/file", "a/inner/file", "app.conf")
+    present = {
+        "/a": Location(Kind.DATA, "folder-a"),
+        "/b": Location(Kind.DATA, "folder-a-inner"),
+        "/c": Location(Kind.NODE, node="n1", path=f"{tmp_path}/app.conf"),
+    }
+    cluster = Mounted({"folder-a": "1Gi", "folder-a-inner": "1Gi"}, {"s0": present})
+    result = project(tmp_path, "./a:/a:ro ./a/inner:/b ./app.conf:/c /var/run/docker.sock:/d", mounted=cluster)
+    assert (locations_of(result.workloads[0].document), result.origins) == ({"s0": present}, {})
+    assert all(note.weight is not Weight.BLOCKS for note in result.notes)
+
+
+def test_a_large_folder_of_code_gets_a_claim_for_each_version(tmp_path: Path) -> None:
+    write(tmp_path, "app/lib/big", "app/.git/config", "app/uploads/row", content="x" * 1_100_000)
+    (tmp_path / "app/lib/link").symlink_to("big")
+
+    def copy() -> tuple[str, Tree]:
+        origins = project(tmp_path, "./app:/app:ro ./app/uploads:/app/uploads").origins
+        return next((claim, tree) for claim, tree in origins.items() if isinstance(tree, Tree))
+
+    claim, tree = copy()
+    with tarfile.open(fileobj=io.BytesIO(b"".join(tree.archive()))) as archive:
+        assert archive.getnames() == [".", "lib", "lib/big", "lib/link", "uploads"]
+    write(tmp_path, "app/uploads/row")
+    assert copy()[0] == claim
+    write(tmp_path, "app/lib/big")
+    assert copy()[0] != claim
+    with pytest.raises(OSError, match="changed during the apply"):
+        b"".join(tree.archive())
+
+
+def test_services_that_share_volumes_are_placed_together(tmp_path: Path) -> None:
+    result = project(tmp_path, "./a:/a", "./b:/b", "./a:/a ./b:/b /n:/n", "./c:/c", chosen={"/n": "n2:/n"})
+    neighbours = {name: c["metadata"].get("annotations", {}).get(SAME_NODE_AS) for name, c in claims(result).items()}
+    assert neighbours == {"folder-a": "folder-b", "folder-b": "folder-a", "folder-c": None}
+    selectors = [workload.document["spec"]["template"]["spec"].get("nodeSelector") for workload in result.workloads]
+    assert selectors == [{"kubernetes.io/hostname": "n2"}] * 3 + [None]
+
+
+def test_x_kybern_sets_class_size_and_backup_hooks(tmp_path: Path) -> None:
+    text = """
+    services: {db: {image: a, volumes: ['db:/db'], x-kybern: {backup: {pre: lock, post: [un, lock], timeout: 2m}}}}
+    volumes: {db: {x-kybern: {class: replicated, size: 50Gi}}}
+    """
+    result = converted(tmp_path, text)
+    spec = claims(result)["db"]["spec"]
+    assert (spec["storageClassName"], spec["resources"]["requests"]["storage"]) == ("replicated", "50Gi")
+    annotations = result.workloads[0].document["spec"]["template"]["metadata"]["annotations"]
+    hooks = [annotations[f"backup.kybern.io/{key}"] for key in ("pre-hook", "post-hook", "timeout")]
+    assert hooks == ["lock", '["un", "lock"]', "120s"]
+    for wrong in ("prae: x", "timeout: 2h", "pre: {a: b}"):
+        with pytest.raises(ComposeError, match=r"services\.web\.x-kybern\.backup\."):
+            service(tmp_path, f"x-kybern: {{backup: {{{wrong}}}}}")
+
+
+def fake_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, *mounts: dict[str, object]) -> None:
+    """A Docker with the volume shop_db, and a running container with these mounts."""
+    container = json.dumps({"name": "/old", "running": True, "labels": None, "mounts": mounts})
+    script = f"#!/bin/sh\ncase $1 in ps) echo 1;; container) echo '{container}';; volume) echo shop_db;; esac\n"
+    write(folder, "bin/docker", content=script)
+    (folder / "bin/docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder / "bin"))
+
+
+@pytest.mark.parametrize("writable", [False, True])
+def test_data_that_a_container_writes_to_is_not_copied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writable: bool
+) -> None:
+    write(tmp_path, "data/inner/row")
+    folder = {"Source": f"{tmp_path}/data/inner", "RW": writable}
+    fake_docker(tmp_path, monkeypatch, folder, {"Name": "shop_db", "RW": writable})
+    result = project(tmp_path, "./data:/a db:/b")
+    copies, notes = plan_copies(result, NEW, with_data=True)
+    assert [copy.claim for copy in copies] == ["folder-data", "db"]
+    assert [note.weight for note in notes] == [Weight.BLOCKS] * 2 * writable
+    assert plan_copies(result, NEW, with_data=False) == ([], [])
+    assert plan_copies(result, State("shop", {}, claims(result)), with_data=True) == ([], [])
+
+
+def test_data_that_is_missing_or_unreadable_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_docker(tmp_path, monkeypatch)
+    write(tmp_path, "data/.gitkeep")
+    interrupted = State("shop", {record_name("shop"): record_object("shop", Record(filled=("folder-data",)))}, {})
+    result = project(tmp_path, "./data:/a")
+    (note,) = plan_copies(result, interrupted, with_data=True)[1]
+    assert (note.weight, "does not have its data" in note.text) == (Weight.BLOCKS, True)
+    # Root may read everything.
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    (note,) = plan_copies(result, NEW, with_data=True)[1]
+    assert (note.weight, "cannot be read whole" in note.text) == (Weight.BLOCKS, True)

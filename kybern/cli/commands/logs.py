@@ -21,11 +21,12 @@ from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError, unavailable
 from kybern.api.helpers.log_records import LOGS_PATH, MARK_INTERVAL, End, Line, Mark, Notice, Record
 from kybern.backoff import Backoff
+from kybern.cli.util import compose_services
+from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.kubeconfig import (
     ContextOption,
     KubeconfigOption,
     NamespaceOption,
-    ObjectArgument,
     kind_and_name,
     load_access,
 )
@@ -52,7 +53,12 @@ _decode = msgspec.json.Decoder(Record).decode_lines
 
 
 def logs(
-    words: ObjectArgument,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1; or a Compose service."),
+    ] = None,
+    compose: ComposeOption = None,
+    project_name: ProjectOption = "",
     namespace: NamespaceOption = "",
     since: Annotated[
         str, typer.Option(help="Lines of this last period, such as 30m, also of deleted pods and earlier runs.")
@@ -79,14 +85,16 @@ def logs(
 ) -> None:
     """Show the logs of all pods of a workload, including new, restarted and deleted ones.
 
-    It exits with 1 if lines are missing, and names the node that has them.
+    It exits with 1 if lines are missing, and names the node that has them. For a Compose project, it shows the
+    services that you name, or else all.
 
     kybern logs deploy/web · kybern logs cronjob/nightly --since 12h · kybern logs pod/web-1 -n shop
     """
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which `kybern --help` can do without
 
-    kind, name = kind_and_name(words)
-    query = {"kind": kind, "name": name, "container": container, "node": node}
+    if not (project := compose_services.chosen_project(compose, project_name)) and not words:
+        raise typer.BadParameter("name an object as KIND/NAME, or a Compose project with --compose")
+    query = {"node": node}
     if since:
         query["sinceSeconds"] = str(_seconds(since))
     if tail is not None or not since:
@@ -95,8 +103,22 @@ def logs(
         query["follow"] = "true"
     access = load_access(kubeconfig, context, Path(folder))
     printer = Printer(timestamps=timestamps, as_json=output == "json", coloured=sys.stdout.isatty())
+    query["namespace"] = namespace or project or access.namespace
+    if project or compose_services.is_service_name(words or ()):
+        workloads = compose_services.workloads_of(access, project, query["namespace"], words or ())
+    else:
+        workloads = {"": kind_and_name(words or ())}
+    queries = [
+        {**query, "kind": kind, "name": name, "container": container or service}
+        for service, (kind, name) in workloads.items()
+    ]
+
+    async def show_all() -> None:
+        api = Api(access)
+        await asyncio.gather(*(show(api, each, printer) for each in queries))
+
     try:
-        asyncio.run(show(Api(access), {**query, "namespace": namespace or access.namespace}, printer))
+        asyncio.run(show_all())
     except (KubeconfigError, StatusError) as error:
         raise UserError(printable(str(error))) from error
     if printer.incomplete:

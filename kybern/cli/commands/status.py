@@ -11,6 +11,8 @@ import typer
 
 from kybern.admin.host.cluster_status import ClusterStatus
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.cli.util import compose_services
+from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.findings import format_findings, is_healthy, report_for, status_of_host
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
@@ -29,6 +31,12 @@ def table(status: ClusterStatus) -> str:
 
 
 def status(
+    services: Annotated[
+        list[str] | None, typer.Argument(metavar="SERVICE...", help="Only these services of the Compose project.")
+    ] = None,
+    compose: ComposeOption = None,
+    project_name: ProjectOption = "",
+    namespace: Annotated[str, typer.Option("--namespace", "-n", help="The project's. Default: its name.")] = "",
     output: OutputOption = "table",
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for the findings in namespaces too.")] = False,
     context: ContextOption = "",
@@ -39,7 +47,14 @@ def status(
 
     On a host of the cluster it also asks every store, master and node, so it works when no master does. Elsewhere it
     uses your kubeconfig. Exits with 1 if a part of the cluster itself does not work or could not be checked.
+
+    For a Compose project it shows each service instead, and exits with 1 unless all are healthy.
     """
+    if project := compose_services.chosen_project(compose, project_name):
+        access = load_access(kubeconfig, context, folder)
+        raise typer.Exit(0 if compose_services.print_status(access, project, namespace, services or (), output) else 1)
+    if services or namespace:
+        raise typer.BadParameter("services and --namespace need --compose or --project-name")
     if kubeconfig is not None or context or _has_only_a_kubeconfig(folder):
         report = report_for(load_access(kubeconfig, context, folder))
         result = ClusterStatus("", [], [], findings=list(report.findings), complete=report.complete)

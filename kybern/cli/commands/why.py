@@ -10,6 +10,7 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.cli.util import compose_services
 from kybern.cli.util.findings import finding_lines, format_findings, report_for
 from kybern.cli.util.kubeconfig import (
     ContextOption,
@@ -32,7 +33,7 @@ _MARKS = {State.FINE: "+", State.WAITING: "…", State.BROKEN: "x", State.UNKNOW
 def why(
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1, nodes/n1."),
+        typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1; or a Compose service."),
     ] = None,
     namespace: NamespaceOption = "",
     output: OutputOption = "table",
@@ -51,8 +52,11 @@ def why(
     if not words:
         _all_findings(load_access(kubeconfig, context, Path(folder)), namespace, output)
         return
-    kind, name = kind_and_name(words)
     access = load_access(kubeconfig, context, Path(folder))
+    if compose_services.is_service_name(words):
+        ((kind, name),) = compose_services.workloads_of(access, "", namespace or access.namespace, words).values()
+    else:
+        kind, name = kind_and_name(words)
     query = {"kind": kind, "name": name, "namespace": namespace or access.namespace}
     explanation = api_get(access, "looking for the cause", "/kybern/v1/why", query, Explanation)
     typer.echo(msgspec.json.encode(explanation).decode() if output == "json" else format_explanation(explanation))

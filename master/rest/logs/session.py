@@ -86,6 +86,8 @@ class Session:
         """
         document = await self._workload.document()
         if document is None and self._choice.since is None:
+            if namesake := await self._workload.namesake():
+                raise self._unknown(f"did you mean {namesake}?")
             raise self._unknown("the logs of deleted pods need a time to begin at, such as `--since 1h`")
         pods = Informer(self._client, kinds.PODS, namespace=self._workload.namespace, **self._narrowing(document))
         pods.on_change(self._pod_changed)

@@ -17,6 +17,8 @@ import msgspec
 
 from kybern.api import offload, resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
+from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import Resource
 from kybern.api.types import Object, Pod, decode
 from kybern.api.types.base import OwnerReference
@@ -107,6 +109,14 @@ class Workload:
         """The object; None if there is none."""
         data = await self._get(self.resource, self.namespace, self.name, cached=False)
         return None if data is None else msgspec.json.decode(data)
+
+    async def namesake(self) -> str:
+        """A workload of another kind with this name, as `statefulset/db`; empty if there is none."""
+        # The right to one pod's log does not cover the names of workloads.
+        for resource in (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, JOBS) if self.resource != resources.PODS else ():
+            if await self._get(resource, self.namespace, self.name, cached=False) is not None:
+                return f"{resource.kind.lower()}/{self.name}"
+        return ""
 
     async def includes(self, pod: str, owner: OwnerReference | None) -> bool:
         """Whether a pod with this controller belongs to it."""

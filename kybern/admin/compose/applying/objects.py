@@ -59,13 +59,13 @@ class ProjectClient:
         return [{**msgspec.json.decode(item), "kind": kind} for item in listed.items]
 
     async def labelled(self, *kinds: str) -> list[Document]:
-        """The objects of these kinds that have the project's label."""
+        """The objects of these kinds that have the project's label; without a project, that of any."""
         lists = await asyncio.gather(*map(self._labelled, kinds))
         return [document for documents in lists for document in documents]
 
     async def _labelled(self, kind: str) -> list[Document]:
         try:
-            return await self.all(kind, f"{naming.PROJECT}={self.project}")
+            return await self.all(kind, f"{naming.PROJECT}={self.project}" if self.project else naming.PROJECT)
         except StatusError as error:
             # A role for projects without HTTPS need not cover Ingresses.
             if kind != "Ingress" or error.reason != Reason.FORBIDDEN:

@@ -105,7 +105,7 @@ def watch(access: Access):
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory):
     top = tmp_path_factory.mktemp("m1")
-    layout, ports = Layout(top / "etc", top / "data"), Ports(*(free_port() for _ in Ports.__struct_fields__))
+    layout, ports = Layout(top / "etc", top / "data"), Ports(*(free_port() for _ in Ports.__annotations__))
     file = ClusterFile(f"https://{HOST}:{ports.rest}", {"m1": HOST}, Cluster(), ports)
     membership.init(file, "m1", layout, pki.utc_now())
     membership.add_local_node(layout, NodeOptions(), pki.utc_now())

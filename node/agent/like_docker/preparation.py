@@ -21,7 +21,8 @@ from kybern.api.types import Pod
 from kybern.api.types.pods import VolumeMount
 from node.agent.containers.config import absolute
 from node.agent.context import NodeContext
-from node.agent.like_docker import grants, health, image_config, users
+from node.agent.like_docker import grants, image_config, users
+from node.agent.prober import image_check
 from node.agent.state.failures import ActionError, ConfigError
 from node.agent.state.model import is_live
 from node.agent.views import replaced
@@ -115,7 +116,7 @@ class Preparer:
         limits, devices = grants.process_limits(spec, request), list(grants.devices(pod, spec, of_pod))
         config = image_config.parse(await reader.image_config(image.id))
         probe = image_config.probe_of(config, request.health) if spec.readiness_probe is None else None
-        labels = {health.LABEL: health.label_of(probe)}
+        labels = {image_check.LABEL: image_check.label_of(probe)}
         mounts = {absolute(m.mount_path): m for m in spec.volume_mounts if m.name not in of_pod.devices}
         unmounted = [path for path in image_config.facts_of(config).volumes if path not in mounts]
         ids = users.Ids()

@@ -21,7 +21,7 @@ from kybern.api.types import Pod
 from kybern.api.types.pods import Probe
 from kybern.clock import Clock
 from kybern.tasks import spawn_supervised
-from node.agent.like_docker.health import with_image_probe
+from node.agent.prober.image_check import with_image_probe
 from node.agent.prober.pauses import Pauses
 from node.agent.slots import Slots
 from node.agent.state.model import PodFacts, ProbeState, container_key, spec_of

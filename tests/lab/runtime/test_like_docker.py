@@ -12,6 +12,7 @@ from pathlib import Path
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.formats.image_archive import image_archive
 from node.agent.like_docker import image_config
+from node.runtime.cri.config import PROCESS_LIMITS
 from node.runtime.interface import Device, ImageReader, ProcessLimits, Runtime
 from node.volumes import filling
 from tests.lab.engine import Engine, layer_of
@@ -73,3 +74,9 @@ async def test_ulimits_the_limit_on_processes_and_a_folder_of_devices(pods: Pods
     script = "ulimit -Sn; ulimit -Hn; ulimit -Ht; cd /sys/fs/cgroup; cat pids.max pids/pids.max 2>&-; ls /dev/mine"
     said = await pods.says(script, process_limits=limits, devices=[Device(tmp_path, "/dev/mine")])
     assert said.split() == ["100", "200", "unlimited", "30", "null"]
+
+
+async def test_an_image_cannot_set_limits_with_a_label(backend: Backend, pods: Pods) -> None:
+    backend.load_busybox("labelled:1", f'LABEL {PROCESS_LIMITS}={{"ulimits":{{"cpu":[60,60]}}}}')
+    assert (await pods.says("ulimit -t", image="labelled:1")).strip() == "unlimited"
+    backend.remove_image("labelled:1")

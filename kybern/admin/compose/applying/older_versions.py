@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kybern.admin.compose import inspected
-from kybern.admin.compose.applying.objects import containers_of
+from kybern.admin.compose.applying.objects import CLAIM, containers_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
@@ -56,3 +56,17 @@ def data_in_containers(converted: ConvertedProject, state: State) -> Iterator[No
                     "--force-conflicts starts without it"
                 )
                 yield Note(service, "volumes", text, Weight.BLOCKS)
+
+
+def unmounted_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:
+    """For an apply that cannot inspect images: the claims of VOLUMEs that a service would start without.
+
+    `kybern delete --compose` keeps these claims, and removes the workloads that record where they are mounted.
+    """
+    workloads = [workload.document for workload in converted.workloads]
+    unknown = {each["name"] for w in workloads for each in containers_of(w)} - inspected.recorded(workloads).keys()
+    unused = state.claims.keys() - {each["metadata"]["name"] for each in converted.shared if each["kind"] == CLAIM}
+    for service in sorted(unknown):
+        for claim in sorted(claim for claim in unused if anonymous.is_claim_of(service, claim)):
+            text = f"it would start without its data in {claim}; add the image's VOLUME to `volumes:`, as a bare path"
+            yield Note(service, "volumes", text, Weight.BLOCKS)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
+import re
 from collections.abc import Iterable
 
 from kybern.admin.compose import naming
@@ -21,6 +22,11 @@ PREFIX = "anonymous-"
 def claim_name(label: str, target: str) -> str:
     """The claim that the first container of the service with this DNS label has at a path."""
     return f"{_volume_name(target)}-{label}-0"
+
+
+def is_claim_of(label: str, claim: str) -> bool:
+    """Whether a claim has a name that `claim_name` gives for the service with this DNS label."""
+    return re.fullmatch(rf"{PREFIX}.+-[0-9a-f]{{6}}-{re.escape(label)}-0", claim) is not None
 
 
 def mount(pod: PodBuilder, target: str, options: Document, owner: str = "") -> None:

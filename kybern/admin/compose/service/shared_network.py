@@ -10,6 +10,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.service import anonymous, workload
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.api.helpers.backups.volume_transfers import HOOK_CONTAINER
+from kybern.api.helpers.docker_network import DOCKER_DNS
 
 # By service, the services that it waits for, each with its condition.
 Conditions = dict[str, dict[str, str]]
@@ -82,6 +83,8 @@ def _move(guest: PodBuilder, host: PodBuilder) -> None:
     host.guests.append(guest)
     if HOOK_CONTAINER in guest.annotations and HOOK_CONTAINER in host.annotations:
         raise ComposeError(f"{guest.fields.path}.x-kybern.backup: only one of the services in a pod can have it")
+    # The host may be on the node's network, or on none.
+    guest.annotations.pop(DOCKER_DNS, None)
     host.annotations = {**guest.annotations, **host.annotations}
     host.binds += guest.binds
     host.keeps |= guest.keeps

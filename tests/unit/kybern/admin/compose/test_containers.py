@@ -8,13 +8,18 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose import inspected
+from kybern.admin.compose.applying import older_versions
+from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.api import resources
+from kybern.api.helpers.docker_network import DOCKER_DNS
 from kybern.api.helpers.pods import like_docker
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.api.helpers.pods.like_docker import ContainerRequest, HealthOptions, PodRequest, TmpfsOptions, Ulimit
+from kybern.api.validation import validate
 from master.admission.plugins.pod_security_standards import violations
 from tests.unit.kybern.admin.compose.test_converting import complaints, converted, service
 
@@ -130,3 +135,22 @@ def test_services_that_share_a_network_share_a_pod(tmp_path: Path) -> None:
 def test_a_service_does_not_run_without_the_network_that_it_names(tmp_path: Path, text: str) -> None:
     file = f"services: {{vpn: {{image: v, {text}}}, app: {{image: a, network_mode: 'service:vpn'}}}}"
     assert "app" in converted(tmp_path, file).refused
+
+
+def test_a_guest_brings_no_resolver_onto_the_nodes_network(tmp_path: Path) -> None:
+    file = "services: {vpn: {image: v, network_mode: host}, app: {image: a, network_mode: 'service:vpn'}}"
+    [workload] = converted(tmp_path, file).workloads
+    assert DOCKER_DNS not in workload.document["spec"]["template"]["metadata"]["annotations"]
+
+
+def test_a_pod_cannot_get_a_request_after_its_admission() -> None:
+    old = {"metadata": {"name": "p", "namespace": "shop"}, "spec": {"containers": [{"name": "c", "image": "a"}]}}
+    new = {**old, "metadata": {"name": "p", "namespace": "shop", "annotations": {like_docker.ANNOTATION: "{}"}}}
+    assert any(like_docker.ANNOTATION in cause.field for cause in validate(resources.PODS, new, old))
+
+
+@pytest.mark.parametrize(("volumes", "blocked"), [("[]", ["web"]), ("[/db]", [])])
+def test_an_uninspected_service_does_not_start_without_its_kept_claim(tmp_path: Path, volumes, blocked) -> None:
+    project = converted(tmp_path, f"services: {{web: {{image: shop, volumes: {volumes}}}}}")
+    state = State("shop", {}, {anonymous.claim_name(label, "/db"): {} for label in ("web", "my-web")})
+    assert [note.service for note in older_versions.unmounted_claims(project, state)] == blocked

@@ -155,6 +155,8 @@ class Applier:
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
         if not options.force:
             plan.notes += older_versions.data_in_containers(converted, state)
+            if self._inspector.older_nodes or self._inspector.lacks_nodes:
+                plan.notes += older_versions.unmounted_claims(converted, state)
         if self._inspector.lacks_nodes:
             text = "none is ready, so no VOLUME of a new image gets a claim; apply again when a node is ready"
             plan.notes.append(Note("", "nodes", text, Weight.DATA))

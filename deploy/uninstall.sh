@@ -41,7 +41,8 @@ for folder in "$PREFIX" "$PREFIX.previous"; do
 done
 if [ "${1-}" = --purge ]; then
   # `kybern reset` has removed Kybern's own files, and named what else is in these folders.
-  rmdir /etc/kybern /var/lib/kybern 2>/dev/null || true
+  rm -f "$UNITS/kybern-master.service.d/kybern-audit.conf"
+  rmdir /etc/kybern /var/lib/kybern "$UNITS/kybern-master.service.d" 2>/dev/null || true
   echo "Removed, with its configuration and data. Files that Kybern did not create stay, and so does Docker."
   [ ! -d $TRASH ] || echo "$TRASH stays too, because it may hold the last copy of a volume. Delete it if you do not need it."
 else

@@ -141,6 +141,8 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
             problem = f"it is {member.name} of {'this' if member.is_same_cluster(fleet.cluster) else 'another'} cluster"
         elif fleet.cluster is not None and not member.cas & fleet.cluster.cas:
             problem = "it lacks the new CAs: kybern cluster replace-ca"
+        elif fleet.masters and member.role == MASTER and machine not in fleet.masters:
+            problem = f"the other masters have given it up: kybern cluster remove {machine.name}"
         elif member.address_gone:
             problem = "none of its interfaces has that address: kybern cluster up"
         elif "upgrading" in machine.facts.flags:

@@ -155,6 +155,10 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         kubeconfig.check_writable(request.file)
         inventory.save(request.file, wanted)
         report(f"Wrote {request.file}.")
+    else:
+        # A file that already has all wishes may be read-only, as in CI.
+        with contextlib.suppress(OSError):
+            inventory.save(request.file, wanted)
     # The file does not get the plan's own settings, or every later run would insist on them.
     complete = replace(wanted, settings={**planned.settings, **wanted.settings})
     if planned.steps and wishes.settings and guide.member and not guide.member.stopped:

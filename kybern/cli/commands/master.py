@@ -120,7 +120,7 @@ def recover(
         services.start(["kybern-store", "kybern-master"])
     typer.echo(f"{config.name} has been started as the only master. `kybern token create --master` adds new ones.")
     if lost:
-        typer.echo(f"Run `kybern reset` on {' and '.join(lost)} before you use them again.")
+        typer.echo(f"Run `kybern reset --keep-volumes` on {' and '.join(lost)} before you use them again.")
 
 
 @master.command("set-address")

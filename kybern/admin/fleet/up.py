@@ -151,14 +151,9 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         _preview(planned, machines, wishes, report)
         return
     # First, so that `kybern cluster up` alone finishes what is interrupted.
-    if saved is None or replace(saved, id=wanted.id, revision=wanted.revision) != wanted:
-        kubeconfig.check_writable(request.file)
-        inventory.save(request.file, wanted)
+    has_news = saved is None or replace(saved, id=wanted.id, revision=wanted.revision) != wanted
+    if _save(request.file, wanted, required=has_news and bool(request.named or request.given)) and has_news:
         report(f"Wrote {request.file}.")
-    else:
-        # A file that already has all wishes may be read-only, as in CI.
-        with contextlib.suppress(OSError):
-            inventory.save(request.file, wanted)
     # The file does not get the plan's own settings, or every later run would insist on them.
     complete = replace(wanted, settings={**planned.settings, **wanted.settings})
     if planned.steps and wishes.settings and guide.member and not guide.member.stopped:
@@ -222,10 +217,18 @@ async def _record(
         report(note)
     # A file that was edited meanwhile, or that is read-only, is corrected again by the next run.
     if inventory.load(request.file) in (wanted, request.loaded):
-        try:
-            inventory.save(request.file, final)
-        except OSError as error:
-            report(f"{request.file} cannot be brought up to date: {error.strerror}.")
+        _save(request.file, final)
+
+
+def _save(file: Path, content: Inventory, *, required: bool = False) -> bool:
+    """Write the cluster file; returns whether it did. Unless that is `required`, it may be read-only, as in CI."""
+    try:
+        kubeconfig.check_writable(file)
+    except UserError:
+        if required:
+            raise
+        return False
+    return inventory.save(file, content)
 
 
 def unlisted(state: ClusterStatus, names: Collection[str], file: Path) -> list[str]:

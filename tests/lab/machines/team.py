@@ -110,6 +110,7 @@ def one_machine_of_the_latest_release(team: Team) -> None:
     ada = team.ada
     team.install(ada, "released")
     shown(ada, f"kybern cluster up root@203.0.113.1 --network 10.0.0.0/24 --set event_ttl=7200 {PATIENT}")
+    team.bob("touch kybern-cluster.yaml")
     shutil.copy(ada.home / "kybern-cluster.yaml", team.bob.home)
     # The tutorial's Secret and database.
     ada("awk '/^---/ && ++n == 2 {exit} 1' examples/tutorial/guestbook.yaml | kubectl apply --filename -")

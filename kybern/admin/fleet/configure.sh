@@ -19,5 +19,6 @@ grep -v -e '^Job for' -e '^See "' said || true
 journalctl --quiet --identifier=kybern-master --identifier=kybern-node --since="@$began" --output=cat |
   grep -E '^kybern-(master|node):' | tail -n 3
 put old
+for file in new/*; do [ -e "old/${file#*/}" ] || rm "/etc/kybern/${file#*/}"; done
 apply >/dev/null && echo "The machine has its previous configuration again."
 exit 1

@@ -40,7 +40,8 @@ async def connect(
         if (own := plan.own_cluster(wanted, plan.machines_of(answering, found))) is None:
             yield request, reached
             return
-        members = {_name_in(own, each) for each in found.values()}
+        names = {key: _name_in(own, each) for key, each in found.items()}
+        members = {name for key, name in names.items() if key == name or isinstance(key, inventory.Provisional)}
         wanted, notes = record.corrected(wanted, own.record, {*request.named, *members}, request.given)
         lacking = _lacking(own, request, wanted.hosts, reached.failures)
         others = replace(wanted, hosts={name: h for name, h in lacking.items() if name not in {*members, *skip}})

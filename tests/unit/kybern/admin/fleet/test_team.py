@@ -109,6 +109,14 @@ def test_a_removed_machine_comes_back_when_it_is_named(team):
     assert (team.joined, "root@h4" in team.ada.read_text()) == (["m4"], True)
 
 
+def test_a_removed_machine_is_found_again_under_another_name(team):
+    team.remove("m3")
+    cluster.add(["root@h5"], masters=2, file=team.ada)
+    team.bob.write_text(team.bob.read_text().replace("h3", "h5"))
+    cluster.up(file=team.bob)
+    assert list(inventory.parse(team.bob.read_bytes()).hosts) == ["m1", "m2", "m4", "m5"]
+
+
 def test_one_master_is_enough_to_get_the_file(team):
     cluster.add(["root@h5"], file=team.ada)
     team.bob.unlink()

@@ -23,7 +23,7 @@ from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.client.kinds import Kind
-from kybern.formats.trash import Claim, Removal
+from kybern.formats.trash import FOLDER, Claim, Removal, entries_in
 from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.interface import Blocking, VolumeError
@@ -93,9 +93,14 @@ def remove_directory(trash: Trash, path: Path, recorded: str, claim_uid: str, ke
         trash.discard(path, Removal.DELETED, kept)
     elif disk.exists or not path.exists():
         trash.discard(path, Removal.ERASED)
-    if recorded and not disk.exists and not disk.marked:
+    if recorded and not disk.exists and not disk.marked and not _is_in_trash(path, recorded):
         return "it does not exist; if its disk is not mounted, the data is still there"
     return ""
+
+
+def _is_in_trash(path: Path, recorded: str) -> bool:
+    records = (entry.record for entry in entries_in(path.parent / FOLDER))
+    return any(record is not None and (record.path, record.identity) == (str(path), recorded) for record in records)
 
 
 class Reclaimer:
@@ -120,6 +125,8 @@ class Reclaimer:
         self._volumes = Informer(client, Kind(PERSISTENT_VOLUMES, StorageObject), fields=f"spec.nodeName={node}")
         self._changed = asyncio.Event()
         self._volumes.on_change(lambda *_: self._changed.set())
+        # The uids of the volumes whose directories are dealt with, and whose finalizers are still to be removed.
+        self._removed: set[str] = set()
         # By parent directory, so that a disk that hangs holds up only its own volumes.
         self._removal_limits: defaultdict[Path, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_MAX_REMOVALS)
@@ -139,6 +146,7 @@ class Reclaimer:
                 self._changed.clear()
                 removing = {uid: task for uid, task in removing.items() if not task.done()}
                 left = [v for v in self._volumes.all() if v.deleting and LOCAL_FINALIZER in v.metadata.finalizers]
+                self._removed &= {volume.uid for volume in left}
                 for volume in left:
                     if volume.uid not in removing and is_reclaimable(volume, self._pods.all()):
                         removing[volume.uid] = tasks.create_task(self._reclaim(volume), name=f"reclaim-{volume.name}")
@@ -183,7 +191,7 @@ class Reclaimer:
 
     async def _remove(self, volume: StorageObject) -> None:
         path = directory_of(volume, self._volumes.all())
-        if path is not None:
+        if path is not None and volume.uid not in self._removed:
             if any(used.is_relative_to(path) for used in await self._paths_in_use()):
                 raise OSError(errno.EBUSY, "a pod still uses it", str(path))
             recorded = volume.metadata.annotations.get(VOLUME_IDENTITY, "")
@@ -194,6 +202,7 @@ class Reclaimer:
                 self._events.record(volume, "VolumeFailedDelete", f"{path} is not removed: {reason}", type=WARNING)
             else:
                 log.info("removed %s: its volume is deleted", path)
+            self._removed.add(volume.uid)
         left = [f for f in volume.metadata.finalizers if f != LOCAL_FINALIZER]
         version = volume.metadata.resource_version
         patch = {"metadata": {"uid": volume.uid, "resourceVersion": version, "finalizers": left}}

@@ -8,8 +8,19 @@ from typing import Any
 
 import pytest
 
-from kybern.api import resources
-from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES, PROVISIONED_BY, PROVISIONER
+from kybern.api import errors, resources
+from kybern.api.kinds.core.volumes import (
+    LOCAL_FINALIZER,
+    PERSISTENT_VOLUMES,
+    PROVISIONED_BY,
+    PROVISIONER,
+    VOLUME_IDENTITY,
+)
+from kybern.clock import SystemClock
+from kybern.formats.trash import Claim
+from node.volumes import identity
+from node.volumes.reclaimer import remove_directory
+from node.volumes.trash import Trash
 from tests.unit.node.agent.bench import NODE, Bench, scenario
 
 
@@ -69,3 +80,37 @@ def test_data_stays_while_a_pod_has_it_or_another_volume_names_it(tmp_path: Path
         assert data.exists()
 
     scenario(tmp_path / "node", steps)
+
+
+def test_a_removed_directory_is_not_reported_as_missing_when_its_finalizer_takes_two_attempts(
+    tmp_path, caplog, monkeypatch
+):
+    data = tmp_path / "pv_default_data"
+    identity.write(data, "one")
+    document = volume("pv", data)
+    document["metadata"]["annotations"][VOLUME_IDENTITY] = "one"
+
+    async def steps(node: Bench) -> None:
+        patch, conflicts = node.client.patch, [errors.modified("persistentvolumes", "", "pv")]
+
+        async def conflicting(resource, *arguments, **options):
+            if resource == PERSISTENT_VOLUMES and conflicts:
+                raise conflicts.pop()
+            return await patch(resource, *arguments, **options)
+
+        monkeypatch.setattr(node.client, "patch", conflicting)
+        await node.client.create(PERSISTENT_VOLUMES, document)
+        node.start()
+        await node.client.delete(PERSISTENT_VOLUMES, "pv")
+        await node.until(lambda: node.client.read(PERSISTENT_VOLUMES, "pv", "") is None)
+
+    scenario(tmp_path / "node", steps)
+    assert not data.exists()
+    assert "does not exist" not in caplog.text
+
+
+def test_a_directory_in_the_trash_is_not_reported_as_missing_by_the_next_agent(tmp_path):
+    data, trash = tmp_path / "pv_default_data", Trash(tmp_path, SystemClock())
+    identity.write(data, "one")
+    (data / "rows").touch()
+    assert [remove_directory(trash, data, "one", "c", Claim("default/data")) for _ in range(2)] == ["", ""]

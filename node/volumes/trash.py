@@ -88,7 +88,13 @@ class Trash:
         return entry
 
     async def discard_copy(
-        self, host: Host, folder: str, reason: Removal, copy_identity: str = "", claim: Claim | None = None
+        self,
+        host: Host,
+        folder: str,
+        reason: Removal,
+        copy_identity: str = "",
+        claim: Claim | None = None,
+        entry_name: str = "",
     ) -> Path | None:
         """As `discard`, for the folder of a replicated volume's copy, whose device is stopped."""
         if not reason.keeps_data:
@@ -97,7 +103,7 @@ class Trash:
             await host.run("rm", "-rf", "--one-file-system", folder)
             return None
         path = Path(folder)
-        entry, files = self._new_entry(path, copy_identity, reason, claim)
+        entry, files = self._new_entry(path, copy_identity, reason, claim, entry_name)
         try:
             await host.run("mkdir", "-p", "-m", "700", str(self._index), str(entry.parent), str(entry))
             for file, text in files.items():
@@ -111,18 +117,26 @@ class Trash:
         _log_kept(path, entry, reason)
         return entry
 
+    async def size_of_copy(self, host: Host, folder: str, entry_name: str) -> int:
+        """The bytes that `purge_copy` would free."""
+        path = Path(folder)
+        data = str(path.parent / FOLDER / entry_name / path.name / "data")
+        if (await host.run("test", "-e", data, check=False)).returncode:
+            return 0
+        return int((await host.run("stat", "--format=%s", data)).stdout)
+
     async def purge_copy(self, host: Host, folder: str, entry_name: str) -> None:
         """Delete an entry that `discard_copy` has made for a folder."""
-        # The name was read from a file, and must not lead out of the trash.
+        # The name must lead to one entry, and not to the whole trash or out of it.
         if entry_name.replace("-", "").isalnum():
             await host.run("rm", "-rf", "--one-file-system", str(Path(folder).parent / FOLDER / entry_name))
 
     def _new_entry(
-        self, path: Path, data_identity: str, reason: Removal, claim: Claim | None
+        self, path: Path, data_identity: str, reason: Removal, claim: Claim | None, name: str = ""
     ) -> tuple[Path, dict[Path, str]]:
         """The path of a new entry, and the files to write before the data moves there."""
         now, folder = self._clock.now(), path.parent / FOLDER
-        entry = folder / f"{now:%Y%m%d}-{secrets.token_hex(4)}"
+        entry = folder / (name or f"{now:%Y%m%d}-{secrets.token_hex(4)}")
         return entry, {
             self._index / hashlib.sha256(os.fsencode(folder)).hexdigest(): str(folder),
             entry / RECORD: msgspec.json.encode(Record(str(path), data_identity, reason, now, claim)).decode(),
@@ -131,6 +145,11 @@ class Trash:
     def folders(self) -> set[Path]:
         """The trash folders that this node has used. Blocks."""
         return indexed_folders(self._data_dir)
+
+
+def superseded_entry(volume_uid: str) -> str:
+    """The name of the entry for a volume's old copy. It is derived, so that no crash can lose track of the entry."""
+    return f"old-{hashlib.sha256(volume_uid.encode()).hexdigest()[:16]}"
 
 
 def is_copy(entry: Entry) -> bool:

@@ -21,6 +21,16 @@ class DamagedCopyError(OSError):
     """A copy's files can be read, but make no sense."""
 
 
+class NoRoomError(OSError):
+    """A copy does not fit on its disk, which lacks `missing` bytes."""
+
+    def __init__(self, needed: int, room: int) -> None:
+        usable = max(0, room)
+        text = f"its disk has room for {usable >> 20} MiB, with a tenth kept free, and {needed >> 20} MiB are needed"
+        super().__init__(errno.ENOSPC, text)
+        self.missing = needed - room
+
+
 class Memory(msgspec.Struct, frozen=True):
     """What a node remembers of a copy. It is written once the copy's other files are complete."""
 
@@ -32,8 +42,8 @@ class Memory(msgspec.Struct, frozen=True):
     volume: str = ""
     # The uids of the claims whose data the copy has held, the newest last.
     claims: tuple[str, ...] = ()
-    # The entries of the trash that hold earlier copies, and are deleted once this copy is up to date.
-    supersedes: tuple[str, ...] = ()
+    # The copy has been the only current copy, and no peer has caught up with it since.
+    alone: bool = False
 
 
 def metadata_size(size: int) -> int:
@@ -89,7 +99,7 @@ class CopyFiles:
             if error.errno != errno.ENOSPC:
                 raise
 
-    async def create(self, minor: int, size: int, volume_uid: str = "", supersedes: tuple[str, ...] = ()) -> Memory:
+    async def create(self, minor: int, size: int, volume_uid: str = "") -> Memory:
         """Make an empty copy. An earlier copy must have been discarded."""
         if await self.may_hold_data():
             raise FileExistsError(errno.EEXIST, f"{self.data} exists already")
@@ -101,7 +111,7 @@ class CopyFiles:
         await self._allocate(size, size)
         await run("drbdmeta", "--force", str(minor), "v08", self.metadata, "flex-external", "create-md")
         await run("sync", "--file-system", self.folder)
-        memory = Memory(secrets.token_hex(8), volume=volume_uid, supersedes=supersedes)
+        memory = Memory(secrets.token_hex(8), volume=volume_uid)
         await self.remember(memory)
         await self._host.write(self._creating, "")
         return memory
@@ -121,11 +131,8 @@ class CopyFiles:
             if more > free - reserve and self._make_room is not None:
                 await self._make_room(Path(self.folder), more + reserve)
                 free, reserve = await self._space()
-            if more > (room := max(0, free - reserve)):
-                text = (
-                    f"its disk has room for {room >> 20} MiB, with a tenth kept free, and {more >> 20} MiB are needed"
-                )
-                raise OSError(errno.ENOSPC, text)
+            if more > free - reserve:
+                raise NoRoomError(more, free - reserve)
             await self._host.run("fallocate", "--length", str(metadata_size(size)), self.metadata)
             await self._host.run("fallocate", "--length", str(size), self.data)
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from kybern.api.helpers import replication
-from kybern.api.helpers.replication import Replication
+from kybern.api.helpers.replication import Replication, Standing
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.formats.trash import Removal
 from node.volumes import identity
 from node.volumes.replicated.files import Memory
+from node.volumes.replicated.protocol import Copy, Disk, Link
 
 
 def _claim_uid(volume: StorageObject, record: Replication) -> str:
@@ -35,6 +36,21 @@ def with_claim(memory: Memory, volume: StorageObject, record: Replication) -> Me
     return replace(memory, volume=volume.uid, claims=claims, primary=memory.primary or record.primary)
 
 
+def is_alone(memory: Memory, record: Replication, node: str, copy: Copy | None) -> bool:
+    """Whether a copy may have writes that no other copy has. Only the kernel's word ends that."""
+    if copy is not None and copy.link is Link.CONNECTED and copy.peer_disk is Disk.UP_TO_DATE:
+        return False
+    return memory.alone or (node == record.primary and record.standing is Standing.STALE and not record.blank)
+
+
+def is_passed_over(memory: Memory | None, record: Replication, node: str) -> bool:
+    """Whether another copy has become the primary without this copy's last writes.
+
+    A failover never does that. A restored store or `kybern volume promote` does.
+    """
+    return memory is not None and memory.alone and record.primary not in ("", node)
+
+
 def was_last_primary(memory: Memory | None, record: Replication, node: str) -> bool:
     """Whether a copy has every write. The record of a deleted volume keeps its term, but names no primary."""
     return memory is not None and memory.primary == node and memory.term >= record.term
@@ -42,7 +58,9 @@ def was_last_primary(memory: Memory | None, record: Replication, node: str) -> b
 
 def removal_of(memory: Memory | None, volume: StorageObject, record: Replication, node: str) -> Removal:
     """Why a complete copy goes when its node is retired, or has to make a new copy."""
-    if memory is None or (memory.claims and memory.claims[-1] != _claim_uid(volume, record)):
+    if memory is None or is_passed_over(memory, record, node):
+        return Removal.UNKNOWN
+    if memory.claims and memory.claims[-1] != _claim_uid(volume, record):
         return Removal.UNKNOWN
     if memory.volume == volume.uid and not memory.claims:
         return Removal.UNUSED

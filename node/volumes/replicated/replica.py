@@ -37,10 +37,10 @@ from node.volumes.interface import Host
 from node.volumes.replicated import drbd, lineage, protocol
 from node.volumes.replicated.drbd import Device, Endpoints, Status
 from node.volumes.replicated.faults import CONNECT_TIMEOUT, Faults, Source, fault_of, is_current
-from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory
+from node.volumes.replicated.files import CopyFiles, DamagedCopyError, Memory, NoRoomError
 from node.volumes.replicated.protocol import Action, Copy, Disk, Facts, Link, Step
 from node.volumes.replicated.upkeep import Upkeep
-from node.volumes.trash import Trash, claim_to_keep
+from node.volumes.trash import Trash, claim_to_keep, superseded_entry
 from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
@@ -102,8 +102,9 @@ class Replica:
         self._upkeep = Upkeep(self._device, self._files, node.clock)
         self._trash = Trash(node.data_dir, node.clock)
         self._memory: Memory | None = None
-        # The entries of the trash that the next new copy supersedes.
-        self._superseded: tuple[str, ...] = ()
+        self._old_entry = superseded_entry(volume.uid)
+        # Whether that entry of the trash may hold an old copy, which goes once this copy is up to date.
+        self._supersedes = True
         self._owns_device = False
         # A stop takes several attempts while containers end. In between, the device must not be used again.
         self._stopping = False
@@ -243,6 +244,8 @@ class Replica:
         step = protocol.decide(record, name, self._copy, await self._facts(volume, record)) or self._repair(record)
         # A node that was retired and chosen again while it was cut off starts over like any new peer.
         is_new = name == record.peer and record.standing is Standing.STALE and name not in record.copies
+        # So does a node whose last writes a resynchronization would overwrite.
+        is_new = is_new or lineage.is_passed_over(self._memory, record, name)
         if status is not None and (self._stopping or is_new or (record.blank and self._is_foreign(record))):
             step = Step(action=Action.STOP)
         await self._remember(volume, record)
@@ -264,17 +267,21 @@ class Replica:
         if (before := self._memory) is None or not self._is_expected(record) or self._is_foreign(record):
             return
         memory = replace(before, term=record.term, primary=record.primary) if before.term < record.term else before
+        memory = replace(memory, alone=lineage.is_alone(memory, record, self._node.name, self._copy))
+        purges = False
         if self._copy is not None and self._copy.disk is Disk.UP_TO_DATE and self._node.name in record.copies:
-            memory = replace(lineage.with_claim(memory, volume, record), supersedes=())
-        if memory == before:
+            memory = lineage.with_claim(memory, volume, record)
+            purges = self._supersedes and bool(memory.claims)
+        if memory == before and not purges:
             return
-        self._memory = memory
+        self._memory, self._supersedes = memory, self._supersedes and not purges
         with contextlib.suppress(OSError):
             async with asyncio.timeout(_INSPECTION_INTERVAL):
                 if await self._is_in_place():
-                    await self._files.remember(memory)
-                    if not memory.supersedes:
-                        await self._purge(before.supersedes)
+                    if memory != before:
+                        await self._files.remember(memory)
+                    if purges:
+                        await self._purge_superseded()
 
     async def _is_in_place(self) -> bool:
         """Whether the folder still leads to the copy that runs: its disk may have been unmounted, or covered."""
@@ -341,6 +348,8 @@ class Replica:
 
     def _is_expected(self, record: Replication) -> bool:
         """Whether the files are those that the record means, and not older ones on a disk that was mounted since."""
+        if lineage.is_passed_over(self._memory, record, self._node.name):
+            return False
         return self._memory is not None and record.copies.get(self._node.name) in (None, self._memory.identity)
 
     def _is_foreign(self, record: Replication) -> bool:
@@ -470,9 +479,16 @@ class Replica:
 
     async def _replace_files(self, record: Replication, size: int) -> Memory:
         await self._discard(record)
-        memory = await self._files.create(record.minor, size, self.volume.uid, self._superseded)
-        self._superseded = ()
-        return memory
+        try:
+            return await self._files.create(record.minor, size, self.volume.uid)
+        except NoRoomError as error:
+            old_size = await self._trash.size_of_copy(self._node.host, record.folder, self._old_entry)
+            if record.blank or error.missing > old_size:
+                raise
+        # The primary works, or the record would keep the files. A current copy is worth more than the old copy.
+        log.warning("volume %s: the old copy is deleted, because the disk has no room for two", self.volume.name)
+        await self._purge_superseded()
+        return await self._files.create(record.minor, size, self.volume.uid)
 
     async def _discard(self, record: Replication) -> None:
         """Clear the copy's folder. The files decide how, because they may be newer than the record."""
@@ -491,18 +507,17 @@ class Replica:
             if keeper is not None and replication.of_volume(self.volume) is not None:
                 kept = claim_to_keep(self.volume, keeper.retention, secondary=secondary)
             reason = Removal.ERASED if kept is None else reason
-        entry = await self._trash.discard_copy(
-            self._node.host, record.folder, reason, memory.identity if memory else "", kept
+        entry_name = self._old_entry if reason is Removal.SUPERSEDED else ""
+        if entry_name:
+            # This copy has been up to date since any earlier copy was set aside.
+            await self._purge_superseded()
+        await self._trash.discard_copy(
+            self._node.host, record.folder, reason, memory.identity if memory else "", kept, entry_name
         )
-        self._memory = None
-        if memory is not None and memory.volume == self.volume.uid and reason is not Removal.UNKNOWN:
-            self._superseded += memory.supersedes
-        if entry is not None and reason is Removal.SUPERSEDED:
-            self._superseded += (entry.name,)
+        self._memory, self._supersedes = None, True
 
-    async def _purge(self, entries: tuple[str, ...]) -> None:
-        for entry in entries:
-            await self._trash.purge_copy(self._node.host, self.record.folder, entry)
+    async def _purge_superseded(self) -> None:
+        await self._trash.purge_copy(self._node.host, self.record.folder, self._old_entry)
 
     async def _kill(self) -> None:
         await self._node.surroundings.kill(self.record.folder)
@@ -522,7 +537,7 @@ class Replica:
         if record.primary or not record.keep_files:
             await self._discard(record)
             if replication.of_volume(volume) is not None and not record.blank:
-                await self._purge(self._superseded)
+                await self._purge_superseded()
             log.info("removed %s: this node no longer has a copy of volume %s", record.folder, volume.name)
         name = self._node.name
         copies = {node: identity for node, identity in record.copies.items() if node != name}

@@ -261,7 +261,7 @@ class FakeMachine:
         by_name = {device.name: minor for minor, device in self.devices.items()}
         minor = int(subject.rpartition(":")[2]) - 22300 if verb == "disconnect" else by_name.get(subject)
         minor = int(subject) if subject.isdecimal() else minor
-        if minor is None:
+        if minor is None or minor not in self.devices:
             return None
         device = self.devices[minor]
         if verb == "show":

@@ -77,3 +77,66 @@ async def test_copies_that_a_later_claim_has_used_outlast_the_deletion_of_the_ea
         await site.client.delete(PERSISTENT_VOLUME_CLAIMS, CLAIM.name, NAMESPACE)
         await site.until(lambda: not site.records)
         assert [machine.set_aside() for machine in site.machines.values()] == [["Unknown"]] * 2
+
+
+async def begin_rebuild(site):
+    """Have the peer start over, as a node does that was retired and is chosen again."""
+    await asyncio.sleep(5)
+    peer = site.record.peer
+    site.power_off(peer)
+    await site.until(lambda: not site.record.whole)
+    await site.store(replace(site.record, copies={site.record.primary: site.record.copies[site.record.primary]}))
+    site.power_on(peer)
+    return site.machines[peer]
+
+
+@virtual
+async def test_a_rebuild_needs_room_for_only_one_copy():
+    async with Site(nodes=2).working() as site:
+        peer = await begin_rebuild(site)
+        peer.free = 3 * GIB // 2
+        await site.until(site.is_whole, within=30)
+        assert not peer.set_aside()
+
+
+@virtual
+async def test_a_crash_during_a_rebuild_leaves_nothing_in_the_trash():
+    async with Site(nodes=2).working() as site:
+        peer = await begin_rebuild(site)
+        # The old copy stays, because its room would not be enough.
+        peer.free = GIB
+        await asyncio.sleep(5)
+        assert peer.set_aside() == ["Superseded"]
+        site.power_off(peer.name)
+        peer.free = 10 * GIB
+        site.power_on(peer.name)
+        await site.until(lambda: site.is_whole() and not peer.set_aside(), within=30)
+
+
+@pytest.mark.parametrize("returns_as", ["peer", "retired"])
+@virtual
+async def test_a_copy_that_has_written_alone_is_set_aside_if_a_restored_record_passes_it_over(returns_as):
+    async with Site(rebuildAfter="20s").working() as site:
+        newer, older = site.machines[site.record.primary], site.machines[site.record.peer]
+        site.power_off(older.name)
+        await asyncio.sleep(5)
+        site.power_off(newer.name)
+        older.sides[site.record.folder] = older.sides[site.record.folder]._replace(complete=True)
+        await site.store(site.record.swapped(replication.Standing.STALE))
+        site.power_on(older.name)
+        await site.until(older.mounted if returns_as == "peer" else site.is_whole)
+        site.power_on(newer.name)
+        await site.until(lambda: site.is_whole() and not site.record.retired)
+        assert newer.set_aside() == ["Unknown"]
+
+
+@virtual
+async def test_a_primary_whose_peer_has_caught_up_keeps_its_copy_through_a_failover():
+    async with Site(nodes=2).working() as site:
+        copies = site.record.copies
+        for name in (site.record.peer, site.record.primary):
+            site.power_off(name)
+            await asyncio.sleep(15)
+            site.power_on(name)
+            await site.until(site.is_whole)
+        assert (site.record.term, site.record.copies) == (1, copies)

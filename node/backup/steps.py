@@ -25,7 +25,7 @@ from node.backup.trash_steps import TrashSteps
 from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes.fs.confinement import Confinement, confined
 from node.volumes.fs.prober import PROBE_TIMEOUT, PathProber
-from node.volumes.identity import confirm, is_confirmed
+from node.volumes.identity import confirm, confirmation_of
 from node.volumes.interface import VolumeError, run_in_thread
 from node.volumes.placement import read_uses
 from node.volumes.trash import Trash
@@ -92,7 +92,7 @@ class VolumeSteps:
             return pb.VolumeResponse(
                 has_files=directories.has_files(path),
                 missing=missing,
-                confirmed=is_confirmed(path),
+                confirmed=confirmation_of(path),
                 unmounted=directories.is_unmounted(path),
                 in_use=self._in_use(path),
                 has_digests=True,

@@ -62,7 +62,7 @@ def checks_of(
     # Simulated nodes share one host.
     if not isinstance(config.runtime, FakeRuntime):
         disks = DiskCheck(agent)
-        directories = StrayDirectoryCheck(volumes.sources.client, config.name, volumes.placement, root)
+        directories = StrayDirectoryCheck(volumes.sources.client, config.name, volumes.placement, root, replicator)
         checks += [
             Check("disk writes", disks.look, 10),
             # Removing unused images may be enough.

@@ -23,6 +23,7 @@ from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
 from node.volumes.placement import Placement
+from node.volumes.replicated.replicator import Replicator
 
 # The name of a volume's directory consists of the volume, the namespace and the claim.
 _DIRECTORY = "pvc-*_*_*"
@@ -31,7 +32,10 @@ _DIRECTORY = "pvc-*_*_*"
 class StrayDirectoryCheck:
     """Finds directories that no volume names, in `root` and wherever this agent has seen a volume of its node."""
 
-    def __init__(self, client: Client, node: str, placement: Placement, root: Path) -> None:
+    def __init__(
+        self, client: Client, node: str, placement: Placement, root: Path, replicator: Replicator | None = None
+    ) -> None:
+        self._replicator = replicator
         self._client = client
         self._node = node
         self._placement = placement
@@ -47,6 +51,11 @@ class StrayDirectoryCheck:
         return self._findings
 
     async def _strays(self) -> list[Path]:
+        if (replicator := self._replicator) is not None:
+            # No volume's path leads into the file system of a conversion that was called off.
+            for volume, record in replicator.records():
+                if replicator.is_usable(volume):
+                    self._present.setdefault(Path(record.mount_point), [])
         # The disk is read first, so that a volume that is created meanwhile is in the list.
         for folder in self._present:
             with suppress(OSError, VolumeError):

@@ -37,6 +37,8 @@ class _Marker(msgspec.Struct):
     directory_inode: int | None
     # The marker's own. If that has changed, the marker is a copy, and so is the directory next to it.
     marker_inode: int
+    # Whether the agent that wrote the marker also marks the targets of transfers as unconfirmed.
+    marks_targets: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +128,7 @@ def write(path: Path, identity: str) -> None:
         inode = path.stat().st_ino
     atomic_file.sync_directory(path)
     with atomic_file.replacing(marker_of(path)) as file:
-        file.write(msgspec.json.encode(_Marker(identity, inode, os.fstat(file.fileno()).st_ino)))
+        file.write(msgspec.json.encode(_Marker(identity, inode, os.fstat(file.fileno()).st_ino, marks_targets=True)))
 
 
 def marker_of(path: Path) -> Path:
@@ -152,6 +154,16 @@ def mark_unconfirmed(path: Path) -> None:
 def is_confirmed(path: Path) -> bool:
     """Whether a directory is or was its volume's own, so that pods may have written to it."""
     return not _unconfirmed_mark(path).exists()
+
+
+def confirmation_of(path: Path) -> bool | None:
+    """As `is_confirmed`; None if the directory may be a target that an older agent has filled without a mark."""
+    if not is_confirmed(path):
+        return False
+    marker, _ = _read_marker(path)
+    if marker is not None and path.is_dir() and (marker.marks_targets or claims_of(path, marker.identity)):
+        return True
+    return None
 
 
 def confirm(path: Path) -> None:

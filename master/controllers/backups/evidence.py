@@ -23,7 +23,7 @@ class Seen(Enum):
     UNCONFIRMED = auto()
     # The directory is or was a volume's own.
     CONFIRMED = auto()
-    # The directory is there, and the agent is too old to say more.
+    # The directory is there, and its agent, or the agent that has filled it, is too old to say more.
     PRESENT = auto()
 
     @property
@@ -64,15 +64,18 @@ def ending_of(targets: Collection[Seen], *, sources_exist: bool, deletes_sources
         return Ending.WAIT if Seen.NO_ANSWER in targets and not has_failed else Ending.CALL_OFF
     if not sources_exist or all(target.exists for target in targets):
         return Ending.COMPLETE
-    # A target that was filled before its agent's upgrade looks confirmed, although the others were never filled.
+    # A group with a missing target stays with its sources, which are all there.
     return Ending.WAIT if Seen.NO_ANSWER in targets else Ending.CALL_OFF
 
 
-def disposal_of_source(target: Seen) -> Disposal:
-    """What becomes of the source of a transfer that has taken effect."""
+def disposal_of_source(target: Seen, *, restored: bool) -> Disposal:
+    """What becomes of the source of a transfer that has taken effect.
+
+    `restored` says that the store was restored since. An older snapshot may have given the source to pods meanwhile.
+    """
     if target is Seen.NO_ANSWER:
         return Disposal.WAIT
-    return Disposal.DELETE if target.exists else Disposal.SET_ASIDE
+    return Disposal.DELETE if target.exists and not restored else Disposal.SET_ASIDE
 
 
 def disposal_of_target(target: Seen, source: Seen | None) -> Disposal:

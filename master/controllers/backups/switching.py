@@ -48,6 +48,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import evidence, planning
 from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
+from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.evidence import Disposal, Ending, Seen
 from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of, source_on
 from master.controllers.storage.replicated.volumes import ANYWHERE
@@ -136,7 +137,7 @@ class Switching:
             def change(volume: Item, transfer: Transfer = transfer, decides: bool = index == 0) -> Document:
                 if transfer_in(volume) != transfer or volume.deleting:
                     raise BackupError(f"volume {volume.name} was changed meanwhile")
-                ready = replace(transfer, obsolete=obsolete[volume.name])
+                ready = replace(transfer, obsolete=obsolete[volume.name], revision=volume.metadata.resource_version)
                 return (
                     self._switch(volume, ready) if decides else {"metadata": {"annotations": {TRANSFER: encode(ready)}}}
                 )
@@ -314,7 +315,8 @@ class Switching:
         if directory is None:
             return target is not Seen.NO_ANSWER
         if is_switched(volume):
-            disposal = evidence.disposal_of_source(target)
+            restored = await has_epoch_changed(self._client, [transfer.revision])
+            disposal = evidence.disposal_of_source(target, restored=restored)
         else:
             source = await self._look_at_source(volume)
             if _record_of(volume, directory) is not None and replication.of_volume(volume) is None:

@@ -109,6 +109,8 @@ class Transfer(Record, frozen=True):
     target: Directory
     # What is removed once it has taken effect.
     obsolete: Directory | None = None
+    # The volume's resourceVersion when `obsolete` was chosen; empty if an older master has chosen it.
+    revision: str = ""
     # Whether all that is left is to remove a directory.
     ended: bool = False
     # The volumes that change together, in order, each with the identity of its target.

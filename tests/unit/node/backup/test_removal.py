@@ -1,10 +1,16 @@
 """A node removes a transfer's directory only if it has the identity that the master names."""
 
+import json
+
 import pytest
 
 from kybern.clock import SystemClock
 from kybern.formats.trash import Removal
+from kybern.pb.v1 import node_agent_pb2 as pb
+from master.controllers.backups.evidence import Ending, ending_of, seen_in
 from node.backup import directories
+from node.backup.steps import VolumeSteps
+from node.runtime.fake.runtime import FakeRuntime
 from node.volumes import identity
 from node.volumes.trash import Trash
 
@@ -19,3 +25,17 @@ def test_only_the_expected_directory_is_removed(tmp_path, actual, expected, kept
     directories.remove(Trash(tmp_path, SystemClock()), path, expected, Removal.SURPLUS)
     assert (path / "rows").exists() is kept
     assert any(tmp_path.iterdir()) is kept
+
+
+async def test_a_target_that_was_filled_before_the_agents_upgrade_does_not_complete_its_transfer(tmp_path):
+    path = tmp_path / "data"
+    identity.write(path, "a")
+    marker = json.loads(identity.marker_of(path).read_text())
+    old_marker = {key: marker[key] for key in ("identity", "directory_inode", "marker_inode")}
+    identity.marker_of(path).write_text(json.dumps(old_marker))
+    request = pb.VolumeRequest(
+        step=pb.VolumeRequest.INSPECT, directory=pb.VolumeDirectory(path=str(path), identity="a")
+    )
+    target = seen_in(await VolumeSteps(tmp_path, FakeRuntime(SystemClock())).run(request))
+    assert target.exists
+    assert ending_of([target], sources_exist=True, deletes_sources=True) is Ending.CALL_OFF

@@ -164,3 +164,14 @@ async def test_the_target_is_set_aside_if_the_source_is_gone():
 )
 def test_a_target_is_deleted_only_if_its_node_says_that_it_is_unconfirmed(answer, disposal):
     assert disposal_of_target(seen_in(answer), Seen.CONFIRMED) is disposal
+
+
+@virtual
+async def test_a_source_that_was_used_between_two_restores_of_the_store_is_set_aside():
+    async with Rig().database() as rig:
+        before = rig.volume(), rig.claim()
+        switched = await snapshot_during(rig, Step.REMOVE, "move", node=rig.other_node())
+        await restore_store(rig, before)
+        rig.write("newest")
+        await restore_store(rig, switched)
+        assert rig.trash == ["newest"]

@@ -1,0 +1,65 @@
+"""Checks that every file which must survive is on a disk, and is in use or named by a finding. Backups do not count."""
+
+from kybern.api.helpers.volume_binding import path_in
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.explain.kinds import replication
+from kybern.findings import Ref
+from kybern.formats.trash import FOLDER, entries_in
+from tests.property.master.volumes.cluster import node_of, record_of
+from tests.property.master.volumes.edges import names_in
+
+# These findings ask a person to choose between the copies of a volume.
+_CHOICES = ("VolumeDisputed", "VolumeUnavailable")
+
+
+def check_existence(rig):
+    """This holds at every moment."""
+    lost = rig.history.owed()
+    for machine in rig.machines.values():
+        for directory, _ in machine.directories():
+            lost.difference_update(names_in(directory))
+    assert not lost, f"no disk has {', '.join(sorted(lost))} any more"
+    assert not rig.history.violations, rig.history.violations[0]
+
+
+def unused(rig):
+    """The files that no claim's volume and no running container has."""
+    files = rig.history.owed()
+    claims = {claim["metadata"]["uid"] for claim in rig.client.all(PERSISTENT_VOLUME_CLAIMS)}
+    for volume in rig.client.all(PERSISTENT_VOLUMES):
+        if volume["spec"]["claimRef"].get("uid") in claims and (machine := rig.machines.get(node_of(volume))):
+            files.difference_update(names_in(machine.path(path_in(volume["spec"]))))
+    for machine in rig.machines.values():
+        for mounts in machine.containers.values():
+            files.difference_update(*map(names_in, mounts.values()))
+    return files
+
+
+async def hidden(rig):
+    """By file that is neither in use nor named by a finding, where it is. All agents must run."""
+    files, places = unused(rig), {}
+    for name, machine in rig.machines.items():
+        causes = " ".join(finding.cause for finding in await rig.live_agents[name].findings()) if files else ""
+        for directory, copy in machine.directories():
+            if _is_named(directory, causes) or (copy and (_is_named(copy, causes) or _is_offered(rig, machine, copy))):
+                files.difference_update(names_in(directory))
+            places |= dict.fromkeys(names_in(directory), str(directory))
+    return {name: places.get(name) for name in sorted(files)}
+
+
+def _is_named(path, causes):
+    shown = str(path).replace("_replicated/data/", "_replicated/")
+    if (trash := path.parents[1]).name != FOLDER:
+        return f"{shown}," in causes or f"{shown}." in causes
+    # The finding names the first entry, and the folders of the others.
+    is_set_aside = any(entry.data == path and not entry.is_deleted for entry in entries_in(trash))
+    return is_set_aside and (f": {path.name}." in causes or shown.rsplit("/", 2)[0] in causes)
+
+
+def _is_offered(rig, machine, copy):
+    return any(
+        finding.reason in _CHOICES
+        for record in filter(None, map(record_of, rig.client.all(PERSISTENT_VOLUMES)))
+        if machine.path(record.folder) == copy and machine.name in record.nodes
+        for finding in replication.findings(record, Ref("PersistentVolume", copy.name), rig.live_agents)
+    )

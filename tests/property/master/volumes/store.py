@@ -1,0 +1,103 @@
+"""The API in memory with all of its earlier states, and a node's connection to it."""
+
+import asyncio
+import dataclasses
+from collections import defaultdict
+
+import msgspec
+
+from kybern.api import errors, resources
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.client.fake import FakeClient, _Selection
+from kybern.client.interface import EventType, ListResult, WatchEvent
+from kybern.config.models import Cluster
+from tests.property.master.volumes import edges
+
+VOLUMES_DIR = Cluster().volumes_dir
+_EPOCH_JUMP = 10**9
+
+
+class Store(FakeClient):
+    """Calls `on_change` with each change. It drops events, on which no decision rests."""
+
+    def __init__(self, clock, on_change):
+        super().__init__(clock)
+        self._on_change = on_change
+        self._queues = defaultdict(list)
+        # The objects after each write, including the writes of histories that a restore has abandoned.
+        self.states = []
+        # The indices of the states in which a volume has changed.
+        self.storage_states = []
+
+    def restore(self, objects):
+        """Begin a new epoch with these objects, which get new revisions."""
+        self.revision += _EPOCH_JUMP
+        self._objects = {}
+        for key, document in objects.items():
+            self.revision += 1
+            metadata = {**document["metadata"], "resourceVersion": str(self.revision)}
+            self._objects[key] = {**document, "metadata": metadata}
+        self.compact()
+        for queues in self._queues.values():
+            for queue in queues:
+                queue.put_nowait(None)
+
+    async def watch(self, resource, namespace="", *, labels="", fields="", since):
+        """Unlike that of `FakeClient`, this watch is not woken by the changes of other resources."""
+        if since >= self._compacted:
+            selection, queue = _Selection(resource, namespace, labels, fields), asyncio.Queue[object]()
+            for change in self._history[since - self._compacted - 1 if since > self._compacted else 0 :]:
+                if change.revision > since and change.resource == resource:
+                    queue.put_nowait(change)
+            self._queues[resource.plural].append(queue)
+            try:
+                yield [WatchEvent(EventType.BOOKMARK, b"", since)]
+                while (change := await queue.get()) is not None:
+                    yield [selection.event(change)]
+            finally:
+                self._queues[resource.plural].remove(queue)
+        raise errors.expired("the store was restored")
+
+    async def _enter(self, verb):
+        await edges.system_call()
+
+    def _store(self, resource, key, new, old):
+        return new if resource is resources.EVENTS else super()._store(resource, key, new, old)
+
+    def _publish(self, change):
+        self._history.append(change)
+        if change.resource is PERSISTENT_VOLUMES:
+            self.storage_states.append(len(self.states))
+        self.states.append(self._objects.copy())
+        self._on_change(change)
+        for queue in self._queues[change.resource.plural]:
+            queue.put_nowait(change)
+
+
+class NodeClient:
+    """All machines share one file system here, so each sees its own folder wherever the API has `VOLUMES_DIR`."""
+
+    def __init__(self, store, folder):
+        self._store = store
+        self._in_api = VOLUMES_DIR.encode()
+        self._on_disk = bytes(folder)
+        self.create = store.create
+        self.delete = store.delete
+
+    def _received(self, data):
+        return data.replace(self._in_api, self._on_disk)
+
+    async def get(self, *arguments):
+        return self._received(await self._store.get(*arguments))
+
+    async def list(self, *arguments, **options):
+        listed = await self._store.list(*arguments, **options)
+        return ListResult([self._received(item) for item in listed.items], listed.revision)
+
+    async def watch(self, *arguments, **options):
+        async for events in self._store.watch(*arguments, **options):
+            yield [dataclasses.replace(event, object=self._received(event.object)) for event in events]
+
+    async def patch(self, resource, name, patch, *arguments, **options):
+        sent = msgspec.json.decode(msgspec.json.encode(patch).replace(self._on_disk, self._in_api))
+        return self._received(await self._store.patch(resource, name, sent, *arguments, **options))

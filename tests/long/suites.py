@@ -86,6 +86,13 @@ SUITES = (
         root=False,
     ),
     Suite(
+        "volumes",
+        "the data of claims through transfers, replication, crashes and restores of the store, on virtual time",
+        full="PYTHONHASHSEED=1 python -m tests.property.master.volumes 0 9999",
+        smallest="PYTHONHASHSEED=1 python -m tests.property.master.volumes 0 2",
+        root=False,
+    ),
+    Suite(
         "requests",
         "random requests from the OpenAPI document",
         full="KYBERN_REQUESTS=20000 pytest tests/integration/rest/test_any_request.py",

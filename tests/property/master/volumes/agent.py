@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import shutil
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -54,7 +54,7 @@ class Agent(Around):
         self._rig = rig
         self._machine = machine
         self.process = Process(rig.history.count_call)
-        self.client: Any = NodeClient(rig.client, machine.volumes_dir)
+        self.client = cast("Any", NodeClient(rig.client, machine.volumes_dir))
         name, client, clock, data_dir = machine.name, self.client, rig.clock, machine.data_dir
         sources: Any = self
         settings = LiveSettings(Cluster(volumes_dir=str(machine.volumes_dir), volume_trash_ttl=_TRASH_TTL))
@@ -63,7 +63,7 @@ class Agent(Around):
         self._placement = Placement(name, data_dir, sources, clock, blocking)
         self._volumes = PersistentVolumes(self._read, _UNUSED, blocking, _UNUSED, self._placement)
         self._volumes.replicator = self.replicator
-        self._steps: Any = VolumeSteps(data_dir, _UNUSED, keeper=self.keeper)
+        self._steps = cast("Any", VolumeSteps(data_dir, _UNUSED, keeper=self.keeper))
         self._steps._restic = lambda request: FakeRestic(rig, request)
         self._steps._imports = FakeTar()
         self._pods = Informer(rig.client, kinds.PODS, fields=f"spec.nodeName={name}")

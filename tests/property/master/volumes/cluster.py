@@ -125,7 +125,7 @@ class DiskRig(Rig):
         await asyncio.sleep(0.05)
         if request.step not in (Step.INSPECT, Step.DIGEST):
             self.history.tell(f"    {name} is asked to {Step.Step.Name(request.step)} {request.directory.path}")
-        answer = StatusError(502, Reason.INTERNAL, "its agent does not answer")
+        answer: object = StatusError(502, Reason.INTERNAL, "its agent does not answer")
         if (agent := self.live_agents.get(name)) is not None:
             call = agent.process.start(agent.step(copy.deepcopy(request)))
             try:

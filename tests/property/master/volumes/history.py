@@ -11,7 +11,7 @@ _LOGGED = {
     "its time in the trash is over": "trash: expired",
     "its disk is short of room": "trash: purged for room",
     "an administrator has asked for it": "trash: purged by hand",
-    "(Deleted)": "trash: deleted claim kept",
+    "(Deleted)": "trash: kept as Deleted",
     "(Unknown)": "trash: set aside as Unknown",
     "(Unverified)": "trash: set aside as Unverified",
     "(Superseded)": "trash: set aside as Superseded",

@@ -37,7 +37,7 @@ def unused(rig):
 
 async def hidden(rig):
     """By file that is neither in use nor named by a finding, where it is. All agents must run."""
-    files, places = unused(rig), {}
+    files, places = unused(rig), dict[str, str]()
     for name, machine in rig.machines.items():
         causes = " ".join(finding.cause for finding in await rig.live_agents[name].findings()) if files else ""
         for directory, copy in machine.directories():

@@ -70,7 +70,7 @@ class Machine(FakeMachine):
         if not super()._change(minor, change):
             return False
         self.wake()
-        if other is not None:
+        if isinstance(other, Machine):
             other.wake()
             self._replicate(minor, other, was_behind=was_behind)
         return True

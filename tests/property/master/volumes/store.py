@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 from collections import defaultdict
+from typing import Any
 
 import msgspec
 
@@ -45,7 +46,7 @@ class Store(FakeClient):
     async def watch(self, resource, namespace="", *, labels="", fields="", since):
         """Unlike that of `FakeClient`, this watch is not woken by the changes of other resources."""
         if since >= self._compacted:
-            selection, queue = _Selection(resource, namespace, labels, fields), asyncio.Queue[object]()
+            selection, queue = _Selection(resource, namespace, labels, fields), asyncio.Queue[Any]()
             for change in self._history[since - self._compacted - 1 if since > self._compacted else 0 :]:
                 if change.revision > since and change.resource == resource:
                     queue.put_nowait(change)

@@ -10,7 +10,7 @@ from pathlib import Path
 from kybern import atomic_file
 from kybern.api.helpers.replication import is_replicated
 from kybern.backups.errors import BackupError
-from kybern.formats.trash import Removal
+from kybern.formats.trash import Claim, Removal
 from node.backup.contents import measure
 from node.volumes import identity
 from node.volumes.fs import tree
@@ -79,14 +79,14 @@ def is_unmounted(path: Path) -> bool:
     return is_replicated(path) and not path.parent.is_dir()
 
 
-def remove(trash: Trash, path: Path, expected: str, reason: Removal) -> None:
+def remove(trash: Trash, path: Path, expected: str, reason: Removal, claim: Claim | None = None) -> None:
     """Remove what a restore has left, and the directory itself if it has this identity."""
     if is_unmounted(path):
         raise OSError(errno.ENODEV, "its replicated volume is not mounted here", str(path))
     if not path.is_symlink():
         actual = identity.read(path).identity
         if expected and actual == expected:
-            trash.discard(path, reason)
+            trash.discard(path, reason, claim)
         elif not actual and staging_of(path).is_dir():
             # The restore died before it could give the directory its identity.
             trash.discard(path, Removal.UNUSED)

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 
 from kybern import command
+from kybern.api.helpers.replication import is_replicated
 from kybern.backups import legacy
 from kybern.backups.errors import BackupError, to_status
 from kybern.backups.marks import PARTIAL
@@ -15,7 +16,7 @@ from kybern.backups.restic import Restic
 from kybern.backups.steps import RepositorySteps
 from kybern.clock import SystemClock
 from kybern.config.rules.volume_backup import is_directory
-from kybern.formats.trash import Removal
+from kybern.formats.trash import Claim, Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, contents, directories
@@ -174,10 +175,20 @@ class VolumeSteps:
             raise
 
     async def _remove(self, request: pb.VolumeRequest) -> None:
-        if (await self._inspect(request)).in_use:
+        if (state := await self._inspect(request)).in_use:
             raise BackupError(f"a pod still uses {request.directory.path}")
-        reason = Removal.SURPLUS if request.step == pb.VolumeRequest.REMOVE else Removal.UNVERIFIED
-        await run_in_thread(lambda: directories.remove(self._trash, _path(request), request.directory.identity, reason))
+        path, reason, claim = _path(request), Removal.UNVERIFIED, None
+        if request.step == pb.VolumeRequest.REMOVE:
+            claim = self._claim_to_keep(path, request.overwritten) if state.has_files else None
+            reason = Removal.SURPLUS if claim is None else Removal.DELETED
+        await run_in_thread(lambda: directories.remove(self._trash, path, request.directory.identity, reason, claim))
+
+    def _claim_to_keep(self, path: Path, entry: pb.TrashEntry) -> Claim | None:
+        """What to record of files that a user has overwritten; None if they are erased at once."""
+        # In a replicated file system they would take the claim's own room, and the keeper does not purge there.
+        if not entry.claim or self._keeper is None or not self._keeper.retention or is_replicated(path):
+            return None
+        return Claim(entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name)
 
 
 @contextlib.asynccontextmanager

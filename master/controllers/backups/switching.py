@@ -29,7 +29,7 @@ from kybern.api.helpers.backups.volume_transfers import (
     Transfer,
     transfer_of,
 )
-from kybern.api.helpers.volume_binding import host_path_of
+from kybern.api.helpers.volume_binding import claim_key, host_path_of
 from kybern.api.kinds.core.volumes import (
     ACCEPT_DATA_LOSS,
     LOCAL_FINALIZER,
@@ -340,7 +340,7 @@ class Switching:
             self._events.record(volume, LEFTOVER_EVENT, text, type=WARNING)
         elif node.ready:
             step = pb.VolumeRequest.REMOVE if disposal is Disposal.DELETE else pb.VolumeRequest.SET_ASIDE
-            request = pb.VolumeRequest(step=step, directory=message_of(directory))
+            request = pb.VolumeRequest(step=step, directory=message_of(directory), overwritten=_overwritten(volume))
             try:
                 async with asyncio.timeout(_REMOVE_TIMEOUT):
                     await ask_node(self._ask, node, request)
@@ -368,6 +368,18 @@ def undecided(transfer: Transfer) -> str:
 def _record_of(volume: Item, directory: Directory) -> replication.Replication | None:
     """The record of the replicated file system that a directory is in."""
     return replication.in_force(volume.metadata.annotations, {"local": {"path": directory.path}})
+
+
+def _overwritten(volume: Item) -> pb.TrashEntry | None:
+    """What the trash notes of a volume's old files; None unless a restore or import has replaced them."""
+    if (transfer := transfer_in(volume)) is None or not transfer.overwrites or not is_switched(volume):
+        return None
+    return pb.TrashEntry(
+        claim=claim_key(volume),
+        storage=str((volume.spec.get("capacity") or {}).get("storage", "")),
+        storage_class=volume.spec.get("storageClassName", ""),
+        access_modes=volume.spec.get("accessModes"),
+    )
 
 
 def _leftover(volume: Item, transfer: Transfer) -> Directory | None:

@@ -359,7 +359,8 @@ class Transfers:
             parent = part.record.mount_point if part.record is not None else PurePosixPath(path).parent
             new_path = str(parent / f"{folder}_{volumes[name][:8]}")
             target = Directory(part.node.name, new_path, volumes[name])
-            part.transfer = Transfer(part.request.id, target, volumes=volumes, new_for=claim.uid if document else "")
+            new_for, overwrites = claim.uid if document else "", part.request.action in ("restore", "import")
+            part.transfer = Transfer(part.request.id, target, volumes=volumes, new_for=new_for, overwrites=overwrites)
             hold = f"it is being {verb} {'to' if verb == 'moved' else 'on'} node {part.node.name}"
             if document is not None:
                 document["metadata"]["annotations"] |= {TRANSFER: encode(part.transfer), VOLUME_HOLD: hold}

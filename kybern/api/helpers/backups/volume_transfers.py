@@ -117,6 +117,8 @@ class Transfer(Record, frozen=True):
     volumes: dict[str, str] = {}
     # The uid of the claim that the volume was created for. It is bound once it has the data, or else deleted.
     new_for: str = ""
+    # Whether the target has other files than `obsolete`, which therefore goes to the trash.
+    overwrites: bool = False
 
 
 def request_of(annotations: Mapping[str, str]) -> Request | None:

@@ -5,7 +5,9 @@ import json
 import pytest
 
 from kybern.clock import SystemClock
-from kybern.formats.trash import Removal
+from kybern.config.live import LiveSettings
+from kybern.config.models import Cluster
+from kybern.formats.trash import FOLDER, Removal, entries_in
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.evidence import Ending, ending_of, seen_in
 from node.backup import directories
@@ -13,6 +15,7 @@ from node.backup.steps import VolumeSteps
 from node.runtime.fake.runtime import FakeRuntime
 from node.volumes import identity
 from node.volumes.trash import Trash
+from node.volumes.trash_keeper import TrashKeeper
 
 
 @pytest.mark.parametrize(("actual", "expected", "kept"), [("a", "a", False), ("a", "b", True), ("", "", True)])
@@ -39,3 +42,26 @@ async def test_a_target_that_was_filled_before_the_agents_upgrade_does_not_compl
     target = seen_in(await VolumeSteps(tmp_path, FakeRuntime(SystemClock())).run(request))
     assert target.exists
     assert ending_of([target], sources_exist=True, deletes_sources=True) is Ending.CALL_OFF
+
+
+@pytest.mark.parametrize(
+    ("folder", "claim", "ttl", "kept"),
+    [
+        ("local", "a/b", 60, True),
+        ("local", "a/b", 0, False),
+        ("local", "", 60, False),
+        ("v_replicated/files", "a/b", 60, False),
+    ],
+)
+async def test_overwritten_files_stay_in_the_trash_like_a_deleted_claim(tmp_path, folder, claim, ttl, kept):
+    path, clock = tmp_path / folder / "data", SystemClock()
+    identity.write(path, "a")
+    (path / "rows").touch()
+    keeper = TrashKeeper(tmp_path, LiveSettings(Cluster(volume_trash_ttl=ttl)), {}, clock)
+    directory = pb.VolumeDirectory(path=str(path), identity="a")
+    request = pb.VolumeRequest(
+        step=pb.VolumeRequest.REMOVE, directory=directory, overwritten=pb.TrashEntry(claim=claim)
+    )
+    await VolumeSteps(tmp_path, FakeRuntime(clock), keeper=keeper).run(request)
+    assert not path.exists()
+    assert [entry.is_deleted for entry in entries_in(path.parent / FOLDER)] == [True] * kept

@@ -12,9 +12,10 @@ from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, Gr
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUME_IDENTITY
 from tests.unit.master.cluster import NAMESPACE
-from tests.unit.master.controllers.backups.rig import CLAIM, Step
+from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
 from tests.unit.master.controllers.backups.test_controller import rig, untouched, with_database  # noqa: F401
 from tests.unit.master.controllers.storage.test_persistent_volumes import claim, user, volume
+from tests.virtual_time import virtual
 
 # ruff: noqa: F811
 
@@ -216,3 +217,12 @@ async def test_a_restore_keeps_the_old_directory_if_another_volume_names_it(rig,
     assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"
     assert rig.path() != old
     assert (old in rig.disks[node]) == kept
+
+
+@virtual
+async def test_overwritten_files_are_sent_to_the_trash_and_the_source_of_a_move_is_not():
+    async with Rig().database() as rig:
+        await rig.run("move", node=rig.other_node())
+        await rig.run("restore", overwrite=True)
+        entries = [request.overwritten for request in rig.steps(Step.REMOVE)]
+        assert [(entry.claim, entry.storage) for entry in entries] == [("", ""), ("default/data-db-0", "1Gi")]

@@ -205,7 +205,7 @@ def check_files(cert: Path, key: Path, ca: Path, now: datetime) -> Identity:
     pair = load_key_pair(cert, key)
     # There are two during a CA rotation.
     cas = load_certificates(ca)
-    issuers = [certificate for certificate in cas if _is_issued_by(certificate, pair.cert)]
+    issuers = [certificate for certificate in cas if is_issued_by(certificate, pair.cert)]
     if not issuers:
         raise StartupError(f"the certificate {cert} was not issued by the CA in {ca}")
     for name, certificate in ((cert, pair.cert), (ca, issuers[0])):
@@ -275,7 +275,8 @@ def utc_now() -> datetime:
     return datetime.now(UTC)
 
 
-def _is_issued_by(ca: x509.Certificate, cert: x509.Certificate) -> bool:
+def is_issued_by(ca: x509.Certificate, cert: x509.Certificate) -> bool:
+    """Whether a CA has signed a certificate."""
     try:
         cert.verify_directly_issued_by(ca)
     except Exception:  # the library raises what its backend does, and each means no

@@ -40,7 +40,7 @@ Stamp = tuple[tuple[int, int, int] | None, ...]
 
 def stamp(tls: Tls) -> Stamp:
     """A value that changes when any of the files is replaced; cheap enough for every connection."""
-    return tuple(_file_stamp(path) for path in (tls.cert, tls.key, tls.ca))
+    return tuple(file_stamp(path) for path in (tls.cert, tls.key, tls.ca))
 
 
 class CertificateReloader(Generic[T]):
@@ -218,7 +218,8 @@ def _expiry_and_warning_time(certificate: x509.Certificate) -> tuple[datetime, d
     return expiry, expiry - min(_EXPIRY_WARNING_PERIOD, (expiry - certificate.not_valid_before_utc) / 3)
 
 
-def _file_stamp(path: Path) -> tuple[int, int, int] | None:
+def file_stamp(path: Path) -> tuple[int, int, int] | None:
+    """A value that changes when the file is written; None for a missing file."""
     try:
         status = path.stat()
     except OSError:

@@ -24,6 +24,8 @@ Files = dict[str, bytes]
 
 ADMIN_USER = "kubernetes-admin"
 KUBECONFIG_FILE = "admin.kubeconfig"
+STORE_CA_FILE = "pki/store-ca.crt"
+TOKEN_KEY_FILE = "pki/service-account.key"  # noqa: S105 - the name of a file
 # An EncryptionConfiguration. It contains keys, so it is stored with the private keys.
 ENCRYPTION_FILE = "pki/encryption.key"
 # The group in the certificates of store members.
@@ -54,15 +56,20 @@ def new_cluster_cas(cluster: str, now: datetime) -> ClusterCAs:
     )
 
 
-def master_files(file: ClusterFile, name: str, cas: ClusterCAs, now: datetime, lifetime: timedelta) -> Files:
-    """CA certificates, and everything that a master and its store member show to others."""
+def master_files(
+    file: ClusterFile, name: str, cas: ClusterCAs, now: datetime, lifetime: timedelta, api_addresses: Sequence[str] = ()
+) -> Files:
+    """CA certificates, and everything that a master and its store member show to others.
+
+    `api_addresses` are the further addresses at which this master serves the API.
+    """
     hosts = [name, file.members[name], "localhost", "127.0.0.1"]
     pairs = {
         "master": pki.issue(
             cas.api,
             Identity("kubernetes"),
             now,
-            hosts=server_names(file, name),
+            hosts=list(dict.fromkeys([*server_names(file, name), *api_addresses])),
             server=True,
             client=False,
             lifetime=lifetime,
@@ -78,9 +85,9 @@ def master_files(file: ClusterFile, name: str, cas: ClusterCAs, now: datetime, l
         ),
         "store-client": pki.issue(cas.store, Identity(name, (pki.GROUP_MASTERS,)), now, lifetime=lifetime),
     }
-    trusted = {"pki/ca.crt": cas.api.cert_pem, "pki/store-ca.crt": cas.store.cert_pem}
+    trusted = {"pki/ca.crt": cas.api.cert_pem, STORE_CA_FILE: cas.store.cert_pem}
     encryption_files = {ENCRYPTION_FILE: cas.encryption} if cas.encryption else {}
-    return {**trusted, "pki/service-account.key": cas.service_account_key, **encryption_files, **_pem(pairs)}
+    return {**trusted, TOKEN_KEY_FILE: cas.service_account_key, **encryption_files, **_pem(pairs)}
 
 
 def node_files(file: ClusterFile, name: str, address: str, ca: KeyPair, now: datetime, lifetime: timedelta) -> Files:
@@ -118,12 +125,13 @@ def read_kubeconfig(folder: Path) -> bytes:
     return b""
 
 
-def api_ca_in(files: Files) -> KeyPair | None:
-    """The API's CA, if the files have its key."""
-    key = load_pem_private_key(files["pki/ca.key"], password=None) if "pki/ca.key" in files else None
+def ca_in(files: Files, name: str = "ca") -> KeyPair | None:
+    """The API's CA, or the CA of another name, if the files have its key."""
+    pem = files.get(f"pki/{name}.key")
+    key = load_pem_private_key(pem, password=None) if pem is not None else None
     if not isinstance(key, EllipticCurvePrivateKey):
         return None
-    return KeyPair(x509.load_pem_x509_certificate(files["pki/ca.crt"]), key)
+    return KeyPair(x509.load_pem_x509_certificate(files[f"pki/{name}.crt"]), key)
 
 
 def _groups(file: ClusterFile, role: str) -> tuple[str, ...]:

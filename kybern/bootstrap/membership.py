@@ -15,15 +15,16 @@ from pathlib import Path
 import msgspec
 
 from kybern import atomic_file, linux, pki
-from kybern.bootstrap import bundles, host_files, rejoin
+from kybern.bootstrap import bundles, ca_replacement, host_files, rejoin
 from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE, Manifest, load_config
 from kybern.bootstrap.certificates import (
     ENCRYPTION_FILE,
     KUBECONFIG_FILE,
+    STORE_CA_FILE,
     ClusterCAs,
     Files,
     admin_files,
-    api_ca_in,
+    ca_in,
     kubeconfig_of,
     master_files,
     new_cluster_cas,
@@ -79,11 +80,26 @@ def init(file: ClusterFile, name: str, layout: Layout, now: datetime, *, force: 
         UserError: when the cluster's settings are wrong or the folder has files already.
     """
     check_new(file, linux.gateways())
+    if force is not None:
+        _refuse_to_split(layout.folder)
     cas = new_cluster_cas(file.cluster.name, now)
     files = cas.files() | master_files(file, name, cas, now, CERTIFICATE_LIFETIME)
     # The store's data stays, so what is needed to read it does too.
     before = predecessor(layout.folder, name, file.cluster.name) if force else None
     _become_master(Manifest("master", name, file.members[name], file), files, layout, before, force)
+
+
+def _refuse_to_split(folder: Path) -> None:
+    """With new CAs, a member of the store would wait for the other members, which go on as the old cluster."""
+    store, file = host_files.existing_config(folder / "store.yaml", StoreConfig), host_files.existing_cluster(folder)
+    if store is None or not (store.data_dir / "identity.json").exists():
+        return
+    if others := sorted((file.members if file is not None else store.members).keys() - {store.name}):
+        raise UserError(
+            f"the cluster has other masters ({', '.join(others)}), and --force would split it; nothing was changed",
+            f"`{ca_replacement.COMMAND}` replaces the CAs on all machines; "
+            "if the other masters are lost for good, run `kybern master recover` here first",
+        )
 
 
 def predecessor(folder: Path, name: str, cluster_name: str | None) -> ClusterFile | None:
@@ -277,7 +293,9 @@ def set_master_address(layout: Layout, address: str, force: Force) -> None:
     name = local_master_name(layout.folder)
     file = with_members(before, {**before.members, name: check_host(before, "ADDRESS", address)})
     check(file)
-    files = cas.files() | master_files(file, name, cas, pki.utc_now(), CERTIFICATE_LIFETIME)
+    files = cas.files() | master_files(
+        file, name, cas, pki.utc_now(), CERTIFICATE_LIFETIME, api_addresses(layout.folder)
+    )
     files.pop(ENCRYPTION_FILE, None)
     _become_master(Manifest("master", name, address, file), files, layout, before, force)
 
@@ -302,7 +320,7 @@ def _become_master(
     own_store = host_files.existing_config(folder / "store.yaml", StoreConfig)
     own_master = host_files.existing_config(folder / "master.yaml", MasterConfig)
     plan = Plan(dict(files))
-    if (ca := api_ca_in(files)) is not None:
+    if (ca := ca_in(files)) is not None:
         previous = read_kubeconfig(folder) if before is not None else b""
         plan.files |= admin_files(file, ca, now, CERTIFICATE_LIFETIME, name, previous)
         if (node := host_files.existing_config(folder / "node.yaml", NodeConfig)) is not None:
@@ -314,6 +332,9 @@ def _become_master(
         store = kept
     master = rejoin.master(own_master, master, before) if own_master is not None else master
     plan.configs |= {"store.yaml": store, "master.yaml": master, CLUSTER_FILE: file}
+    # The record of an earlier replacement would overrule the new keys.
+    if not _has_content(folder / "pki/ca.key", files.get("pki/ca.key", b"")):
+        plan.obsolete.append(folder / "pki" / ca_replacement.FILE_NAME)
     if before is None and force is not None:
         plan.obsolete += [folder / other for other in _OPTIONAL_MASTER_FILES if other not in plan.files]
     _apply(folder, plan, force)
@@ -325,7 +346,7 @@ def _move_node_along(
     """Plan the files of a master's own node. A name or an address that it shared with the master stays shared."""
     name = master.name if store is not None and store.name == own.name else own.name
     address = master.address if store is not None and split(store.peer_address)[0] == own.address else own.address
-    ca = api_ca_in(plan.files)
+    ca = ca_in(plan.files)
     assert ca is not None  # noqa: S101 - the caller has checked
     plan.files |= node_files(master.cluster, name, address, ca, pki.utc_now(), CERTIFICATE_LIFETIME)
     config = rejoin.node(own, node_config(master.cluster, name, address, layout, NodeOptions()), before)
@@ -348,16 +369,33 @@ def renew(folder: Path, now: datetime) -> list[str]:
     Raises:
         UserError: when this host cannot issue, or is not in a cluster.
     """
-    file, cas = bundles.read_cluster(folder), load_cluster_cas(folder)
+    files = own_certificates(folder, load_cluster_cas(folder), now)
+    # The host's own CA files stay as they are, since they may hold further CAs.
+    return _replace_certificates(folder, {n: data for n, data in files.items() if n not in (CA_FILE, STORE_CA_FILE)})
+
+
+def own_certificates(folder: Path, cas: ClusterCAs, now: datetime) -> Files:
+    """New certificates from these CAs for this host's daemons and its administrator. Nothing is written.
+
+    Raises:
+        UserError: when this host is not in a cluster.
+    """
+    file = bundles.read_cluster(folder)
     files: Files = {}
     if (store := load_config(folder / "store.yaml", StoreConfig)) is not None:
-        files |= master_files(file, store.name, cas, now, CERTIFICATE_LIFETIME)
+        files |= master_files(file, store.name, cas, now, CERTIFICATE_LIFETIME, api_addresses(folder))
     if (node := load_config(folder / "node.yaml", NodeConfig)) is not None:
         files |= node_files(file, node.name, node.address, cas.api, now, CERTIFICATE_LIFETIME)
     if (folder / KUBECONFIG_FILE).exists():
         previous = read_kubeconfig(folder)
         files |= admin_files(file, cas.api, now, CERTIFICATE_LIFETIME, local_master_name(folder), previous)
-    return _replace_certificates(folder, files)
+    return files
+
+
+def api_addresses(folder: Path) -> list[str]:
+    """The further addresses at which this host's master serves the API."""
+    master = load_config(folder / "master.yaml", MasterConfig)
+    return list(master.extra_rest_addresses) if master is not None else []
 
 
 def renew_from(folder: Path, bundle: Path, *, with_ca_keys: bool = True) -> list[str]:
@@ -386,9 +424,14 @@ def load_cluster_cas(folder: Path) -> ClusterCAs:
     """The keys that certificates are issued with.
 
     Raises:
-        UserError: when this host does not have them.
+        UserError: when this host does not have them, or they are being replaced.
     """
     layout = Layout(folder, folder)
+    if (replacement := ca_replacement.read(folder / "pki")) is not None and replacement.blocks_issuing:
+        raise UserError(
+            "no certificates are issued while the cluster's CAs are being replaced",
+            f"`{ca_replacement.COMMAND}` finishes a replacement that was interrupted",
+        )
     if not layout.key("ca").exists():
         raise UserError(
             f"this host cannot issue certificates: {layout.key('ca')} is not here",

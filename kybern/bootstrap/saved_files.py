@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from kybern import pki
-from kybern.bootstrap import bundles, rejoin
+from kybern.bootstrap import bundles, ca_replacement, rejoin
 from kybern.bootstrap.bundles import CA_FILE, CLUSTER_FILE
-from kybern.bootstrap.certificates import ENCRYPTION_FILE, ClusterCAs, Files, admin_files, api_ca_in, master_files
+from kybern.bootstrap.certificates import ENCRYPTION_FILE, ClusterCAs, Files, admin_files, ca_in, master_files
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, master_config, store_config
 from kybern.bootstrap.membership import CERTIFICATE_LIFETIME
 from kybern.config.loading import parse
@@ -55,6 +55,9 @@ def collect(config: MasterConfig) -> Files:
         files = {name: path.read_bytes() for name, path in paths.items() if path is not None}
     except OSError as error:
         raise UserError(f"master {config.name} cannot read {error.filename}: {error.strerror}") from error
+    if (replacement := ca_replacement.read(folder / "pki")) is not None and replacement.blocks_issuing:
+        # The keys are still the old ones, and a restored cluster needs their certificates.
+        files |= replacement.old
     return files | _script_of(config.controllers.power_off) | {"master.yaml": bundles.encode_config(config)}
 
 
@@ -108,7 +111,7 @@ def restored(saved: Mapping[str, bytes], file: ClusterFile, layout: Layout, now:
         UserError: when the saved files cannot be used.
     """
     (name,) = file.members
-    if (ca := api_ca_in(dict(saved))) is None:
+    if (ca := ca_in(dict(saved))) is None:
         raise UserError("the backup does not have the CA's key")
     store_ca = pki.new_ca(f"{file.cluster.name}-store-ca", now)
     cas = ClusterCAs(ca, store_ca, saved[_TOKEN_KEY], saved.get(ENCRYPTION_FILE, b""))

@@ -24,7 +24,7 @@ _UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig|record\.json"
 _PKI = (
     r"(ca|store-ca|admin|master|master-client|store|store-client|node)\.(crt|key)|(service-account|encryption)\.key"
-    r"|(alerts|revocations)\.copy"
+    r"|(alerts|revocations)\.copy|replacement\.json|encryption\.pending"
 )
 _RUN = r"kybern-(store|master|node)\.(pid|log|ready)"
 # Data directories and their locks. The manual has the store set aside as store.old, which holds Secrets too.

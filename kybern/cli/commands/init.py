@@ -57,7 +57,7 @@ def init(
     force: Annotated[
         bool,
         typer.Option(
-            "--force", help="Start over with new CAs, and keep this machine's settings. Other machines must join again."
+            "--force", help="On the only master: start over with new CAs, and keep its settings. Nodes must join again."
         ),
     ] = False,
     node: NodeOption = False,

@@ -294,6 +294,9 @@ def set_up_master(layout: Layout, *, node: bool, api_address: str = "") -> list[
         path = layout.folder / "master.yaml"
         config = replace(load(path, MasterConfig), extra_rest_addresses=[api_address])
         bundles.write(layout.folder, {path.name: bundles.edit_config(path, config)}, force=True)
+    if membership.api_addresses(layout.folder) and layout.key("ca").exists():
+        # Only this host knows those addresses, so no bundle's certificate names them.
+        membership.renew(layout.folder, utc_now())
     if node and not (layout.folder / "node.yaml").exists():
         membership.add_local_node(layout, NodeOptions(cri=installer.cri_endpoint()), utc_now())
     complete_installation(layout)

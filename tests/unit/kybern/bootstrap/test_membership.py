@@ -14,7 +14,7 @@ import yaml
 from kybern.cli.main import run
 from kybern.config.loading import load
 from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig
-from kybern.pki import check_files, identity_of_pem, utc_now
+from kybern.pki import check_files, identity_of_pem, load_certificates, utc_now
 
 
 def init(folder: Path, *more: str) -> int:
@@ -342,3 +342,19 @@ def test_a_further_master_becomes_a_part_of_the_cluster(
     assert run(["certs", "node", "n1", "--address", "192.168.1.101", "--out", str(node), "--dir", str(first)]) == 0
     assert run(["join", "node", "--bundle", str(node), *where, "--data-dir", str(tmp_path / "d")]) == 0
     assert "192.168.1.14:6444" in load(tmp_path / "n1" / "node.yaml", NodeConfig).masters
+
+
+def test_init_force_does_not_split_a_cluster_of_several_masters(
+    first: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (first / "data/store").mkdir(parents=True, exist_ok=True)
+    (first / "data/store/identity.json").write_text("{}")
+    before = (first / "pki/ca.crt").read_bytes()
+    assert run(["init", "--force", "--name=m1", "--address=192.168.1.11", f"--dir={first}"]) == 1
+    assert "kybern cluster replace-ca" in capsys.readouterr().err
+    assert (first / "pki/ca.crt").read_bytes() == before
+
+
+def test_the_certificate_names_the_api_address(tmp_path: Path) -> None:
+    assert init(tmp_path, "--api-address=127.0.0.9") == 0
+    assert "127.0.0.9" in str(load_certificates(tmp_path / "pki/master.crt")[0].extensions)

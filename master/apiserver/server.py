@@ -28,7 +28,7 @@ from master.apiserver.reviews import review_handlers
 from master.auth.authenticator import TokenAuthenticator
 from master.auth.authorizer import Authorizer
 from master.auth.reviews import Reviewer
-from master.auth.service_account_tokens import TokenSigner
+from master.auth.service_account_tokens import KeySource, TokenSigner
 from master.storage.cache.cacher import Cacher
 from master.storage.lookup import Lookup
 from master.storage.store import Storage
@@ -48,7 +48,7 @@ class ApiServer:
         store: StoreClient,
         *,
         cluster: Cluster | None = None,
-        signing_key: ec.EllipticCurvePrivateKey | None = None,
+        signing_key: KeySource | None = None,
         clock: Clock | None = None,
         rng: Random | None = None,
         registry: Registry | None = None,

@@ -5,9 +5,10 @@ from __future__ import annotations
 import base64
 import hashlib
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,8 @@ from kybern.daemon import StartupError
 
 ALGORITHM = "ES256"
 _CLAIMS = "kubernetes.io"
+
+SigningKey = ec.EllipticCurvePrivateKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,22 @@ class TokenSubject:
         return tuple((f"authentication.kubernetes.io/{k}", (v,)) for k, v in values.items() if v)
 
 
+@dataclass(frozen=True, slots=True)
+class TokenKeys:
+    """The keys that are in force."""
+
+    signing: SigningKey
+    accepted: SigningKey
+    # A key that is being replaced, and that is accepted only for tokens that are bound to a pod.
+    retiring: SigningKey | None = None
+    # Whether only nodes get tokens. Any other caller may have logged in with a token of the old key.
+    only_for_nodes: bool = False
+
+
+# One fixed key, or a function that returns the keys in force.
+KeySource = SigningKey | Callable[[], TokenKeys]
+
+
 class InvalidTokenError(Exception):
     """A token is not ours, has expired, or is for another audience."""
 
@@ -59,16 +78,20 @@ class InvalidTokenError(Exception):
 class TokenSigner:
     """Makes and reads tokens. `issuer` is what their `iss` says and the audience when none is asked for."""
 
-    def __init__(self, key: ec.EllipticCurvePrivateKey, issuer: str, clock: Clock) -> None:
-        self._key = key
+    def __init__(self, keys: KeySource, issuer: str, clock: Clock) -> None:
+        self._keys = partial(TokenKeys, keys, keys) if isinstance(keys, SigningKey) else keys
         self._clock = clock
         self.issuer = issuer
-        public = key.public_key().public_bytes(
-            serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-        )
-        self._public = key.public_key()
-        # Names the key, so that several can be in use while one is replaced.
-        self.key_id = base64.urlsafe_b64encode(hashlib.sha256(public).digest()).decode().rstrip("=")
+
+    @property
+    def key_id(self) -> str:
+        """The name of the key that signs."""
+        return _key_id(self._keys().signing)
+
+    @property
+    def only_for_nodes(self) -> bool:
+        """Whether only nodes may get tokens, because the key is being replaced."""
+        return self._keys().only_for_nodes
 
     def sign(self, subject: TokenSubject, audiences: Sequence[str], seconds: int) -> tuple[str, timedelta]:
         """A token, and how long it is valid."""
@@ -92,7 +115,8 @@ class TokenSigner:
             "jti": str(uuid.uuid4()),
             _CLAIMS: private_claims,
         }
-        token = jwt.encode(claims, self._key, algorithm=ALGORITHM, headers={"kid": self.key_id})
+        key = self._keys().signing
+        token = jwt.encode(claims, key, algorithm=ALGORITHM, headers={"kid": _key_id(key)})
         return token, timedelta(seconds=seconds)
 
     def read(self, token: str, audiences: tuple[str, ...] = ()) -> tuple[TokenSubject, int]:
@@ -101,12 +125,16 @@ class TokenSigner:
         Without audiences it is this API.
 
         Raises:
-            InvalidTokenError: it is not signed by this key, not for these audiences, or has expired.
+            InvalidTokenError: it is not signed by an accepted key, not for these audiences, or has expired.
         """
+        keys = self._keys()
+        key = keys.accepted
         try:
+            if keys.retiring is not None and jwt.get_unverified_header(token).get("kid") == _key_id(keys.retiring):
+                key = keys.retiring
             claims = jwt.decode(
                 token,
-                self._public,
+                key.public_key(),
                 algorithms=[ALGORITHM],
                 audience=audiences or self.issuer,
                 issuer=self.issuer,
@@ -120,6 +148,8 @@ class TokenSigner:
             raise InvalidTokenError("the token has expired")
         # `nbf` is when a master signed it, so one in the future only says that the masters' clocks differ.
         subject = _subject(claims.get(_CLAIMS))
+        if key is keys.retiring and subject.pod is None:
+            raise InvalidTokenError("the token's key has been replaced")
         token_audiences = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
         return replace(subject, token_id=str(claims.get("jti") or ""), audiences=tuple(token_audiences)), int(
             claims["exp"]
@@ -127,8 +157,18 @@ class TokenSigner:
 
     def keys(self) -> dict[str, Any]:
         """The public keys that tokens are checked by, as a JSON Web Key Set."""
-        key = jwt.algorithms.ECAlgorithm.to_jwk(self._public, as_dict=True)
-        return {"keys": [{"use": "sig", "kid": self.key_id, "alg": ALGORITHM, **key}]}
+        keys = self._keys()
+        return {"keys": [_jwk(key) for key in (keys.accepted, keys.retiring) if key is not None]}
+
+
+def _jwk(key: SigningKey) -> dict[str, Any]:
+    public = jwt.algorithms.ECAlgorithm.to_jwk(key.public_key(), as_dict=True)
+    return {"use": "sig", "kid": _key_id(key), "alg": ALGORITHM, **public}
+
+
+def _key_id(key: SigningKey) -> str:
+    public = key.public_key().public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return base64.urlsafe_b64encode(hashlib.sha256(public).digest()).decode().rstrip("=")
 
 
 def _subject(private_claims: Any) -> TokenSubject:
@@ -152,16 +192,22 @@ def _bound(value: Any) -> BoundObject | None:
     return BoundObject(str(value.get("name") or ""), str(value.get("uid") or ""))
 
 
-def load_signing_key(path: Path) -> ec.EllipticCurvePrivateKey:
+def load_signing_key(path: Path) -> SigningKey:
     """Read the key that tokens are signed with.
 
     Raises:
         StartupError: when it cannot be read, or is not an EC P-256 key in PEM.
     """
     try:
-        key = serialization.load_pem_private_key(path.read_bytes(), password=None)
+        return parse_signing_key(path.read_bytes(), path)
     except OSError as error:
         raise StartupError(f"cannot read {path}: {error.strerror}") from error
+
+
+def parse_signing_key(pem: bytes, path: Path) -> SigningKey:
+    """The key in the content of a file. Raises like `load_signing_key`."""
+    try:
+        key = serialization.load_pem_private_key(pem, password=None)
     except (ValueError, TypeError) as error:
         raise StartupError(f"{path} is not a private key in PEM: {error}") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):

@@ -73,9 +73,13 @@ class Multiplexer:
         """Close the port and every connection."""
         if self._listener is not None:
             self._listener.close()
+        self.disconnect()
+        await asyncio.gather(*self._connections, return_exceptions=True)
+
+    def disconnect(self) -> None:
+        """End every open connection."""
         for task in self._connections:
             task.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if len(self._connections) >= MAX_CONNECTIONS:

@@ -47,7 +47,7 @@ class Token:
 
 @dataclass(frozen=True, slots=True)
 class HostFacts:
-    """The node's values for the downward API."""
+    """The node's values for the downward API and for projected volumes."""
 
     name: str
     address: str
@@ -57,6 +57,8 @@ class HostFacts:
     storage_bytes: int = 0
     # The IPv6 ranges of a dual-stack cluster.
     second: Ipv6Ranges | None = None
+    # Whenever this file is written, the pods get new tokens, because the key that signs tokens may have changed.
+    ca_file: Path | None = None
 
     def addresses(self, first: str) -> tuple[str, ...]:
         """All addresses of the pod with this one."""

@@ -56,6 +56,9 @@ class TokenIssuer:
         if node_name(user):
             await self._check_audiences(user, target, spec["boundObjectRef"], spec.get("audiences") or [""])
         spec["audiences"] = spec.get("audiences") or [self._context.signer.issuer]
+        # A user who impersonates a node has no certified hosts.
+        if self._context.signer.only_for_nodes and not user.certified_hosts:
+            raise errors.unavailable("no tokens are issued until the replacement of the cluster's CAs has finished")
         token, lifetime = self._context.signer.sign(subject, spec["audiences"], seconds)
         return Written(self._answer(target, request, token, lifetime), created=True, warnings=warnings)
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from kybern.api.types import ConfigMap, Pod
 from kybern.api.types.pods import CertificateProjection, DownwardFile, KeyToPath, Projection, TokenProjection, Volume
 from kybern.clock import Clock, seconds_until
+from kybern.tls import file_stamp
 from node.volumes.interface import HostFacts, Sources, Token, VolumeError
 from node.volumes.projected.atomic_writer import FileEntry
 from node.volumes.projected.certificates import PodCertificate, trust_anchors
@@ -52,6 +53,8 @@ class _CachedToken:
     token: Token
     # Monotonic.
     refresh_at: float
+    # The stamp of the node's CA file before the token was requested.
+    ca_stamp: object
 
 
 class FileCollector:
@@ -189,13 +192,14 @@ class FileCollector:
         held = self._tokens.setdefault(pod.uid, {})
         cached = held.get((volume, projection.path))
         now = self._clock.monotonic()
-        if cached is not None and now < cached.refresh_at:
+        ca_stamp = self._host.ca_file and file_stamp(self._host.ca_file)
+        if cached is not None and now < cached.refresh_at and cached.ca_stamp == ca_stamp:
             return cached.token
         token = await self._sources.token(pod, projection.audience, projection.expiration_seconds)
         # To a clock that is behind the masters', a token seems to last longer than it does.
         life = min(seconds_until(token.expires_at, self._clock), projection.expiration_seconds)
         refresh_at = now + min(life * _TOKEN_REFRESH_RATIO, _MAX_TOKEN_AGE)
-        held[volume, projection.path] = _CachedToken(token, refresh_at)
+        held[volume, projection.path] = _CachedToken(token, refresh_at, ca_stamp)
         return token
 
 

@@ -13,13 +13,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from kybern import atomic_file
 from kybern.api.errors import unavailable
 from kybern.api.types import ConfigMap, Pod, Secret
 from kybern.api.types.pods import ImageSource
 from node.volumes.interface import HostFacts, Token, VolumeError, run_inline
 from node.volumes.manager import VolumeManager
 from node.volumes.projected.atomic_writer import FileEntry
-from node.volumes.projected.sources import FileOwner
+from node.volumes.projected.sources import FileCollector, FileOwner
 from tests.unit.node.agent.bench import FakeMounter
 from tests.unit.node.volumes.drivers import no_drivers
 
@@ -295,3 +296,14 @@ def test_path_traversal_in_pod_uid_is_rejected(disk: Disk) -> None:
     for uid in ("", "..", "a/b", ".hidden"):
         with pytest.raises(VolumeError, match="cannot be the uid"):
             disk.manager.pod_dir(uid)
+
+
+async def test_tokens_are_replaced_when_the_nodes_ca_file_is_written(tmp_path: Path) -> None:
+    sources, ca = Sources(), tmp_path / "ca.crt"
+    sources.config["ca"] = {"data": {"ca.crt": "CERT"}}
+    collector = FileCollector(sources, HostFacts("n1", "192.0.2.1", ca_file=ca), sources.clock)
+    pod = msgspec.convert({"metadata": {"name": "p"}, "spec": {"volumes": [TOKEN]}}, Pod)
+    for expected in (b"api-1", b"api-2"):
+        atomic_file.write(ca, b"the same")
+        for _ in range(2):
+            assert (await collector.collect(pod, pod.spec.volumes[0], FileOwner()))["token"].data == expected

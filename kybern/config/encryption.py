@@ -128,7 +128,18 @@ def _keys(provider: _Provider, where: str) -> Iterator[Key]:
 
 def example(name: str, secret: bytes) -> str:
     """A file that encrypts secrets with one key, and reads what was stored before."""
-    key = {"name": name, "secret": base64.b64encode(secret).decode()}
-    providers = [{"secretbox": {"keys": [key]}}, {IDENTITY: {}}]
-    rule = {"resources": ["secrets"], "providers": providers}
-    return msgspec.yaml.encode({"apiVersion": _API_VERSION, "kind": _KIND, "resources": [rule]}).decode()
+    key = Key("secretbox", name, secret)
+    return render(Rule(("secrets",), key, (key,)))
+
+
+def render(rule: Rule) -> str:
+    """The file that has one rule."""
+
+    def provider(key: Key | None) -> dict[str, object]:
+        if key is None:
+            return {IDENTITY: {}}
+        return {key.algorithm: {"keys": [{"name": key.name, "secret": base64.b64encode(key.secret).decode()}]}}
+
+    providers = [provider(key) for key in dict.fromkeys([rule.writing, *rule.keys, None])]
+    rules = [{"resources": list(rule.resources), "providers": providers}]
+    return msgspec.yaml.encode({"apiVersion": _API_VERSION, "kind": _KIND, "resources": rules}).decode()

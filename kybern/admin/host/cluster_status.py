@@ -24,6 +24,7 @@ from kybern.rpc.tunnels import TunnelClient
 
 # Fewer than a master allows one node, on which this may run.
 _MAX_PARALLEL_TUNNELS = 32
+NODES_UNKNOWN = "no master answers: the nodes are not known"
 _TUNNELLED = "through a tunnel"
 VIRTUAL_ADDRESS_EVENTS = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
 
@@ -91,7 +92,7 @@ async def gather_status(folder: Path) -> ClusterStatus:
     if stores and not any(r.leader for r in stores):
         problems.append("the store has no leader: nothing can be written")
     if nodes is None:
-        problems.append("no master answers: the nodes are not known")
+        problems.append(NODES_UNKNOWN)
     serving = [row.address for row in masters if row.state == "Serving"]
     rebooting = store is not None and await health_checks.is_rebooting(serving, api)
     return ClusterStatus(file.cluster.name, daemons, problems, findings=findings, rebooting=rebooting)

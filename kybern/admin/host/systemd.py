@@ -54,6 +54,10 @@ class Systemd:
             run(["systemctl", "reset-failed", name], timeout=None, check=False)
         return running
 
+    def restart(self, names: Sequence[str]) -> None:
+        """Restart the units; returns once each is serving or waiting for other hosts."""
+        self._systemctl("restart", *names)
+
     def _is_active(self, name: str) -> bool:
         command = ["systemctl", "is-active", "--quiet", name]
         return run(command, timeout=None, check=False).returncode == 0

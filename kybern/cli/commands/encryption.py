@@ -53,7 +53,9 @@ def enable(folder: FolderOption = CONFIG_DIR) -> None:
     config = _master_config(folder)
     path = folder.absolute() / ENCRYPTION_FILE
     if config.encryption is not None or path.exists():
-        raise UserError(f"{config.encryption or path} already exists", "docs/security.md explains how to rotate keys")
+        raise UserError(
+            f"{config.encryption or path} already exists", "`kybern cluster encrypt --rotate` replaces the key"
+        )
     updated = msgspec.structs.replace(config, encryption=path)  # type: ignore[type-var] # it is a struct
     text = keys.example("key1", os.urandom(32))
     files = {ENCRYPTION_FILE: text.encode(), "master.yaml": bundles.edit_config(folder / "master.yaml", updated)}

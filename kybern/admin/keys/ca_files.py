@@ -1,0 +1,117 @@
+"""The files of masters and nodes in each stage of a replacement of the CAs. Reads and writes a master's folder.
+
+A stage's files follow from the record alone, so writing them again repairs whatever an interruption has left.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+
+from kybern import pki
+from kybern.bootstrap import bundles, ca_replacement, certificates, membership
+from kybern.bootstrap.bundles import CA_FILE
+from kybern.bootstrap.ca_replacement import Replacement, Stage
+from kybern.bootstrap.certificates import STORE_CA_FILE, TOKEN_KEY_FILE, ClusterCAs, Files
+from kybern.bootstrap.cluster_file import Layout, api_names
+from kybern.config.loading import load
+from kybern.config.models import MasterConfig, StoreConfig
+from kybern.errors import UserError
+from kybern.struct import replace
+
+
+def check_master(folder: Path) -> None:
+    """Go on only if the master's daemons read the files that a replacement writes.
+
+    Raises:
+        UserError: naming the first setting that points elsewhere.
+    """
+    layout = Layout(folder, folder)
+    master, store = load(folder / "master.yaml", MasterConfig), load(folder / "store.yaml", StoreConfig)
+    paths = [("service_account_key in master.yaml", master.service_account_key, folder / TOKEN_KEY_FILE)]
+    for field, actual, usual in (
+        ("tls in master.yaml", master.tls, layout.tls("master", "ca")),
+        ("client_tls in master.yaml", master.client_tls, layout.tls("master-client", "ca")),
+        ("store_tls in master.yaml", master.store_tls, layout.tls("store-client", "store-ca")),
+        ("tls in store.yaml", store.tls, layout.tls("store", "store-ca")),
+    ):
+        paths += [(field, actual.cert, usual.cert), (field, actual.key, usual.key), (field, actual.ca, usual.ca)]
+    for field, actual_path, usual_path in paths:
+        if actual_path.resolve() != usual_path.resolve():
+            raise UserError(f"{field} names {actual_path}, and Kybern can only replace {usual_path}")
+
+
+def new_replacement(folder: Path, now: datetime) -> Replacement:
+    """A record with new keys for the master's cluster. Nothing is written."""
+    name = bundles.read_cluster(folder).cluster.name
+    cas = ClusterCAs(
+        pki.new_ca(f"{name}-ca", now, replaces=pki.load_certificates(folder / CA_FILE)[0]),
+        pki.new_ca(f"{name}-store-ca", now, replaces=pki.load_certificates(folder / STORE_CA_FILE)[0]),
+        pki.new_private_key_pem(),
+    )
+    old = {file: (folder / file).read_bytes().rstrip() + b"\n" for file in (CA_FILE, STORE_CA_FILE)}
+    new = {CA_FILE: cas.api.cert_pem, STORE_CA_FILE: cas.store.cert_pem, TOKEN_KEY_FILE: cas.service_account_key}
+    return Replacement(secrets.token_hex(8), Stage.TRUST_BOTH, old, new | cas.files())
+
+
+def write_master(folder: Path, replacement: Replacement, now: datetime) -> None:
+    """Give a master the record and the files of a stage. The record says that its daemons have yet to follow.
+
+    Raises:
+        UserError: when the master is in the middle of another replacement, or in a later stage.
+    """
+    own = ca_replacement.read(folder / "pki")
+    if own is not None and (own.stage > replacement.stage if own.id == replacement.id else own.blocks_issuing):
+        raise UserError("another run has gone on replacing the CAs of this master; nothing was changed")
+    ca_replacement.write(folder / "pki", replace(replacement, applied=False))
+    if replacement.stage is Stage.FINISHED:
+        return
+    files: Files = {}
+    if replacement.stage >= Stage.NEW_CERTIFICATES:
+        files = membership.own_certificates(folder, _new_cas(replacement), now)
+        del files[TOKEN_KEY_FILE]
+    if replacement.stage is Stage.ISSUE_AGAIN:
+        files |= replacement.new
+    bundles.write(folder, files | _trusted(replacement), force=True)
+    # The kubeconfig must trust what the master trusts.
+    file, name = bundles.read_cluster(folder), membership.local_master_name(folder)
+    bundles.write(folder, certificates.kubeconfig_of(file, folder, name), force=True)
+
+
+def files_of_nodes(folder: Path, addresses: Mapping[str, str], now: datetime) -> dict[str, Files]:
+    """The files of each node in the stage that this master is in.
+
+    Raises:
+        UserError: when a node claims an address by which clients recognize the API.
+    """
+    replacement, file = ca_replacement.read(folder / "pki"), bundles.read_cluster(folder)
+    for name, address in addresses.items():
+        if address in api_names(file) and file.members.get(name) != address:
+            raise UserError(f"the node {name} claims the API's address {address}", "correct its node.yaml")
+    if replacement is None or replacement.stage is Stage.FINISHED:
+        ca = membership.load_cluster_cas(folder).api
+    elif replacement.stage >= Stage.NEW_CERTIFICATES:
+        ca = _new_cas(replacement).api
+    else:
+        ca = None
+    files = {name: {CA_FILE: (folder / CA_FILE).read_bytes()} for name in addresses}
+    for name, address in addresses.items():
+        if ca is not None:
+            issued = certificates.node_files(file, name, address, ca, now, membership.CERTIFICATE_LIFETIME)
+            files[name] = issued | files[name]
+    return files
+
+
+def _trusted(replacement: Replacement) -> Files:
+    """The CA files. The old CA comes first, because the first CA must be that of `ca.key`."""
+    both = replacement.stage < Stage.REFUSE_OLD_CAS
+    return {name: (old if both else b"") + replacement.new[name] for name, old in replacement.old.items()}
+
+
+def _new_cas(replacement: Replacement) -> ClusterCAs:
+    api, store = (certificates.ca_in(replacement.new, name) for name in ("ca", "store-ca"))
+    if api is None or store is None:
+        raise UserError("the record of the replacement lacks the key of a new CA")
+    return ClusterCAs(api, store, replacement.new[TOKEN_KEY_FILE])

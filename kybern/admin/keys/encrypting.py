@@ -1,0 +1,37 @@
+"""`kybern cluster encrypt`: switches encryption on, or rotates its key, on all masters."""
+
+from __future__ import annotations
+
+import secrets
+
+from kybern.admin.fleet import maintenance, masters, upgrading
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.shell import Report, on_all
+from kybern.admin.fleet.ssh import Connections
+from kybern.admin.keys import encryption_files, remote
+from kybern.admin.keys.encryption_files import EncryptionState
+
+
+async def encrypt(wanted: Inventory, connections: Connections, report: Report, *, rotate: bool) -> None:
+    """Bring all masters to one key and rewrite the store with it, or finish an interrupted run.
+
+    Raises:
+        UserError: when a master cannot take part, or a step fails.
+    """
+    shells = remote.all_masters(await maintenance.look(wanted, connections.shells, report), connections)
+    upgrading.require_no_reboots(await masters.status(shells[0]))
+    states = await on_all(remote.ask(shell, "read-encryption", EncryptionState) for shell in shells)
+    by_name = {shell.name: state for shell, state in zip(shells, states, strict=True)}
+    steps = encryption_files.plan(by_name, secrets.token_bytes(32), rotate=rotate)
+    if not steps:
+        report("Encryption is on already; nothing was changed. --rotate replaces its key.")
+        await shells[0].change("kybern encryption status", report, verbose=True)
+        return
+    for name, state in steps:
+        writes = state.rule.writing is not None and state.rule.writing.name == state.pending
+        report(f"{name}: restarting, to {'write' if writes else 'read'} with {state.pending}")
+        await remote.change(connections.shells[name], "write-encryption", state, report)
+    await shells[0].change("kybern encryption rewrite", report, verbose=True)
+    final = steps[-1][1]
+    await on_all(remote.change(shell, "write-encryption", EncryptionState(final.rule), report) for shell in shells)
+    report(f"All masters encrypt with {final.pending}. Backups of the cluster have the key, but snapshots do not.")

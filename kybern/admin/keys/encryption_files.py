@@ -1,0 +1,86 @@
+"""A master's encryption file while encryption is switched on or its key is rotated. Reads and writes its folder."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from kybern import atomic_file
+from kybern.bootstrap import bundles
+from kybern.bootstrap.certificates import ENCRYPTION_FILE
+from kybern.config import encryption
+from kybern.config.encryption import Key, Rule
+from kybern.config.loading import load
+from kybern.config.models import MasterConfig
+from kybern.errors import UserError
+from kybern.struct import Frozen, replace
+
+_PENDING_FILE = "pki/encryption.pending"
+_BY_HAND = "docs/security.md says how to change the keys by hand"
+
+
+class EncryptionState(Frozen):
+    """What a master encrypts, and with which keys."""
+
+    rule: Rule = Rule(("secrets",), None, ())
+    # The name of the key that an unfinished run is introducing.
+    pending: str = ""
+
+
+def read_state(folder: Path) -> EncryptionState:
+    """A master's state. A file that `master.yaml` does not name writes nothing, but its keys must not get lost.
+
+    Raises:
+        UserError: when the file has several rules.
+    """
+    configured = load(folder / "master.yaml", MasterConfig).encryption
+    path, marker = configured or folder / ENCRYPTION_FILE, folder / _PENDING_FILE
+    pending = marker.read_text() if marker.exists() else ""
+    if configured is None and not path.exists():
+        return EncryptionState(pending=pending)
+    rules = encryption.read(path)
+    if len(rules) != 1:
+        raise UserError(f"{path} has {len(rules)} rules, and this command handles only one rule", _BY_HAND)
+    return EncryptionState(rules[0] if configured else Rule(rules[0].resources, None, rules[0].keys), pending)
+
+
+def write_state(folder: Path, state: EncryptionState) -> None:
+    """Write a master's files. Its daemon reads them when it starts."""
+    config = load(folder / "master.yaml", MasterConfig)
+    path = config.encryption or folder / ENCRYPTION_FILE
+    if state.pending:
+        atomic_file.write(folder / _PENDING_FILE, state.pending.encode())
+    atomic_file.write(path.resolve(), encryption.render(state.rule).encode())
+    edited = bundles.edit_config(folder / "master.yaml", replace(config, encryption=path))
+    bundles.write(folder, {"master.yaml": edited}, force=True)
+    if not state.pending:
+        (folder / _PENDING_FILE).unlink(missing_ok=True)
+
+
+def plan(states: Mapping[str, EncryptionState], secret: bytes, *, rotate: bool) -> list[tuple[str, EncryptionState]]:
+    """The states that the masters go through, in order, with a restart for each. `secret` is for a new key. Pure.
+
+    No master writes with the new key before all masters can read with it. Earlier keys stay, for older snapshots.
+
+    Raises:
+        UserError: when the masters' files contradict each other.
+    """
+    rules = [state.rule for state in states.values()]
+    keys = tuple(dict.fromkeys(key for rule in rules for key in rule.keys))
+    resources = {rule.resources for rule in rules if rule.keys} or {rules[0].resources}
+    if len(resources) > 1 or len({(key.algorithm, key.name) for key in keys}) < len(keys):
+        raise UserError("the masters' encryption files contradict each other; nothing was changed", _BY_HAND)
+    pending = {state.pending for state in states.values()} - {""}
+    if not (pending or rotate) and rules[0].writing and all(rule.writing == rules[0].writing for rule in rules):
+        return []
+    new = next((key for key in keys if key.name in pending), None)
+    if new is None:
+        names = (f"key{number}" for number in range(len(keys) + 1, 2 * len(keys) + 2))
+        new = Key("secretbox", next(name for name in names if all(key.name != name for key in keys)), secret)
+        keys = (*keys, new)
+    (covered,) = resources
+    reading = [(name, state.rule.writing) for name, state in states.items()]
+    if len(states) == 1 or any(rule.writing == new for rule in rules):
+        reading = []
+    steps = [*reading, *((name, new) for name in states)]
+    return [(name, EncryptionState(Rule(covered, writing, keys), new.name)) for name, writing in steps]

@@ -1,0 +1,126 @@
+"""The steps that run on a master while keys are replaced: `python -m kybern.admin.keys.on_master STEP`.
+
+A step reads its argument as JSON from standard input, and writes its result as JSON. The caller has the same version.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Literal, cast
+
+import msgspec
+
+from kybern.admin.host.cluster_status import gather_status
+from kybern.admin.host.join_tokens import api_client
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.host.systemd import Systemd
+from kybern.admin.keys import ca_files, encryption_files, stored_credentials
+from kybern.admin.keys.encryption_files import EncryptionState
+from kybern.bootstrap import ca_replacement
+from kybern.bootstrap.ca_replacement import Replacement, Stage
+from kybern.bootstrap.membership import local_master_name
+from kybern.daemon import StartupError
+from kybern.errors import UserError
+from kybern.pki import utc_now
+from kybern.struct import replace
+
+Step = Literal[
+    "read-replacement",
+    "new-replacement",
+    "enter-stage",
+    "node-files",
+    "delete-ways-in",
+    "renew-token-secrets",
+    "api-clients",
+    "read-encryption",
+    "write-encryption",
+]
+
+_SERVING_TIMEOUT = 180.0
+_POLL_INTERVAL = 1.0
+# A restart publishes the CA file to pods, and ends the open connections and TLS sessions of old credentials.
+_RESTARTS = {
+    Stage.TRUST_BOTH: ("kybern-master",),
+    Stage.REFUSE_OLD_CAS: ("kybern-store", "kybern-master"),
+    Stage.REFUSE_OLD_TOKENS: ("kybern-master",),
+}
+
+
+async def perform(folder: Path, step: Step, argument: bytes) -> object:
+    """Do a step on the master of this folder, and return its result.
+
+    Raises:
+        UserError: when the step fails.
+    """
+    result: object = None
+    match step:
+        case "read-replacement":
+            ca_files.check_master(folder)
+            result = ca_replacement.read(folder / "pki")
+        case "new-replacement":
+            result = ca_files.new_replacement(folder, utc_now())
+        case "enter-stage":
+            await _enter_stage(folder, msgspec.json.decode(argument, type=Replacement))
+        case "node-files":
+            result = ca_files.files_of_nodes(folder, msgspec.json.decode(argument, type=dict[str, str]), utc_now())
+        case "delete-ways-in":
+            async with api_client(folder) as client:
+                await stored_credentials.delete_ways_in(client)
+        case "renew-token-secrets":
+            async with api_client(folder) as client:
+                result = await stored_credentials.renew_token_secrets(client)
+        case "api-clients":
+            async with api_client(folder) as client:
+                result = await stored_credentials.api_clients(client)
+        case "read-encryption":
+            result = encryption_files.read_state(folder)
+        case "write-encryption":
+            state = msgspec.json.decode(argument, type=EncryptionState)
+            encryption_files.write_state(folder, state)
+            await _restart(folder, ["kybern-master"] if state.pending else [])
+    return result
+
+
+async def _enter_stage(folder: Path, replacement: Replacement) -> None:
+    ca_files.write_master(folder, replacement, utc_now())
+    await _restart(folder, _RESTARTS.get(replacement.stage, ()))
+    ca_replacement.write(folder / "pki", replace(replacement, applied=True))
+
+
+async def _restart(folder: Path, daemons: Sequence[str]) -> None:
+    """Restart daemons while the other masters serve, and wait until all masters do."""
+    if daemons:
+        await _until_masters_serve(folder, excused=[local_master_name(folder)])
+        await asyncio.to_thread(Systemd().restart, daemons)
+        await _until_masters_serve(folder)
+
+
+async def _until_masters_serve(folder: Path, excused: Collection[str] = ()) -> None:
+    deadline = asyncio.get_running_loop().time() + _SERVING_TIMEOUT
+    while problems := [
+        row.problem
+        for row in (await gather_status(folder)).daemons
+        if row.kind in ("store", "master") and row.name not in excused and row.state != "Serving"
+    ]:
+        if asyncio.get_running_loop().time() > deadline:
+            raise UserError(f"not serving after {_SERVING_TIMEOUT:.0f} s: {'; '.join(problems)}")
+        await asyncio.sleep(_POLL_INTERVAL)
+
+
+def main() -> None:
+    """Do the step that the command line names."""
+    try:
+        result = asyncio.run(perform(CONFIG_DIR, cast("Step", sys.argv[1]), sys.stdin.buffer.read()))
+    except UserError as error:
+        sys.exit("; ".join(filter(None, (str(error), error.hint))))
+    except (StartupError, OSError) as error:
+        sys.exit(str(error))
+    if result is not None:
+        sys.stdout.buffer.write(msgspec.json.encode(result))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,229 @@
+"""`kybern cluster replace-ca`: takes all machines through the stages of a replacement of the CAs.
+
+New certificates travel only over SSH, never in exchange for an old credential. The progress is on the masters, so any
+laptop can continue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import cast
+
+from kybern.admin.fleet import kubeconfig, maintenance, masters, up, upgrading
+from kybern.admin.fleet.maintenance import Fleet
+from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import Report, on_all
+from kybern.admin.fleet.ssh import Connections
+from kybern.admin.host.cluster_status import NODES_UNKNOWN, ClusterStatus
+from kybern.admin.keys import remote
+from kybern.bootstrap.bundles import CA_FILE
+from kybern.bootstrap.ca_replacement import COMMAND, Replacement, Stage
+from kybern.bootstrap.certificates import Files
+from kybern.errors import UserError
+from kybern.struct import replace
+
+# Seconds. An agent refreshes a pod's files within a minute, and Kubernetes' clients read their token once a minute.
+DEFAULT_PAUSE = 120
+
+_HEADINGS = {
+    Stage.TRUST_BOTH: "Trusting the new CAs",
+    Stage.NEW_CERTIFICATES: "Giving the machines new certificates",
+    Stage.REFUSE_OLD_CAS: "Refusing the old CAs, and all old tokens except those of pods",
+    Stage.NEW_POD_TOKENS: "Giving the pods new tokens",
+    Stage.REFUSE_OLD_TOKENS: "Refusing the pods' old tokens",
+    Stage.ISSUE_AGAIN: "Issuing credentials again",
+}
+_WARNING = (
+    "Both CAs and the key of service account tokens will be replaced. The masters restart, and pods keep running.",
+    "Every kubeconfig, token and join token stops working. This computer's kubeconfig is renewed at the end.",
+    "Whoever can still log in to a master, or can read future backups, gets the new keys too.",
+)
+_AFTERWARDS = (
+    "The CAs and the key of service account tokens are replaced.",
+    "Other laptops need `kybern cluster up`. Give people and CI jobs new kubeconfigs with `kybern user renew NAME`.",
+    "Restoring the cluster from an earlier backup brings the old keys back, so make a backup: kybern backup run",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """What the user has asked for. `confirm` gets the lines of a warning, and raises to stop."""
+
+    confirm: Callable[[Sequence[str]], None]
+    pause: int = DEFAULT_PAUSE
+    # Whether to go on without the nodes that ssh does not reach, even if they run or have missed the last replacement.
+    leave_behind: bool = False
+
+
+async def replace_cas(request: up.Request, connections: Connections, options: Options, report: Report) -> None:
+    """Finish an interrupted replacement, or else serve the nodes that have missed the last one, or else begin anew.
+
+    Raises:
+        UserError: when the cluster is unfit for that, or a step fails.
+    """
+    # The user would otherwise be locked out at the end.
+    kubeconfig.check_writable(kubeconfig.default_file(kubeconfig.read(request.kubeconfigs)))
+    fleet = await maintenance.look(request.inventory, connections.shells, report)
+    await _Run(request, connections, fleet, options, report).run()
+
+
+def unfinished(records: Sequence[Replacement]) -> Replacement | None:
+    """The furthest record of the replacement that some master has not finished; None if there is none. Pure."""
+    ids = {record.id for record in records if record.stage is not Stage.FINISHED}
+    return max((record for record in records if record.id in ids), key=lambda record: record.stage, default=None)
+
+
+class _Run:
+    """One run of the command."""
+
+    def __init__(
+        self, request: up.Request, connections: Connections, fleet: Fleet, options: Options, report: Report
+    ) -> None:
+        self._request = request
+        self._connections = connections
+        self._fleet = fleet
+        self._options = options
+        self._report = report
+        self._masters = remote.all_masters(fleet, connections)
+        self._first = self._masters[0]
+        self._records: dict[str, Replacement] = {}
+
+    async def run(self) -> None:
+        await self._read_records()
+        state = await masters.status(self._first)
+        upgrading.require_no_reboots(state)
+        replacement = unfinished(list(self._records.values()))
+        if replacement is None:
+            if problems := masters.not_serving(state, {shell.name: ("store", "master") for shell in self._masters}):
+                raise UserError(f"{problems[0]}; nothing was changed", "see `kybern cluster status`")
+        else:
+            self._report("Continuing the replacement that was interrupted.")
+            state = await masters.until_serving(self._first, {self._first.name: ("master",)})
+        ready = _nodes_of(state)
+        # A machine whose Node was deleted has left the cluster, and gets no certificate.
+        nodes = [machine for machine in self._fleet.members if machine.name in ready or machine in self._fleet.masters]
+        if replacement is None and await self._catch_up(nodes, ready):
+            return
+        remote.require_own_version(nodes)
+        absent = self._absent(nodes, ready)
+        if replacement is None:
+            await on_all(remote.check_node(self._connections.shells[node.name]) for node in nodes)
+            self._options.confirm([*_WARNING, *(f"The node {name} will be left behind." for name in sorted(absent))])
+            replacement = await remote.ask(self._first, "new-replacement", Replacement)
+        reached = replacement.reached.union(machine.name for machine in nodes)
+        replacement = replace(replacement, left_behind=absent, reached=reached)
+        serving = [machine.name for machine in nodes if not masters.not_serving(state, {machine.name: ("node",)})]
+        for stage in (stage for stage in _HEADINGS if stage >= replacement.stage):
+            self._report(f"Step {stage:d} of {len(_HEADINGS)}: {_HEADINGS[stage]}.")
+            await self._on_masters(replace(replacement, stage=stage))
+            await self._on_nodes(nodes)
+            await self._complete(stage, serving)
+        await self._finish(replacement)
+
+    async def _read_records(self) -> None:
+        kind = cast("type[Replacement | None]", Replacement | None)
+        records = await on_all(remote.ask(shell, "read-replacement", kind) for shell in self._masters)
+        for shell, record in zip(self._masters, records, strict=True):
+            if record is None:
+                continue
+            if not record.applied:
+                # This master may not serve, and the others cannot restart, until its files are whole again.
+                await remote.change(shell, "enter-stage", record, self._report)
+            self._records[shell.name] = replace(record, applied=False)
+
+    def _absent(self, nodes: Sequence[Machine], ready: dict[str, bool]) -> frozenset[str]:
+        """The nodes that cannot take part. Cutting off a node that runs pods needs the user's consent."""
+        absent = frozenset(ready) - {machine.name for machine in nodes}
+        if (running := min(filter(ready.__getitem__, absent), default="")) and not self._options.leave_behind:
+            why = self._connections.failures.get(running) or f"The cluster file does not lead to {running}"
+            raise UserError(
+                f"the node {running} is ready, and would be cut off from the cluster. {why}",
+                "make it reachable (`kybern cluster add` lists it), or go on without it with --leave-behind",
+            )
+        return absent
+
+    async def _catch_up(self, nodes: Sequence[Machine], ready: dict[str, bool]) -> bool:
+        """Serve the nodes that have missed the last replacement; returns whether that is what this run is for."""
+        waiting = {name for record in self._records.values() for name in record.waiting_nodes(ready)}
+        # The records do not know of a node whose disk was rolled back.
+        cas = {ca for machine in self._fleet.masters if machine.member for ca in machine.member.cas}
+        back = [node for node in nodes if node.name in waiting or (node.member and cas.isdisjoint(node.member.cas))]
+        if not back and (not waiting or self._options.leave_behind):
+            return False
+        if not back:
+            raise UserError(
+                f"the last replacement still waits for {', '.join(sorted(waiting))}; nothing was changed",
+                "switch those nodes on or remove them; --leave-behind begins another replacement without them",
+            )
+        await self._on_nodes(back)
+        shells = [self._connections.shells[node.name] for node in back]
+        # An agent of an older version does not end its old connections by itself.
+        await on_all(shell.change("systemctl restart kybern-node", self._report) for shell in shells)
+        await masters.until_serving(self._first, {node.name: ("node",) for node in back})
+        waiting -= {node.name for node in back}
+        if (record := next(iter(self._records.values()), None)) is not None:
+            await self._on_masters(replace(record, left_behind=frozenset(waiting)))
+        for node in back:
+            self._report(f"{node.name} has caught up with the last replacement.")
+        self._report_left_behind(frozenset(waiting))
+        self._report("No new replacement was begun.")
+        return True
+
+    async def _on_masters(self, replacement: Replacement) -> None:
+        for shell in self._masters:
+            if self._records.get(shell.name) != replacement:
+                await remote.change(shell, "enter-stage", replacement, self._report)
+
+    async def _on_nodes(self, nodes: Sequence[Machine]) -> None:
+        """Write the nodes' files, even if they are the same: an agent then replaces its pods' tokens."""
+        addresses = {node.name: node.member.address for node in nodes if node.member}
+        files = await remote.ask(self._first, "node-files", dict[str, Files], addresses)
+        for name in files.keys() & {shell.name for shell in self._masters}:
+            # A master issues the certificate of its own node.
+            files[name] = {CA_FILE: files[name][CA_FILE]}
+        await on_all(remote.write_node(self._connections.shells[name], files[name], self._report) for name in files)
+
+    async def _complete(self, stage: Stage, serving: Sequence[str]) -> None:
+        """Do what must have happened before the next stage. `serving` are the nodes that served at the start."""
+        if stage in (Stage.REFUSE_OLD_CAS, Stage.REFUSE_OLD_TOKENS):
+            await remote.change(self._first, "delete-ways-in", None, self._report)
+        else:
+            await masters.until_serving(self._first, dict.fromkeys(serving, ("node",)))
+        if stage in (Stage.TRUST_BOTH, Stage.NEW_POD_TOKENS):
+            self._report(f"Waiting {self._options.pause} s for the pods to read their new files.")
+            await asyncio.sleep(self._options.pause)
+
+    async def _finish(self, replacement: Replacement) -> None:
+        for failure in await remote.ask(self._first, "renew-token-secrets", list[str]):
+            self._report(failure)
+        pods = await remote.ask(self._first, "api-clients", list[str])
+        request, machines, shells = self._request, self._fleet.masters, self._connections.shells
+        addresses = {machine.name: machine.member.address for machine in machines if machine.member}
+        await up.update_kubeconfig(
+            request.kubeconfigs, request.inventory.name, machines, addresses, shells, self._report
+        )
+        await self._on_masters(replace(replacement, stage=Stage.FINISHED, old={}, new={}))
+        for line in _AFTERWARDS:
+            self._report(line)
+        if pods:
+            self._report("Most programs read the CA only when they start. Restart these pods if they call the API:")
+        for pod in pods:
+            self._report(f"  {pod}")
+        self._report_left_behind(replacement.left_behind)
+
+    def _report_left_behind(self, names: frozenset[str]) -> None:
+        for name in sorted(names):
+            self._report(f"{name} still trusts the old CA. When ssh reaches it again, run: {COMMAND}")
+
+
+def _nodes_of(state: ClusterStatus) -> dict[str, bool]:
+    """Whether each Node is ready.
+
+    Raises:
+        UserError: when the Nodes are not known. All nodes would be left behind without a word.
+    """
+    if NODES_UNKNOWN in state.problems:
+        raise UserError(NODES_UNKNOWN, "see `kybern cluster status`, then run the command again")
+    return {row.name: row.ready for row in state.daemons if row.kind == "node"}

@@ -1,0 +1,85 @@
+"""The objects through which the holder of an old credential could get a new one, and those that hold old tokens."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+
+import msgspec
+
+from kybern.admin.host.join_tokens import AdminClient
+from kybern.api import resources, wellknown
+from kybern.api.errors import Reason, StatusError
+from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
+from kybern.api.resources import Resource
+from kybern.bootstrap import tokens
+from kybern.document import Document
+from kybern.errors import UserError
+
+_MAX_ROUNDS = 5
+
+
+async def delete_ways_in(client: AdminClient) -> None:
+    """Delete all join tokens, and the CertificateSigningRequests that the new CA might sign.
+
+    Raises:
+        UserError: when some remain.
+        StatusError: when the API fails.
+    """
+    for _ in range(_MAX_ROUNDS):
+        join_tokens = await _list(client, resources.SECRETS, tokens.NAMESPACE, f"type={tokens.SECRET_TYPE}")
+        requests = filter(_awaits_our_signature, await _list(client, CERTIFICATE_REQUESTS))
+        remaining = [(resources.SECRETS, secret["metadata"]) for secret in join_tokens]
+        remaining += [(CERTIFICATE_REQUESTS, request["metadata"]) for request in requests]
+        if not remaining:
+            return
+        for resource, metadata in remaining:
+            name, namespace = metadata["name"], metadata.get("namespace", "")
+            with _unless_gone():
+                if metadata.get("finalizers"):
+                    await client.patch(resource, name, {"metadata": {"finalizers": None}}, namespace)
+                await client.delete(resource, name, namespace)
+    raise UserError(
+        f"the {resource.kind} {name} does not stay deleted", "stop the webhook or the program that keeps it there"
+    )
+
+
+async def renew_token_secrets(client: AdminClient) -> list[str]:
+    """Take the token out of each service account's Secret, so that it gets a new token. Returns what failed."""
+    failures = []
+    for secret in await _list(client, resources.SECRETS, "", f"type={wellknown.SECRET_TYPE_SERVICE_ACCOUNT_TOKEN}"):
+        name, namespace = secret["metadata"]["name"], secret["metadata"]["namespace"]
+        try:
+            with _unless_gone():
+                await client.patch(resources.SECRETS, name, {"data": {"token": None}}, namespace)
+        except StatusError as error:
+            failures.append(f"The Secret {namespace}/{name} got no new token, so create it again: {error.message}")
+    return failures
+
+
+async def api_clients(client: AdminClient) -> list[str]:
+    """The running pods that probably call the API, as NAMESPACE/NAME: those with a service account of their own."""
+    return [
+        f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"
+        for pod in await _list(client, resources.PODS, "", "status.phase=Running")
+        if pod["spec"].get("serviceAccountName", "default") != "default"
+        and pod["spec"].get("automountServiceAccountToken", True)
+    ]
+
+
+def _awaits_our_signature(request: Document) -> bool:
+    is_signed = bool(request.get("status", {}).get("certificate"))
+    return not is_signed and str(request["spec"]["signerName"]).startswith("kubernetes.io/")
+
+
+async def _list(client: AdminClient, resource: Resource, namespace: str = "", fields: str = "") -> list[Document]:
+    return [msgspec.json.decode(item) for item in (await client.list(resource, namespace, fields=fields)).items]
+
+
+@contextlib.contextmanager
+def _unless_gone() -> Iterator[None]:
+    try:
+        yield
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise

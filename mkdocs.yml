@@ -89,6 +89,7 @@ nav:
       - Why is it failing?: troubleshooting.md
       - Disk full: disk-full.md
       - Certificate expired: certificates.md
+      - A laptop was stolen: stolen-laptop.md
       - Node down: lost-machines.md
       - Replace a machine: repair.md
   - Reference:
@@ -102,6 +103,7 @@ nav:
           - reference/store.md
           - reference/security.md
           - reference/credentials.md
+          - reference/ca-replacement.md
       - Upgrades:
           - reference/upgrade.md
           - reference/upgrade-from-0.2.md

@@ -135,6 +135,8 @@ AUDIT_EVENTS_DROPPED = _reason("AuditEventsDropped")
 # An API worker is not replaced; keeps ending.
 API_WORKER_DOWN = _reason("ApiWorkerDown")
 API_WORKER_CRASHING = _reason("ApiWorkerCrashing")
+# `kybern cluster replace-ca` has not finished, or a node has missed it.
+CA_REPLACEMENT_UNFINISHED = _reason("CaReplacementUnfinished")
 # A daemon refuses its changed certificate files.
 CERTIFICATE_NOT_LOADED = _reason("CertificateNotLoaded")
 # An approved CertificateSigningRequest waits for the CA's key.

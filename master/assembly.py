@@ -29,7 +29,7 @@ from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.auth.revocation import RevocationGuard
-from master.auth.service_account_tokens import load_signing_key
+from master.auth.token_keys import TokenKeyFiles
 from master.control_plane_status import CONTROL_PLANE
 from master.health.monitor import HealthMonitor
 from master.health.peers import Peers
@@ -48,12 +48,12 @@ class Api:
     """The parts, of which none listens yet. `stack` closes them."""
 
     def __init__(self, config: MasterConfig, stack: AsyncExitStack, processes: Processes | None = None) -> None:
-        key, clock = load_signing_key(config.service_account_key), SystemClock()
+        token_keys, clock = TokenKeyFiles(config.service_account_key).current, SystemClock()
         store = self.store = EtcdClient(config.store, config.store_tls)
         stack.push_async_callback(store.close)
         kept = EncryptedStore(store, Keyring(encryption.read(config.encryption))) if config.encryption else store
         issuers = authentication.read(config.authentication) if config.authentication is not None else ()
-        server = self.server = ApiServer(kept, cluster=config.cluster, signing_key=key, issuers=issuers)
+        server = self.server = ApiServer(kept, cluster=config.cluster, signing_key=token_keys, issuers=issuers)
         own = self.client = LocalClient(server.handlers, users.APISERVER)
         self.follower = SettingsFollower(own, config.cluster, server.settings)
         self.audit = None

@@ -287,7 +287,7 @@ def _certificates(plane: ControlPlane, now: datetime) -> Iterator[Finding]:
         start, end = certificate.not_before, certificate.not_after
         if certificate.is_ca:
             about, name, notice = Ref("CA", certificate.file), f"The cluster's CA {certificate.file}", _CA_NOTICE
-            step = Next("Make all hosts trust a new CA, then renew their certificates with it")
+            step = Next("Replace the CAs, from the computer that has the cluster file", "kybern cluster replace-ca")
         else:
             about, name = Ref(MASTER, host), f"The certificate {certificate.file} on {host}"
             notice, step = (end - start) * _OVERDUE_FRACTION, Next(f"Renew it on {host}", "sudo kybern certs renew")

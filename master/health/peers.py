@@ -25,6 +25,7 @@ from kybern.client.store import StoreClient, StoreRefusedError, StoreUnavailable
 from kybern.config.addresses import split
 from kybern.config.models import MasterConfig
 from kybern.daemon import StartupError
+from kybern.errors import UserError
 from kybern.explain.control_plane import Certificate, ControlPlane, MasterReport
 from kybern.findings import Finding, Next
 from kybern.pb.v1 import health_pb2 as pb
@@ -38,6 +39,7 @@ from kybern.struct import replace
 from kybern.version import version
 from master.apiserver.server import ApiServer
 from master.auth.revocation import enforced
+from master.health.ca_replacement import check_replacement
 from master.storage import keys
 
 SERVICE_NAME = pb.DESCRIPTOR.services_by_name["MasterHealth"].full_name
@@ -191,7 +193,8 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         try:
             async with asyncio.timeout(_STORE_TIMEOUT):
                 certificates = await asyncio.to_thread(_certificates, self._config)
-        except (StartupError, TimeoutError) as error:
+                findings += await check_replacement(self._config.service_account_key.parent, self._server.lookup)
+        except (StartupError, UserError, TimeoutError) as error:
             cause = (
                 f"Master {self._config.name} cannot read its certificates: {str(error) or 'its disk does not answer'}."
             )

@@ -208,7 +208,7 @@ class Agent:
         capacity = machine_info.capacity(config.data_dir)
         margin = eviction_margin(config, thresholds.MEMORY, capacity.memory_bytes)
         size = (capacity.cpu_milli, capacity.memory_bytes, capacity.storage_bytes)
-        facts = HostFacts(config.name, config.address, *size, ipv6_ranges(config.cluster))
+        facts = HostFacts(config.name, config.address, *size, ipv6_ranges(config.cluster), config.tls.ca)
         starts = Slots(config.parallel_starts)
         pleg = PLEG(runtime, network)
         devices = self._build_devices(config, pleg, dependencies.blocking)

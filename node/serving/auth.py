@@ -68,6 +68,10 @@ class DelegatingAuth:
         text = f"Forbidden (user={user['user']}, verb=get, resource=nodes, subresource={subresources[0]})"
         raise StatusError(403, Reason.FORBIDDEN, text)
 
+    def forget(self) -> None:
+        """Ask the API again about every client."""
+        self._cache.clear()
+
     async def _user(self, certificate: bytes | None, authorization: str) -> Document:
         if certificate and self._revoked.refuses(certificate):
             raise errors.unauthorized(REVOKED)

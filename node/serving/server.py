@@ -19,6 +19,7 @@ from kybern.clock import Clock
 from kybern.config.models import Tls
 from kybern.rpc.revocations import RevokedCertificates
 from kybern.rpc.server import ABSTRACT_SOCKET_PREFIX, HANDSHAKE_TIMEOUT
+from kybern.tasks import spawn
 from kybern.tls import server_context
 from node.images.service import BlobService
 from node.runtime.interface import ContainerRuntimeError, Runtime
@@ -26,6 +27,7 @@ from node.serving.auth import DelegatingAuth
 from node.serving.multiplexer import Multiplexer
 from node.serving.service import NodeAgentServer, NodeAgentService
 from node.serving.stats import KubeletEndpoints, Page
+from node.serving.trust import TrustedCas
 from node.serving.tunnels import TunnelOpener
 
 _IDLE_TIMEOUT = 90
@@ -64,9 +66,11 @@ async def serving(
         ABSTRACT_SOCKET_PREFIX + grpc, tls, runtime, clock=clock, name=node, blobs=blobs, guard=revoked.admit
     )
     agent.service.pages.add("pods", partial(_pods, client, node))
-    handler = partial(_handle, agent.service.pages, DelegatingAuth(client, node, clock, revoked))
-    pages = web.Server(handler, access_log=None, keepalive_timeout=_IDLE_TIMEOUT)
     port = Multiplexer(address, f"\0{grpc}", f"\0{https}", freebind=freebind)
+    auth = DelegatingAuth(client, node, clock, revoked)
+    trusted = TrustedCas(tls.ca, on_write=auth.forget, on_removal=port.disconnect)
+    handler = partial(_handle, agent.service.pages, auth, trusted)
+    pages = web.Server(handler, access_log=None, keepalive_timeout=_IDLE_TIMEOUT)
     tunnels = TunnelOpener(tls, f"\0{grpc}")
     async with contextlib.AsyncExitStack() as stack:
         # They stop last, so that open calls can finish.
@@ -81,14 +85,22 @@ async def serving(
         stack.callback(pages.pre_shutdown)
         stack.callback(listener.close)
         await port.start()
+        following = spawn(trusted.run(), name="trusted-cas")
+        stack.push_async_callback(asyncio.wait, [following])
+        stack.callback(following.cancel)
         yield Served(agent.service, tunnels)
 
 
-async def _handle(pages: KubeletEndpoints, auth: DelegatingAuth, request: web.BaseRequest) -> web.Response:
+async def _handle(
+    pages: KubeletEndpoints, auth: DelegatingAuth, trusted: TrustedCas, request: web.BaseRequest
+) -> web.Response:
     path = request.path.strip("/")
     tls = request.get_extra_info("ssl_object")
+    certificate = tls and tls.getpeercert(True)
+    if not trusted.accepts(certificate):
+        certificate = None
     try:
-        await auth.check(tls and tls.getpeercert(True), request.headers.get("Authorization", ""), path)
+        await auth.check(certificate, request.headers.get("Authorization", ""), path)
         if request.method not in ("GET", "HEAD"):
             return web.Response(status=405, text="These pages are read-only.\n", headers={"Allow": "GET, HEAD"})
         page = await pages.get(path)

@@ -115,6 +115,13 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "ca-replacement",
+        "replacing the CAs and the encryption key under load and kills; old credentials on every port",
+        full="python -m tests.fault.ca_replacement",
+        smallest="python -m tests.fault.ca_replacement --masters 1 --kills 1",
+        purposes=_LAB,
+    ),
+    Suite(
         "isolation",
         "isolation of tenants, and event-loop stalls",
         full="python -m tests.fault.isolation --seed 1 --objects 500",

@@ -15,6 +15,7 @@ from kybern.admin.fleet.inventory import DEFAULT_FILE, Inventory
 from kybern.admin.fleet.maintenance import Removal, Upgrade
 from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
+from kybern.cli.commands.cluster_keys import encrypt, replace_ca
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.cli.commands.status import table
 from kybern.cli.util.backup_access import (
@@ -326,6 +327,8 @@ def destroy(
 
 
 cluster.command("reboot")(reboot)
+cluster.command("replace-ca")(replace_ca)
+cluster.command("encrypt")(encrypt)
 
 
 def _with(wanted: Inventory, assignments: list[str] | None, **options: str) -> Inventory:

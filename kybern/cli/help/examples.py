@@ -11,6 +11,8 @@ EXAMPLES = {
     "cluster restore": ["/mnt/backup root@192.0.2.5 --take-over", "/mnt/backup root@192.0.2.5 --file drill.yaml"],
     "cluster destroy": ["--dry-run", "--keep-volumes"],
     "cluster status": ["-o json"],
+    "cluster replace-ca": [""],
+    "cluster encrypt": ["", "--rotate"],
     "cluster reboot": ["--dry-run", "n1 n2"],
     "up": ["--example"],
     "config get": ["", "volume_trash_ttl"],

@@ -1,0 +1,136 @@
+"""A cluster of folders on which the steps really run. It has no daemons, and each change can be interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Coroutine, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from kybern import pki
+from kybern.admin.fleet import maintenance, masters, up
+from kybern.admin.fleet.facts import Facts, Membership
+from kybern.admin.fleet.inventory import Host, Inventory
+from kybern.admin.fleet.maintenance import Fleet
+from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import Shell
+from kybern.admin.fleet.ssh import Connections
+from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.admin.keys import encrypting, on_master, remote, replacing_cas
+from kybern.bootstrap import bundles, membership
+from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions
+from kybern.version import version
+
+MASTERS = {"m1": "192.0.2.1", "m2": "192.0.2.2"}
+ADDRESSES = {**MASTERS, "n1": "192.0.2.3"}
+
+
+class KilledError(Exception):
+    """The command was interrupted."""
+
+
+class Site:
+    def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        monkeypatch.setattr(os, "fsync", lambda _: None)
+        self.root = root
+        self.unreachable: set[str] = set()
+        self.ready = {"n1": True}
+        self.versions = dict.fromkeys(ADDRESSES, version())
+        self.said: list[str] = []
+        # Called with a description of each change, once that has been made.
+        self.after_change: Callable[[str], None] = lambda _: None
+        now, bundle = pki.utc_now(), root / "bundle"
+        membership.init(ClusterFile("https://192.0.2.1:6443", MASTERS), "m1", self.layout("m1"), now)
+        bundle.write_bytes(membership.master_bundle(root / "m1", "m2", now, with_ca_keys=True))
+        membership.join_master(bundle, self.layout("m2"))
+        membership.add_local_node(self.layout("m2"), NodeOptions(), now)
+        bundle.write_bytes(membership.node_bundle(root / "m1", "n1", ADDRESSES["n1"], now))
+        membership.join_node(bundle, self.layout("n1"), NodeOptions())
+        for owner, name, fake in (
+            (maintenance, "look", self._look),
+            (masters, "status", self._status),
+            (masters, "until_serving", self._status),
+            (up, "update_kubeconfig", _nothing),
+            (Shell, "change", _nothing),
+            (remote, "check_node", _nothing),
+            (remote, "ask", self._ask),
+            (remote, "change", self._change),
+            (remote, "write_node", self._write_node),
+            (on_master, "_restart", self._restart),
+        ):
+            monkeypatch.setattr(owner, name, fake)
+
+    def layout(self, host: str) -> Layout:
+        return Layout(self.root / host, self.root / host / "data")
+
+    def file(self, host: str, name: str) -> bytes:
+        return (self.root / host / "pki" / name).read_bytes()
+
+    def replace_cas(self, *, leave_behind: bool = False) -> None:
+        request, options = (
+            up.Request(Inventory(), self.root, [self.root / "kubeconfig"]),
+            replacing_cas.Options(self.said.extend, 0, leave_behind),
+        )
+        _until_done(lambda: replacing_cas.replace_cas(request, self._connections(), options, self.said.append))
+
+    def encrypt(self, *, rotate: bool = False) -> None:
+        _until_done(lambda: encrypting.encrypt(Inventory(), self._connections(), self.said.append, rotate=rotate))
+
+    def _connections(self) -> Connections:
+        return Connections({name: Shell(name) for name in ADDRESSES if name not in self.unreachable}, {})
+
+    async def _look(self, *_: object) -> Fleet:
+        machines = []
+        for name in self._connections().shells:
+            cas = frozenset({self.file(name, "ca.crt").decode()})
+            role = "master" if name in MASTERS else "node"
+            member = Membership(
+                "kybern",
+                cas,
+                name,
+                role,
+                ADDRESSES[name],
+                MASTERS,
+                ca_id=min(pki.cluster_ids(self.file(name, "ca.crt"))),
+            )
+            machines.append(Machine(name, Host(name), Facts(name, (), version=self.versions[name], membership=member)))
+        return Fleet(machines, machines[0].member)
+
+    async def _status(self, *_: object) -> ClusterStatus:
+        rows = [DaemonRow(kind, name, "", "Serving") for name in MASTERS for kind in ("store", "master")]
+        rows += [DaemonRow("node", name, "", "Serving", ready=ready) for name, ready in self.ready.items()]
+        return ClusterStatus("kybern", rows, [])
+
+    async def _ask(self, master: Shell, step: on_master.Step, kind: Any, argument: object = None) -> Any:
+        if step in ("delete-ways-in", "renew-token-secrets", "api-clients"):
+            return []
+        result = await on_master.perform(self.root / master.name, step, msgspec.json.encode(argument))
+        return msgspec.json.decode(msgspec.json.encode(result), type=kind)
+
+    async def _change(self, master: Shell, step: on_master.Step, argument: object, _: object) -> None:
+        await self._ask(master, step, None, argument)
+        self.after_change(f"{step} {master.name}")
+
+    async def _write_node(self, node: Shell, files: dict[str, bytes], _: object) -> None:
+        bundles.write(self.root / node.name, files, force=True)
+        self.after_change(f"write {node.name}")
+
+    async def _restart(self, folder: Path, daemons: Sequence[str]) -> None:
+        if daemons:
+            self.after_change(f"before-restart {folder.name}")
+            self.after_change(f"restart {folder.name}")
+
+
+async def _nothing(*_: object, **__: object) -> None:
+    pass
+
+
+def _until_done(command: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    while True:
+        with contextlib.suppress(KilledError):
+            return asyncio.run(command())

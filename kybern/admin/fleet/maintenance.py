@@ -187,7 +187,8 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     if request.dry_run:
         report("Nothing was changed.")
         return
-    wheel = wheel or await asyncio.to_thread(package.own_wheel)
+    if wheel is None:
+        wheel = await asyncio.to_thread(package.own_wheel)
     await upgrading.upgrade([shells[m.name] for m in order], wheel, report, drain=choice.drain)
     for line in up.unlisted(state, shells, request.file):
         report(f"{line} Until then it keeps its version.")

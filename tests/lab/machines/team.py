@@ -171,7 +171,7 @@ def the_first_master_is_replaced(team: Team) -> None:
 
 def the_cas_are_replaced(team: Team) -> None:
     ada, bob = team.ada, team.bob
-    shown(ada, "kybern cluster replace-ca --yes")
+    shown(ada, "kybern cluster replace-ca --yes --pause 60")
     shown(ada, "kubectl --kubeconfig released.kubeconfig --insecure-skip-tls-verify get nodes", fails=True)
     assert "context kybern into" in shown(bob, "kybern cluster up")
     bob("kubectl get nodes")

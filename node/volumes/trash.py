@@ -21,6 +21,7 @@ from kybern import atomic_file
 from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
 from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.api.helpers.volume_binding import StorageObject, claim_key, host_path_of
+from kybern.api.syntax.file_names import FileName, below
 from kybern.clock import Clock
 from kybern.formats.trash import FOLDER, INDEX, PURGING, RECORD, Claim, Entry, Record, Removal, indexed_folders
 from node.volumes import identity
@@ -136,7 +137,7 @@ class Trash:
     ) -> tuple[Path, dict[Path, str]]:
         """The path of a new entry, and the files to write before the data moves there."""
         now, folder = self._clock.now(), path.parent / FOLDER
-        entry = folder / (name or f"{now:%Y%m%d}-{secrets.token_hex(4)}")
+        entry = below(folder, FileName(name)) if name else folder / f"{now:%Y%m%d}-{secrets.token_hex(4)}"
         return entry, {
             self._index / hashlib.sha256(os.fsencode(folder)).hexdigest(): str(folder),
             entry / RECORD: msgspec.json.encode(Record(str(path), data_identity, reason, now, claim)).decode(),

@@ -109,7 +109,7 @@ class Transfer(Record, frozen=True):
     target: Directory
     # What is removed once it has taken effect.
     obsolete: Directory | None = None
-    # The volume's resourceVersion when `obsolete` was chosen; empty if an older master has chosen it.
+    # The volume's resourceVersion when `obsolete` was chosen; empty if that was not noted.
     revision: str = ""
     # Whether all that is left is to remove a directory.
     ended: bool = False

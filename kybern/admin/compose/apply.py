@@ -24,6 +24,7 @@ from kybern.admin.compose.applying.objects import (
     containers_of,
     format_name,
     name_of,
+    references,
 )
 from kybern.admin.compose.applying.planning import Action, Plan, make_plan
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
@@ -88,7 +89,7 @@ class Applier:
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> None:
         """Make the cluster run the project. `namespace` is as for `convert`."""
         client, options = self._client, self._options
-        state, _ = await asyncio.gather(self._settled_state(), self._inspector.read_nodes())
+        state, _ = await asyncio.gather(self._settled_state(project, settings), self._inspector.read_nodes())
         settings = replace(settings, mounted=state.mounted(), images=inspected.recorded(state.workloads))
         settings = replace(settings, https=settings.https.on_top_of(state.owned))
         unpinned = convert(project, settings, namespace)
@@ -134,13 +135,15 @@ class Applier:
 
     # --- before anything changes
 
-    async def _settled_state(self) -> State:
-        """The state, once each claim that was being filled has its data or is gone."""
+    async def _settled_state(self, project: Project, settings: ConvertOptions) -> State:
+        """The state, once each of the project's claims that was being filled has its data or is gone."""
         client = self._client
         state = await read_state(client)
         if self._options.dry_run or not state.unfinished:
             return state
-        for claim in state.unfinished:
+        converted = convert(project, replace(settings, mounted=state.mounted()))
+        used = {*state.owned, *references([workload.document for workload in converted.workloads])}
+        for claim in (name for name in state.unfinished if (CLAIM, name) in used):
             self._output.line(f"waiting for an earlier copy into the volume {claim} to end")
             await VolumeRequests(client.api, client.namespace, lambda _: None).settle(claim, self._options.timeout)
         return await read_state(client)

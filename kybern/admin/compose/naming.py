@@ -7,8 +7,9 @@ import re
 from collections.abc import Iterable
 
 from kybern.admin.compose.errors import ComposeError
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 
-PROJECT = "compose.kybern.io/project"
+PROJECT = LABEL_COMPOSE_PROJECT
 SERVICE = "compose.kybern.io/service"
 NETWORK = "network.compose.kybern.io/"
 ALIAS = "alias.compose.kybern.io/"

@@ -120,6 +120,7 @@ async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -
         await shop.roll_back()
     await apply("two", dry_run=True)
     assert 'env[V].value: "one" -> "two"' in shop.said
+    assert 'data.app.conf: "one" -> "two"' in shop.said
     assert "data.PASSWORD: changed\n" in shop.said
     assert applied() == first
     for _ in range(2):

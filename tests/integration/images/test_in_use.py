@@ -2,6 +2,7 @@
 
 import pytest
 
+from kybern.admin.compose.applying.pinning import keeping_images
 from kybern.api.resources import DEPLOYMENTS
 from kybern.images import push as client
 from kybern.images.manifests import UNUSED_TIMEOUT
@@ -35,6 +36,17 @@ async def test_an_image_stays_while_a_workload_names_its_digest(world, written):
     await world.maintain(after=CHECK_INTERVAL)
     await world.maintain(after=UNUSED_TIMEOUT)
     assert (await world.copies(), world.holders(ONE)) == ({"app:1": 2}, [])
+
+
+async def test_an_image_stays_for_the_rollback_of_a_compose_project(world):
+    digest = (await world.push(saved("app:1", ONE))).digest
+    await deploy(world, "shop", "app:1")
+    workload = {"metadata": {}, "spec": {"template": {"spec": {"containers": [{"name": "main", "image": "app:1"}]}}}}
+    await world.client.patch(
+        DEPLOYMENTS, "shop", keeping_images(workload, None, {"main": f"app:1@{digest}"}), "default"
+    )
+    await world.push(saved("app:1", TWO))
+    assert f"app@{digest}" in await world.copies()
 
 
 async def test_the_same_digest_in_another_repository_keeps_nothing(world):

@@ -38,8 +38,9 @@ services:
 """
 
 
-def kybern(cluster: Cluster, *arguments: str) -> list[str]:
-    given = {**os.environ, **environment(cluster.lab), "BOTTLE": "a vintage"}
+def kybern(cluster: Cluster, *arguments: str, docker: str = "") -> list[str]:
+    docker = docker or f"unix://{cluster.lab.run_folder / cluster.lab.file.nodes[0] / 'docker.sock'}"
+    given = {**os.environ, **environment(cluster.lab), "DOCKER_HOST": docker, "BOTTLE": "a vintage"}
     command = [str(Path(sys.executable).parent / "kybern"), *arguments]
     done = subprocess.run(command, env=given, capture_output=True, text=True, check=False, timeout=360)
     assert done.returncode == 0, done.stderr

@@ -1,7 +1,8 @@
-"""A Compose service that is built here, pushed into the cluster, and found by a name with an underscore."""
+"""A Compose service that is built here and found by a name with an underscore, and one that brings its data."""
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,8 @@ from tests.lab.engine import engine
 FILE = """
 services:
   web_site: {build: ., command: httpd -f -p 8080 -h /www, init: true, stop_grace_period: 1s}
-  client: {image: "kybern/busybox:1", command: sleep 1000, stop_grace_period: 1s}
+  client: {image: "kybern/busybox:1", command: sleep 1000, stop_grace_period: 1s, volumes: ["./data:/a", "db:/b"]}
+volumes: {db: }
 """
 
 
@@ -26,7 +28,7 @@ def test_a_changed_build_rolls_out_and_an_unchanged_one_does_not(
     ask = (
         "exec",
         "--namespace=built",
-        "deployment/client",
+        "client-0",
         "--",
         "timeout",
         "5",
@@ -35,9 +37,11 @@ def test_a_changed_build_rolls_out_and_an_unchanged_one_does_not(
         "http://web_site:8080/",
     )
 
-    def apply(page: str) -> list[str]:
-        (tmp_path / "index.html").write_text(page)
-        output = kybern(cluster, "apply", "--project-name", "built", "--compose", str(tmp_path))
+    def apply(page: str, *options: str) -> list[str]:
+        (tmp_path / "index.html").write_text("unused" if options else page)
+        output = kybern(
+            cluster, "apply", "--project-name", "built", "--compose", str(tmp_path), *options, docker=docker.endpoint
+        )
         cluster.until(lambda: cluster.try_kubectl(*ask).stdout == page, f"it answers {page}")
         return output
 
@@ -46,11 +50,20 @@ def test_a_changed_build_rolls_out_and_an_unchanged_one_does_not(
         monkeypatch.setenv("DOCKER_HOST", docker.endpoint)
         # BuildKit would ask the registry for busybox.
         monkeypatch.setenv("DOCKER_BUILDKIT", "0")
+        fill = "touch /a/row /b/row; chown -R 70:71 /a /b; chmod -R 750 /a /b"
+        mounts = (f"--volume={tmp_path}/data:/a", "--volume=built_db:/b")
+        subprocess.run(["docker", "run", "--rm", "--network=none", *mounts, "busybox", "sh", "-c", fill], check=True)
         try:
             assert "deployment/web-site created" in apply("one")
             assert "deployment/web-site unchanged" in apply("one")
-            assert {"deployment/web-site changed", "deployment/client unchanged"} <= set(apply("second"))
+            assert {"deployment/web-site changed", "statefulset/client unchanged"} <= set(apply("second"))
+            apply("one", "--rollback", "--wait")
+            owners = cluster.try_kubectl(*ask[:4], "stat", "-c", "%u:%g:%a", "/a", "/a/row", "/b", "/b/row")
+            assert owners.stdout.split() == ["70:71:750"] * 4
         finally:
-            kybern(cluster, "delete", "--project-name", "built")
-    kybern(cluster, "image", "remove", "localhost/built/web-site")
+            kybern(cluster, "delete", "--project-name", "built", "--volumes")
     cluster.until(lambda: cluster.try_kubectl("get", "namespace", "built").returncode, "nothing is left")
+    # The first build is kept under its digest.
+    for line in kybern(cluster, "image", "list"):
+        if line.startswith("localhost/built/"):
+            kybern(cluster, "image", "remove", line.split()[0])

@@ -9,12 +9,14 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import field_manager
+from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import claims, local_docker, local_files
 from kybern.admin.compose.storage.grouping import claims_of
@@ -61,6 +63,8 @@ class Copy:
 def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -> tuple[list[Copy], list[Note]]:
     """What there is to copy, and what stands in the way. Blocks."""
     used = {claim for workload in converted.workloads for claim in claims_of(workload.document)}
+    # The claims of a StatefulSet's template are not among its pods' volumes.
+    used |= {name for kind, name in map(name_of, converted.shared) if kind == CLAIM}
     new = used - state.claims.keys()
     origins = {claim: origin for claim, origin in converted.origins.items() if claim in new}
     copies = [Copy(claim, origin, origin.size) for claim, origin in origins.items() if isinstance(origin, Tree)]
@@ -74,15 +78,17 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
         except OSError as error:
             problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
             notes.append(_blocker(f"{problem}. Run this apply with sudo and --kubeconfig"))
-    if (paths or volumes) and has_docker():
+    unnamed = {claim for claim in new if claim.startswith(anonymous.PREFIX) and with_data}
+    has_folders = any(copy.is_data for copy in copies)
+    if (has_folders or volumes or unnamed) and has_docker():
         try:
-            copies += _from_docker(volumes)
+            copies += _from_docker(volumes | _anonymous_volumes(converted.project, unnamed))
             notes += map(_blocker, _in_use(copies))
         except DockerError as error:
-            if paths and not error.is_stopped:
+            if has_folders and not error.is_stopped:
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
-            elif volumes:
-                text = f"Docker cannot be asked for the data of {several(sorted(volumes))}, so none is copied: {error}"
+            elif names := several(sorted({*volumes, *unnamed})):
+                text = f"Docker cannot be asked for the data of {names}, so none is copied: {error}"
                 notes.append(Note("", "volumes", text, Weight.DATA))
     if with_data and all(note.weight is not Weight.BLOCKS for note in notes):
         lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_data}
@@ -96,6 +102,17 @@ def _blocker(text: str) -> Note:
     return Note("", "volumes", text, Weight.BLOCKS)
 
 
+def _anonymous_volumes(project: str, wanted: set[str]) -> dict[str, DockerVolume]:
+    """By claim, the volumes that the first container of each service has at the paths of these claims."""
+    volumes: dict[str, DockerVolume] = {}
+    for container in sorted(local_docker.containers() if wanted else (), key=lambda container: container.name):
+        if service := container.service_in(project):
+            for mount in container.mounts or ():
+                if mount.name and (claim := anonymous.claim_name(naming.label(service), mount.destination)) in wanted:
+                    volumes.setdefault(claim, DockerVolume(mount.name))
+    return volumes
+
+
 def _from_docker(volumes: Mapping[str, DockerVolume]) -> list[Copy]:
     names = local_docker.volume_names() if volumes else set()
     present = {claim: volume for claim, volume in volumes.items() if volume.name in names}
@@ -104,7 +121,7 @@ def _from_docker(volumes: Mapping[str, DockerVolume]) -> list[Copy]:
 
 
 def _in_use(copies: Sequence[Copy]) -> Iterator[str]:
-    sources = [copy.origin for copy in copies if not isinstance(copy.origin, Tree)]
+    sources = [copy.origin for copy in copies if copy.is_data and not isinstance(copy.origin, Tree)]
     containers = local_docker.containers() if sources else []
     for source in sources:
         if writers := local_docker.writers(source, containers):

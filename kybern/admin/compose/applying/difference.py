@@ -7,7 +7,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
+from kybern.api.helpers.volume_binding import SAME_NODE_AS, same_node_as
 from kybern.formatting import sentence
 
 _MAX_VALUE_LENGTH = 100
@@ -23,6 +25,10 @@ def differences(old: Document, new: Document) -> list[str]:
 
 def _content(document: Document) -> dict[str, Any]:
     metadata = {key: document["metadata"].get(key, {}) for key in ("labels", "annotations")}
+    if document["kind"] == "PersistentVolumeClaim":
+        # Copies of files come and go, and each new copy names this claim itself.
+        neighbours = [name for name in same_node_as(metadata["annotations"]) if not name.startswith(COPY_PREFIX)]
+        metadata["annotations"] = {**metadata["annotations"], SAME_NODE_AS: neighbours}
     return {**document, "metadata": metadata, "status": None, "apiVersion": None}
 
 
@@ -35,7 +41,7 @@ def _compare(old: Any, new: Any, path: str, *, hidden: bool) -> Iterator[str]:
             yield from _compare(before.get(key), after.get(key), path + key, hidden=hidden)
     elif hidden:
         yield f"{path}: {'added' if old is None else 'removed' if new is None else 'changed'}"
-    elif isinstance(old, str) and isinstance(new, str) and "\n" in (old + new).strip():
+    elif isinstance(old, str) and isinstance(new, str) and "\n" in old + new:
         yield f"{path}:"
         changed = list(difflib.unified_diff(old.splitlines(), new.splitlines(), n=0))[2:]
         yield from (f"  {line}" for line in changed if not line.startswith("@@"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -21,6 +21,7 @@ from kybern.admin.compose.applying.objects import (
     WORKLOADS,
     ObjectName,
     ProjectClient,
+    containers_of,
     format_name,
     name_of,
     references,
@@ -69,7 +70,7 @@ class Plan:
     outdated: list[ObjectName] = field(default_factory=list)
     # Other objects that are no longer in the file.
     orphans: list[ObjectName] = field(default_factory=list)
-    # Copies of files that lack the label of one, and that pods may still need.
+    # Legacy (0.2.0): its copies of files lack the label of a copy, and old pods may still need them.
     unlabelled: list[ObjectName] = field(default_factory=list)
     notes: list[Note] = field(default_factory=list)
 
@@ -99,10 +100,10 @@ async def make_plan(client: ProjectClient, converted: ConvertedProject, state: S
                     return Step(Action.CHANGE if name_of(document) in state.owned else Action.CREATE)
                 return error.message
 
-    manifests = converted.manifests()
+    manifests, files = converted.manifests(), _changed_files(converted, state)
     for document, outcome in zip(manifests, await asyncio.gather(*map(examine, manifests)), strict=True):
         if isinstance(outcome, Step):
-            plan.steps[name_of(document)] = outcome
+            plan.steps[name_of(document)] = Step(outcome.action, files.get(name_of(document), outcome.details))
         else:
             plan.notes.append(Note("", format_name(name_of(document)), outcome, Weight.BLOCKS))
     return plan
@@ -204,7 +205,7 @@ def _removals(converted: ConvertedProject, state: State) -> Plan:
     workloads = [workload.document for workload in converted.workloads]
     desired = {*map(name_of, converted.manifests()), *converted.external, *references(workloads)}
     services = {service for workload in workloads for service in locations_of(workload)}
-    copies = set(_mounted_at_binds(converted, state))
+    copies = set(_mounted_at_binds(converted, state.workloads).values())
     plan = Plan()
     for name, document in state.owned.items():
         if name in desired or name[0] == CLAIM or role_of(document):
@@ -218,13 +219,31 @@ def _removals(converted: ConvertedProject, state: State) -> Plan:
     return plan
 
 
-def _mounted_at_binds(converted: ConvertedProject, state: State) -> Iterator[ObjectName]:
-    """The objects that running services have in the place of a file or folder of the host."""
+def _mounted_at_binds(converted: ConvertedProject, workloads: Iterable[Document]) -> dict[tuple[str, str], ObjectName]:
+    """By service and mount path, the objects that workloads have in the place of a file or folder of the host."""
     binds = {workload.document["metadata"]["name"]: workload.binds for workload in converted.workloads}
-    for workload in state.workloads:
-        pod, targets = workload["spec"]["template"]["spec"], binds.get(workload["metadata"]["name"], ())
-        names = {m["name"] for c in pod["containers"] for m in c.get("volumeMounts", ()) if m["mountPath"] in targets}
-        yield from references([volume for volume in pod.get("volumes", ()) if volume["name"] in names])
+    objects = {}
+    for workload in workloads:
+        volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
+        for container in containers_of(workload):
+            for mount in container.get("volumeMounts", ()):
+                name = next(references(volumes.get(mount["name"])), None)
+                if name is not None and mount["mountPath"] in binds.get(workload["metadata"]["name"], ()):
+                    objects[container["name"], mount["mountPath"]] = name
+    return objects
+
+
+def _changed_files(converted: ConvertedProject, state: State) -> dict[ObjectName, list[str]]:
+    """How each new copy of files differs from the copy that it replaces. Pure."""
+    documents = {name_of(document): document for document in converted.shared}
+    before = _mounted_at_binds(converted, state.workloads)
+    changes = {}
+    for mount, name in _mounted_at_binds(converted, (each.document for each in converted.workloads)).items():
+        old = before.get(mount, name)
+        if old != name and old[0] == name[0] != CLAIM and old in state.owned and name in documents:
+            lines = differences(state.owned[old], documents[name])
+            changes[name] = [line for line in lines if not line.startswith(("metadata.", "type:"))]
+    return changes
 
 
 def _service_of(document: Document) -> str | None:

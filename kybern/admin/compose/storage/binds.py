@@ -60,6 +60,8 @@ def _block(bind: Bind, error: Exception) -> None:
     path = _shown(bind)
     reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else str(error)
     text = f"{path} cannot be mounted: {reason}. Use a node's with --mount {path}=NODE:PATH, or --skip-mount {path}"
+    if isinstance(error, PermissionError):
+        text = f"{path} cannot be read whole: {reason}. Run this apply with sudo and --kubeconfig"
     bind.pod.note("volumes", Blocker(text))
 
 
@@ -128,7 +130,7 @@ def _mount_data(bind: Bind, location: Location, storage: Storage) -> None:
         # A claim is filled from the outermost of its paths.
         other = storage.origins.get(claim)
         storage.origins[claim] = min(other, bind.source) if isinstance(other, Path) else bind.source
-        hint = "; configuration or code needs `:ro` to follow each apply" if bind.writable else ""
+        hint = "; configuration or code needs `:ro` to follow each apply" if bind.writable and not location.path else ""
         pod.note("volumes", DataNote(f"{path} becomes {location}, which is filled only once{hint}"))
     else:
         pod.note("volumes", f"{path} does not exist here, so {location} starts empty")

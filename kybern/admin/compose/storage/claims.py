@@ -33,7 +33,9 @@ def of_volume(
     declared = {each: declared_name(each, definition) for each, definition in project.volumes.items()}
     claim = naming.labels_of(declared.values(), "the volumes")[declared[key]]
     prefixed = f"{project.variables.get('COMPOSE_PROJECT_NAME', project.name)}_{key}"
-    storage.origins[claim] = DockerVolume(declared_name(key if external else prefixed, project.volumes[key]))
+    # A volume with a type is a share or a tmpfs, and its files are not Docker's.
+    if not driver.get("type"):
+        storage.origins[claim] = DockerVolume(declared_name(key if external else prefixed, project.volumes[key]))
     if external:
         if claim not in building.settings.mounted.claims:
             text = f"it is external: unless Docker has it here, the namespace needs a PersistentVolumeClaim {claim}"

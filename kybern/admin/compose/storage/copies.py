@@ -5,6 +5,7 @@ Each is named after its content and never changes, so an earlier revision of a w
 
 from __future__ import annotations
 
+import hashlib
 import re
 from pathlib import PurePosixPath
 
@@ -71,8 +72,9 @@ def _in_object(name: str, tree: Tree, *, is_file: bool) -> tuple[Document, Docum
     files |= {path if file else f"{path}/.keep": (b"", 0o644) for path, file in tree.mount_points.items()}
     contents: dict[str, bytes] = {}
     items: list[Document] = []
-    for number, (path, (content, mode)) in enumerate(files.items()):
-        key = key_of(path if is_file else f"{number}-{path}")[:_MAX_KEY_LENGTH]
+    for path, (content, mode) in files.items():
+        if (key := key_of(path)[:_MAX_KEY_LENGTH]) != path:
+            key += f"-{hashlib.sha256(path.encode()).hexdigest()[:8]}"
         contents[key] = content
         items.append({"key": key, "path": key if is_file else f"{_FOLDER}/{path}", "mode": mode})
     listed = {"items": items} if items else {}

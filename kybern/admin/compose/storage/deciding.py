@@ -97,6 +97,7 @@ class Source:
                 return location
             if location.kind is Kind.FILES and not self._path.exists():
                 return location
+        # Legacy (0.2.0): it started a service without Docker's socket, and such a service goes on running.
         runs = all(bind.pod.label in self._mounted.services for bind in self._binds)
         if runs and not self._present and not self._settings.folders_on and str(self._path) in _DOCKER_SOCKETS:
             return Location(Kind.SKIPPED) if self._mounted.is_unrecorded else None
@@ -138,7 +139,7 @@ class Source:
         if not path.exists():
             # Docker creates a missing folder. A missing file is a mistake.
             if path.suffix or path.parent == Path("/etc") or any(PurePosixPath(b.target).suffix for b in self._binds):
-                raise UnmountableError("it does not exist")
+                raise UnmountableError("it does not exist, and its name does not look like that of a folder")
             return self._within_outer() or self._own_claim()
         if not path.is_file() and not path.is_dir():
             raise UnmountableError("it is neither a file nor a folder")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.storage.model import DockerVolume
 from kybern.errors import UserError
 from kybern.formats.tar import PIECE_BYTES
@@ -55,7 +56,7 @@ class Container(msgspec.Struct, frozen=True):
     def service_in(self, project: str) -> str:
         """The container's service, if Compose has made it for this project."""
         labels = self.labels or {}
-        is_own = labels.get("com.docker.compose.project") == project
+        is_own = naming.label(labels.get("com.docker.compose.project", "")) == naming.label(project)
         is_service = labels.get("com.docker.compose.oneoff") != "True"
         return labels.get("com.docker.compose.service", "") if is_own and is_service else ""
 

@@ -52,8 +52,8 @@ class Tree:
 
     @property
     def is_private(self) -> bool:
-        """Whether some users of this computer may not read a part of the tree."""
-        return any(not status.st_mode & stat.S_IROTH for status in self.entries.values())
+        """Whether some users of this computer may not read a part of the tree, or it has a file of variables."""
+        return any(name.endswith(".env") or not status.st_mode & stat.S_IROTH for name, status in self.entries.items())
 
     @cached_property
     def digest(self) -> str:

@@ -156,7 +156,8 @@ def test_x_kybern_sets_class_size_and_backup_hooks(tmp_path: Path) -> None:
 
 def fake_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, *mounts: dict[str, object]) -> None:
     """A Docker with the volume shop_db, and a running container with these mounts."""
-    container = json.dumps({"name": "/old", "running": True, "labels": None, "mounts": mounts})
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "s0"}
+    container = json.dumps({"name": "/old", "running": True, "labels": labels, "mounts": mounts})
     script = f"#!/bin/sh\ncase $1 in ps) echo 1;; container) echo '{container}';; volume) echo shop_db;; esac\n"
     write(folder, "bin/docker", content=script)
     (folder / "bin/docker").chmod(0o755)
@@ -176,6 +177,13 @@ def test_data_that_a_container_writes_to_is_not_copied(
     assert [note.weight for note in notes] == [Weight.BLOCKS] * 2 * writable
     assert plan_copies(result, NEW, with_data=False) == ([], [])
     assert plan_copies(result, State("shop", {}, claims(result)), with_data=True) == ([], [])
+
+
+def test_an_anonymous_volume_gets_the_data_of_its_container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_docker(tmp_path, monkeypatch, {"Name": "shop_db", "Destination": "/a", "RW": False})
+    result = project(tmp_path, "/a /b")
+    (copy,), _ = plan_copies(result, NEW, with_data=True)
+    assert (copy.claim, copy.source) == (mounted(result)["/a"], "Docker's volume shop_db")
 
 
 def test_data_that_is_missing_or_unreadable_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

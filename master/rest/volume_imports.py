@@ -13,6 +13,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.syntax import names
 from kybern.api.types import Node, decode
 from kybern.client.interface import Client
+from kybern.formats.tar import reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer
 from kybern.rpc.connections import Connection
@@ -97,4 +98,5 @@ class ImportHandler:
             raise refusal
         node = decode(await self._client.get(resources.NODES, transfer.target.node), Node)
         directory = pb.VolumeDirectory(path=transfer.target.path, identity=transfer.target.identity)
+        reuse_buffers()
         return _Route(await agents.connect_to(self._dialer, node), directory)

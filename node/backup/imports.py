@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from kybern.api import errors
 from kybern.backups.errors import BackupError
+from kybern.formats.tar import reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.volumes.fs.confinement import Confinement
 
@@ -70,6 +71,7 @@ class Imports:
         Raises:
             BackupError: when the archive is invalid or does not arrive, or the disk refuses.
         """
+        reuse_buffers()
         wrapper = ("setpriv", "--pdeathsig", "KILL", "choom", "-n", "500", "--", *target.wrapper)
         with tempfile.TemporaryFile() as said:
             process = await asyncio.create_subprocess_exec(

@@ -24,6 +24,7 @@ from kybern.api.types import Node, decode
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
+from kybern.formats.tar import reuse_buffers
 
 T = TypeVar("T")
 # Gets the bytes of an archive that the node has taken so far.
@@ -302,6 +303,7 @@ class VolumeRequests:
 
     async def _upload(self, name: str, request: Request, archive: Iterator[bytes], progress: Progress) -> None:
         """Send an archive. If the import ends first, its result says why."""
+        reuse_buffers()
         offset, last, reading = 0, False, _in_background(archive)
         while not last:
             data = b""

@@ -7,7 +7,7 @@
 | `project.py` | loading a project: `include`, `extends`, profiles |
 | `fields.py`, `notes.py` | typed field access; notes on unconverted fields |
 | `naming.py` | names and labels of generated objects |
-| `service/container.py`, `service/volumes.py`, `service/workload.py` | a service's pods, and what runs them |
+| `service/container.py`, `service/workload.py` | a service's pods, and what runs them |
 | `service/networks.py` | service names and published ports |
 | `storage/`, `mounted.py` | what folders and volumes become; the record of that |
 | `converting.py` | the whole conversion |

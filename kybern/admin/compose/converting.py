@@ -13,10 +13,10 @@ from kybern.admin.compose.https import sites
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
-from kybern.admin.compose.service import backup_hooks, build, container, networks, shared_network, volumes, workload
+from kybern.admin.compose.service import backup_hooks, build, container, networks, shared_network, workload
 from kybern.admin.compose.service.build import Build
 from kybern.admin.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
-from kybern.admin.compose.storage import binds, claims, grouping
+from kybern.admin.compose.storage import binds, claims, grouping, volumes
 from kybern.admin.compose.storage.model import Origin, Storage
 from kybern.document import Document
 

@@ -169,7 +169,7 @@ def delete(
     kybern delete --compose compose.yaml · kybern delete --project-name shop --volumes
     """
     from kybern.admin.compose.applying.deleting import delete_project  # noqa: PLC0415
-    from kybern.admin.compose.service.volumes import external_objects  # noqa: PLC0415
+    from kybern.admin.compose.storage.volumes import external_objects  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415 - as above
 
     project = None if project_name and not compose else compose_project.load_project(compose, project_name, ["*"], None)

@@ -115,6 +115,7 @@ nav:
           - reference/replication.md
           - reference/images.md
           - reference/compose.md
+          - reference/compose-data.md
           - reference/compose-networks.md
           - reference/compose-containers.md
           - reference/usage.md

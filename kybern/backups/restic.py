@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 import os
-import re
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -38,7 +37,7 @@ _S3_VARIABLES = (*CREDENTIALS, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION")
 _ABSENT = ("no such file or directory", "key does not exist", "bucket does not exist", "repository does not exist")
 SSH_SAYS = "subprocess ssh: "
 _CONTAINS_ERRORS = "repository contains errors"
-_RETRY = re.compile(r"returned error, retrying after \S+: (.+)")
+_RETRY = " returned error, retrying after "
 _DAMAGED = ("ciphertext verification failed", "invalid data returned", "not found in repository", "<data/", "<index/")
 # Nothing of the host's own configuration, keys or known hosts counts.
 _SSH_OPTIONS = (
@@ -297,7 +296,7 @@ class Restic:
                 code = await (stalls.wait(process) if inside and not progress else _wait(process, output, progress))
             finally:
                 if retried is not None:
-                    retried(_RETRY.findall(_tail(errors)))
+                    retried(_retry_reasons(_tail(errors)))
                 await _stop(process)
             ssh_output = "".join(f"{SSH_SAYS}{line}\n" for line in _text(ssh_log, _MAX_STATUS_BYTES).splitlines())
             return code, _text(output, -1), ssh_output + _text(errors, _MAX_STDERR_BYTES) + _end_of_rest(errors)
@@ -372,6 +371,10 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
                 process.send_signal(number)
                 async with asyncio.timeout(_STOP_TIMEOUT):
                     await process.wait()
+
+
+def _retry_reasons(errors: str) -> list[str]:
+    return [line.partition(_RETRY)[2].partition(": ")[2] for line in errors.splitlines() if _RETRY in line]
 
 
 def _tail(file: IO[bytes]) -> str:

@@ -1,0 +1,126 @@
+# Every known difference from Compose. `python -m tests.compare.compose.known` writes the manual's table from it.
+#
+#   subject, compose, kybern: the columns of that table
+#   line:     a regular expression for the lines that it explains: `STEP.SERVICE.FACT: KYBERN != COMPOSE`
+#   service, project: it holds only if this expression is found in the JSON of that service, or of the whole file
+#   diverges: nothing more of the project is compared
+
+- subject: No `restart:`
+  compose: A container that exits stays down.
+  kybern: It is restarted.
+  line: '^crash\.\w+\.starts: 1 != 0'
+  service: '^(?!.*"restart(": "|_policy))'
+  diverges: true
+
+- subject: '`oom_score_adj`'
+  compose: As written, or the engine's own.
+  kybern: It follows from the memory that the service reserves.
+  line: 'sees\.oom-score:'
+
+- subject: '`cpuset`'
+  compose: The container runs on those processors.
+  kybern: It runs on all. The apply says so.
+  line: 'sees\.processors:'
+  service: cpuset
+
+- subject: '`mac_address`'
+  compose: As written.
+  kybern: It follows from the pod's address. The apply says so.
+  line: 'sees\.mac: "" !='
+
+- subject: '`domainname`'
+  compose: It sets the NIS domain name.
+  kybern: It is not set. The apply says so.
+  line: 'sees\.domainname: "" !='
+
+- subject: '`condition: service_started`'
+  compose: The dependency's container starts first.
+  kybern: The dependency is applied first, and its name resolves. Its container may start later.
+  line: 'waited\.service_started: false != true'
+
+- subject: Files outside of volumes
+  compose: They outlive a crash, until the container is recreated.
+  kybern: Every start begins with the image's files.
+  line: 'sees\.seeded\.runs:'
+  service: '^(?!.*/seeded)'
+
+- subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
+  compose: As written.
+  kybern: It is restarted whenever it exits. The apply says so.
+  line: '^up\.\w+\.starts: ([2-9] != 1|[3-9] != 2)'
+  service: '^(?=.*EXIT).*("ports"|"expose"|service:)'
+  diverges: true
+
+- subject: A service that has completed
+  compose: Each `up` runs it again.
+  kybern: It runs again only when it has changed.
+  line: '^(edit|again)\.\w+\.(starts: 0 != 1|exits: \[\] != \[0\]|(sees|waited\.\w+): null)'
+  service: '"EXIT": "0"|^\{\}$'
+
+- subject: Anonymous volumes after `down`
+  compose: The next `up` makes new ones.
+  kybern: The service gets its earlier data, unless you have deleted with `--volumes`.
+  line: '^return\.\w+\.sees\.(declared|data)\.runs: "\d( \d)+" != "\d"'
+  project: 'declaring|[\[,] ?"/data"'
+
+- subject: A new volume or folder for which the image has no files
+  compose: Only root may write to it.
+  kybern: Every user may.
+  line: 'sees\.(data|seeded)\.(mode: "2?777 0:\d+" != "755 0:0"|runs: "[\d ]+" != "")'
+
+- subject: '`uid` and `gid` of a config or secret'
+  compose: They own the file, unless it comes from `file:`.
+  kybern: The file belongs to root. The apply says so.
+  line: 'given\.mode: "444 0:\d+" != "444 7:8"'
+
+- subject: Hooks with `user`, `environment` or `working_dir`
+  compose: They run.
+  kybern: They do not run. The apply says so.
+  line: '\.hook: "" != "b /www"'
+
+- subject: '`post_start` after a crash'
+  compose: It runs only when Compose starts the container.
+  kybern: It runs at every start.
+  line: '^(crash|edit|again)\.\w+\.hook: "ran" != ""'
+
+- subject: Ping without privileges
+  compose: Every group may.
+  kybern: The groups up to 65535 may.
+  line: 'ping_group_range: "0 65535" !='
+
+- subject: Names with `network_mode` `host` or `none`
+  compose: Such a service resolves no service's name, and its own name does not resolve.
+  kybern: The names resolve. With `none`, the service still reaches no other pod.
+  line: '\.(\w+)\.reaches\.(p\d+_)?\1: "yes" != ""'
+  service: '"network_mode": "none"'
+
+- subject: Names with `network_mode` `host` or `none`
+  compose: Such a service resolves no service's name, and its own name does not resolve.
+  kybern: The names resolve. With `none`, the service still reaches no other pod.
+  line: '\.reaches\..*: "yes" != ""'
+  project: '"network_mode": "host"'
+
+- subject: '`network_mode: service:`'
+  compose: Each container is replaced alone, and the guest loses its network when the other one restarts.
+  kybern: An edit of either replaces both, and the network outlives a crash.
+  line: '^(edit\.alpha\.starts: 1 != 0|crash\.\w+\.reaches\..*: "yes" != "")'
+  project: '"service:'
+  diverges: true
+
+- subject: An edit of a dependency
+  compose: Services with `links`, `volumes_from` or `depends_on.restart` start again too.
+  kybern: They keep running, and the dependency keeps its address.
+  line: '^edit\.\w+\.starts: 0 != [12]'
+  service: '^(?!.*EXIT).*("links"|volumes_from|"restart": true)'
+  diverges: true
+
+- subject: A numeric `user`
+  compose: It changes no file's group.
+  kybern: Its group, or else a further group with its own number, owns the mounted files.
+  line: 'sees\.(groups: "0 1000" != "0"|.*\.mode: "(\d+ \d+):[12]000" != "\2:\d+")'
+  service: '"user": "1000'
+
+- subject: A config without `mode` that does not come from `file:`
+  compose: Its mode is 444.
+  kybern: Its mode is 644, on a read-only mount.
+  line: 'etc/given\.mode: "644 0:\d+" != "444 '

@@ -1,0 +1,74 @@
+"""The keys of the Compose specification's schema that the generator neither produces nor leaves out for a reason."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from kybern.document import Document
+from kybern.errors import UserError
+
+# The keys that are not generated, with everything below them. A leading dot stands for `services.*.`.
+NOT_GENERATED = {
+    "Only for Windows.": ".cpu_count .cpu_percent .credential_spec .isolation",
+    "Only Swarm acts on it.": """.deploy.placement .deploy.rollback_config .deploy.update_config
+        .deploy.resources.reservations.generic_resources configs.*.template_driver configs.*.external
+        secrets.*.template_driver secrets.*.driver secrets.*.driver_opts secrets.*.external""",
+    "It needs hardware, a kernel feature or a plugin that a lab may lack.": """.gpus .blkio_config .storage_opt .runtime
+        .deploy.resources.reservations.devices .cpu_rt_period .cpu_rt_runtime .mem_swappiness .oom_kill_disable
+        .volumes.bind.selinux .models models .provider volumes.*.driver_opts""",
+    "It reaches out of the lab, into the machine.": ".cgroup_parent .device_cgroup_rules .use_api_socket .pid .uts",
+    "It names an outside thing.": ".external_links networks.*.external volumes.*.external .pull_refresh_after",
+    "It needs a newer engine than Debian 12 has.": """.healthcheck.start_interval .volumes.image .volumes.volume.subpath
+        .volumes.volume.labels .volumes.bind.recursive .networks.*.gw_priority .networks.*.interface_name
+        .networks.*.mac_address .networks.*.driver_opts networks.*.enable_ipv4""",
+    "Kybern does not carry it out, and the apply says so.": """networks.*.ipam .networks.*.ipv4_address
+        .networks.*.ipv6_address .networks.*.link_local_ips .pre_start .develop""",
+    "Both sides pass it to the same builder, and most of these need BuildKit.": """.build.additional_contexts
+        .build.cache_from .build.cache_to .build.dockerfile_inline .build.entitlements .build.extra_hosts
+        .build.isolation .build.no_cache .build.no_cache_filter .build.platforms .build.privileged .build.provenance
+        .build.pull .build.sbom .build.secrets .build.shm_size .build.ssh .build.tags .build.ulimits""",
+}
+_MAX_SCHEMA_BYTES = 1_000_000
+
+
+def schema_of(program: Path) -> Document:
+    """The schema with which this Docker Compose validates files. The program has it as plain text."""
+    data = program.read_bytes()
+    title = data.find(b'"title": "Compose Specification"')
+    if title < 0:
+        raise UserError(f"{program} has no schema in it: it must be Docker Compose 2 or later")
+    start = data.rfind(b"{", 0, title)
+    return dict(json.JSONDecoder().raw_decode(data[start : start + _MAX_SCHEMA_BYTES].decode(errors="replace"))[0])
+
+
+def uncovered(schema: Document, files: Iterable[Document]) -> list[str]:
+    """The keys that none of the files has, and that `NOT_GENERATED` does not list."""
+    listed = (key for keys in NOT_GENERATED.values() for key in keys.split())
+    excused = tuple(f"services.*{key}." if key.startswith(".") else f"{key}." for key in listed)
+    documents = list(files)
+    missing = {".".join(path) for path in _paths(schema, schema, ()) if not _has(documents, path)}
+    return sorted(key for key in missing if not f"{key}.".startswith(excused))
+
+
+def _paths(schema: Document, node: Document, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
+    if "$ref" in node:
+        _, section, name = node["$ref"].split("/")
+        yield from _paths(schema, schema[section][name], path)
+    for inner in (*node.get("oneOf", ()), *node.get("anyOf", ()), *filter(None, [node.get("items")])):
+        yield from _paths(schema, inner, path)
+    for inner in node.get("patternProperties", {}).values():
+        yield from _paths(schema, inner, (*path, "*"))
+    for key, inner in node.get("properties", {}).items():
+        yield (*path, key)
+        yield from _paths(schema, inner, (*path, key))
+
+
+def _has(value: Any, path: tuple[str, ...]) -> bool:
+    if not path:
+        return True
+    if isinstance(value, list):
+        return any(_has(item, path) for item in value)
+    return isinstance(value, dict) and any(_has(value[key], path[1:]) for key in value if path[0] in (key, "*"))

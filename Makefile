@@ -108,7 +108,7 @@ fault-store: $(VENV)/.dev ## Faults on a store under load, its answers checked (
 	@$(BIN)/python -m tests.fault.store --rounds $(or $(ROUNDS),20) $(if $(SEED),--seed $(SEED)) \
 		--nemesis $(or $(NEMESIS),all)
 
-compare: $(VENV)/.dev ## Kybern against Kubernetes 1.34 (PART=node, ARGS="--count 2000", KUBERNETES=folder)
+compare: $(VENV)/.dev ## Kybern against Kubernetes 1.34 or Compose (PART=node or compose, ARGS="--count 2000", KUBERNETES=folder)
 	@$(BIN)/python -m tests.compare$(if $(PART),.$(PART)) $(if $(KUBERNETES),--kubernetes $(KUBERNETES)) $(ARGS)
 
 # The variables are read by the shell, so that a pattern may hold any character.

@@ -117,6 +117,7 @@ nav:
           - reference/compose.md
           - reference/compose-data.md
           - reference/compose-networks.md
+          - reference/compose-differences.md
           - reference/compose-containers.md
           - reference/usage.md
           - reference/devices.md

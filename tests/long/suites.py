@@ -227,6 +227,14 @@ SUITES = (
         programs=("micromamba",),
     ),
     Suite(
+        "compare-compose",
+        "generated Compose projects against Docker Compose",
+        full="python -m tests.compare.compose",
+        smallest="python -m tests.compare.compose --count 1 --seed 21",
+        purposes=_LAB_WITH_TOOLS,
+        programs=("micromamba",),
+    ),
+    Suite(
         "reboots",
         "reboots of three hosts with systemd, under load",
         full="pytest -s tests/lab/machines/reboots.py",

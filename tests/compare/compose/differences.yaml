@@ -124,3 +124,9 @@
   compose: Its mode is 444.
   kybern: Its mode is 644, on a read-only mount.
   line: 'etc/given\.mode: "644 0:\d+" != "444 '
+
+- subject: A `tmpfs` without a size, with a memory limit
+  compose: It shows half of the host's memory as its size.
+  kybern: It shows the limit.
+  line: 'scratch\.options: "(.*) size=65536k" != "\1"'
+  service: 'mem_limit|"memory": "64M"'

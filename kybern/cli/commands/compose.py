@@ -112,7 +112,7 @@ def apply(
     # Imported here because it takes half a second.
     from kybern.admin.compose import building, exporting  # noqa: PLC0415
     from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415
-    from kybern.admin.compose.https.choices import parse_flags  # noqa: PLC0415
+    from kybern.admin.compose.https_choices import parse_flags  # noqa: PLC0415
     from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from kybern.admin.compose import extension, naming
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.https import label_proxies, nginx_proxy
-from kybern.admin.compose.https.choices import HttpsChoices
 from kybern.admin.compose.https.definitions import (
     fields_of,
     labels_of,
@@ -19,6 +18,7 @@ from kybern.admin.compose.https.definitions import (
 )
 from kybern.admin.compose.https.routes import Route, RouteError, documents, merged
 from kybern.admin.compose.https.traefik import PASSWORDS, TraefikLabels
+from kybern.admin.compose.https_choices import HttpsChoices
 from kybern.admin.compose.notes import Blocker, Notes, Remark
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import ConvertOptions

@@ -11,7 +11,7 @@ import msgspec
 
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
-from kybern.admin.compose.https.choices import HttpsChoices
+from kybern.admin.compose.https_choices import HttpsChoices
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.notes import Blocker, Notes, Remark

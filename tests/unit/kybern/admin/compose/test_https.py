@@ -138,11 +138,11 @@ def test_restriction_in_the_projects_own_proxy_blocks(tmp_path: Path, proxy: dic
 
 def test_ingress_proxy_replaces_traefik_but_no_other_proxy(tmp_path: Path) -> None:
     result = project(tmp_path, labels(HOST) | {"depends_on": ["proxy"]}, proxy=TRAEFIK)
-    assert (routes(result), result.left_out, blockers(result)) == (["a.test/ 3000"], {"proxy"}, "")
+    assert (routes(result), set(result.left_out), blockers(result)) == (["a.test/ 3000"], {"proxy"}, "")
     opt_in = {"command": "--providers.docker.exposedByDefault=false"}
     assert routes(project(tmp_path, labels(HOST), proxy=TRAEFIK | opt_in)) == []
     result = project(tmp_path, labels(HOST), proxy={"image": "caddy", "ports": ["80:80"]})
-    assert (routes(result), result.left_out, blockers(result)) == ([], set(), "")
+    assert (routes(result), set(result.left_out), blockers(result)) == ([], set(), "")
 
 
 def test_misspelt_key_is_an_error(tmp_path: Path) -> None:

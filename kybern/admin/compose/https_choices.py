@@ -13,7 +13,6 @@ import msgspec
 
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.project import did_you_mean
-from kybern.admin.compose.service.config_objects import content_object
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
 from kybern.document import Document
 
@@ -54,7 +53,8 @@ class HttpsChoices(msgspec.Struct, frozen=True):
         """The ConfigMap that records the choices, if there is anything to record."""
         record = HttpsChoices(self.sites, self.route_labels if has_labels or self.stored else None, stored=True)
         needed = self.stored or self.sites or record.route_labels is False
-        return [content_object("ConfigMap", _CONFIG_MAP, {_KEY: msgspec.json.encode(record)})] if needed else []
+        document: Document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": _CONFIG_MAP}}
+        return [{**document, "data": {_KEY: msgspec.json.encode(record).decode()}}] if needed else []
 
 
 def parse_flags(https: Sequence[str], route_labels: bool | None, services: Collection[str]) -> HttpsChoices:

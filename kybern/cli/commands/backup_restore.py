@@ -16,6 +16,7 @@ import typer
 from kybern.admin.backups.backup_requests import take_over
 from kybern.admin.backups.restoring import cluster, namespace, progress
 from kybern.admin.backups.restoring.source import Source
+from kybern.admin.host.identity import check_api_address, default_address, host_name
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.systemd import service_manager, start_command
 from kybern.api import resources
@@ -30,15 +31,6 @@ from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.bootstrap.cluster_file import Layout, check_name
 from kybern.bootstrap.membership import local_master_name
-from kybern.cli.commands.join import (
-    ApiAddressOption,
-    NodeOption,
-    check_api_address,
-    host_name,
-    set_up_master,
-    was_given,
-)
-from kybern.cli.commands.up import default_address, join_instructions
 from kybern.cli.util.backup_access import (
     CredentialsOption,
     PasswordFileOption,
@@ -46,8 +38,9 @@ from kybern.cli.util.backup_access import (
     read_credentials,
     read_password,
 )
+from kybern.cli.util.host_setup import join_instructions, set_up_master
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
-from kybern.cli.util.options import DataOption, FolderOption
+from kybern.cli.util.options import ApiAddressOption, DataOption, FolderOption, NodeOption, was_given
 from kybern.cli.util.tables import format_size, render
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient

@@ -17,7 +17,6 @@ from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
 from kybern.cli.commands.cluster_keys import encrypt, replace_ca
 from kybern.cli.commands.cluster_reboot import reboot
-from kybern.cli.commands.status import table
 from kybern.cli.util.backup_access import (
     CredentialsOption,
     PasswordFileOption,
@@ -26,7 +25,7 @@ from kybern.cli.util.backup_access import (
     read_password,
 )
 from kybern.cli.util.confirmation import YesOption
-from kybern.cli.util.findings import format_findings, is_healthy
+from kybern.cli.util.findings import format_findings, is_healthy, table
 from kybern.cli.util.machines import (
     HOSTS,
     DryRunOption,

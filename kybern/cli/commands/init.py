@@ -6,20 +6,13 @@ from typing import Annotated
 
 import typer
 
+from kybern.admin.host.identity import check_api_address
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.systemd import service_manager, start_command
 from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import ClusterFile, Ports, check_name, parse_settings
-from kybern.cli.commands.join import (
-    ApiAddressOption,
-    NodeOption,
-    check_api_address,
-    host_layout,
-    set_up_master,
-    was_given,
-)
-from kybern.cli.commands.up import can_start_alone, join_instructions
-from kybern.cli.util.options import DataOption, FolderOption
+from kybern.cli.util.host_setup import can_start_alone, host_layout, join_instructions, set_up_master
+from kybern.cli.util.options import ApiAddressOption, DataOption, FolderOption, NodeOption, was_given
 from kybern.errors import UserError
 from kybern.pki import utc_now
 from kybern.struct import replace

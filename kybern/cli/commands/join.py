@@ -4,38 +4,32 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import io
-import socket
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import urlsplit
 
 import typer
 
 from kybern import atomic_file
 from kybern.admin.host import discovery
+from kybern.admin.host.identity import check_api_address, host_name
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.systemd import service_manager, start_command
-from kybern.admin.store import etcd_admin
+from kybern.admin.store import etcd_admin, local_member
 from kybern.admin.store.etcd_admin import StoreEndpoints
 from kybern.bootstrap import bundles, host_files, membership
 from kybern.bootstrap.cluster_file import KUBELET_DIR, POD_LOGS_DIR, ClusterFile, Layout, NodeOptions
-from kybern.bootstrap.membership import Force
-from kybern.cli.commands.install import complete_installation
-from kybern.cli.commands.store import store
-from kybern.cli.util.exit_codes import invoke
-from kybern.cli.util.options import DataOption, FolderOption
+from kybern.cli.util.host_setup import complete_installation, host_layout, set_up_master
+from kybern.cli.util.options import ApiAddressOption, DataOption, FolderOption, NodeOption, was_given
 from kybern.config.addresses import split
 from kybern.config.loading import load
-from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig
+from kybern.config.models import DockerRuntime, NodeConfig, StoreConfig
 from kybern.errors import UserError
 from kybern.host import installer
 from kybern.pb.v1 import joining_pb2
-from kybern.pki import utc_now
 from kybern.struct import replace
 
 join = typer.Typer(help="Add this machine to a cluster, with a token or a bundle.", no_args_is_help=True)
@@ -47,14 +41,6 @@ MasterOption = Annotated[str, typer.Option("--master", metavar="HOST[:PORT]", he
 TokenOption = Annotated[str, typer.Option("--token", help="The token from `kybern token create`.")]
 TokenFileOption = Annotated[
     Path | None, typer.Option("--token-file", help="A file with the token, which keeps it out of the process list.")
-]
-ApiAddressOption = Annotated[
-    str,
-    typer.Option(
-        "--api-address",
-        metavar="ADDRESS",
-        help="A second address of this machine at which it serves the Kubernetes API.",
-    ),
 ]
 CaFingerprintOption = Annotated[
     str,
@@ -74,7 +60,6 @@ AddressOption = Annotated[
         "otherwise the one it reaches the master from.",
     ),
 ]
-NodeOption = Annotated[bool, typer.Option("--node", help="Make this machine a node too, so that it runs pods.")]
 StartOption = Annotated[bool, typer.Option(help="With a token: start the daemons now and at every boot.")]
 RejoinOption = Annotated[
     bool, typer.Option("--force", help="Join again: replace this machine's certificates, and keep its own settings.")
@@ -224,26 +209,6 @@ def _keep_endpoint(layout: Layout, file: ClusterFile, joined_at: str) -> None:
     bundles.write(layout.folder, {path.name: bundles.edit_config(path, config)}, force=True)
 
 
-def was_given(context: typer.Context, parameter: str) -> bool:
-    """Whether an option is on the command line. A default must not replace what a host's files say."""
-    source = context.get_parameter_source(parameter)
-    return source is not None and source.name == "COMMANDLINE"
-
-
-def host_layout(context: typer.Context, folder: Path, data: Path, *, force: bool) -> tuple[Layout, Force | None]:
-    """The host's folders, and what `--force` means there. Without `--data-dir`, the data stays where it is."""
-    layout = Layout(folder.absolute(), data.absolute())
-    if not force:
-        return layout, None
-    if was_given(context, "data"):
-        return layout, Force(typer.echo, data_given=True)
-    for daemon, kind in (("store", StoreConfig), ("node", NodeConfig)):
-        config: Any = host_files.existing_config(layout.folder / f"{daemon}.yaml", kind)
-        if config is not None and config.data_dir.name == daemon:
-            return Layout(layout.folder, config.data_dir.parent), Force(typer.echo)
-    return layout, Force(typer.echo)
-
-
 async def _is_working_member(folder: Path) -> bool:
     """Whether this host's member of the store runs, with a majority, under the name and address of its files."""
     config = load(folder / "store.yaml", StoreConfig)
@@ -256,56 +221,19 @@ async def _is_working_member(folder: Path) -> bool:
 
 
 def _join_store(folder: Path) -> None:
-    # Hide the next steps that it prints: the caller does them.
-    with contextlib.redirect_stdout(io.StringIO()):
-        code = invoke(store, "kybern store", ["--config", str(folder / "store.yaml"), "join", "--yes"])
-    if code != 0:
-        raise UserError(
-            "the store did not accept this member", "see above; then run the same command again with --force"
-        )
+    config = load(folder / "store.yaml", StoreConfig)
+    endpoints = StoreEndpoints(sorted(config.clients.values()), config.tls)
+    try:
+        asyncio.run(local_member.join(folder / "store.yaml", endpoints))
+    except UserError as error:
+        hint = "; ".join(filter(None, (error.hint, "once that is fixed, run the same command again with --force")))
+        raise UserError(f"the store did not accept this member: {error}", hint) from error
 
 
 def _token(token: str, file: Path | None) -> str:
     if token and file is not None:
         raise UserError("--token and --token-file cannot be combined")
     return token if file is None else file.read_text(encoding="utf-8-sig", errors="replace").strip()
-
-
-def check_api_address(address: str) -> None:
-    """Check `--api-address`, if it is given.
-
-    Raises:
-        UserError: when it is not one of this machine's.
-    """
-    try:
-        is_own = not address or (not IPv4Address(address).is_unspecified and discovery.is_local(address))
-    except ValueError:
-        is_own = False
-    if not is_own:
-        raise UserError(f"--api-address {address}: must be an IPv4 address of this machine")
-
-
-def set_up_master(layout: Layout, *, node: bool, api_address: str = "") -> list[str]:
-    """Do what remains once a master has its files, however it got them; returns its daemons, in the order of starting.
-
-    With `node` it becomes a node too, for the runtime that it has; an existing node keeps its settings.
-    """
-    if api_address:
-        path = layout.folder / "master.yaml"
-        config = replace(load(path, MasterConfig), extra_rest_addresses=[api_address])
-        bundles.write(layout.folder, {path.name: bundles.edit_config(path, config)}, force=True)
-    if membership.api_addresses(layout.folder) and layout.key("ca").exists():
-        # Only this host knows those addresses, so no bundle's certificate names them.
-        membership.renew(layout.folder, utc_now())
-    if node and not (layout.folder / "node.yaml").exists():
-        membership.add_local_node(layout, NodeOptions(cri=installer.cri_endpoint()), utc_now())
-    complete_installation(layout)
-    return ["kybern-store", "kybern-master", *["kybern-node"] * (layout.folder / "node.yaml").exists()]
-
-
-def host_name() -> str:
-    """This host's default name in a cluster: the first label, in lower case."""
-    return socket.gethostname().partition(".")[0].lower()
 
 
 @contextlib.contextmanager

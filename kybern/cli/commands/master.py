@@ -13,16 +13,14 @@ from kybern.admin.host import discovery
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.remove_member import RemovalPlan, plan_removal
 from kybern.admin.host.systemd import service_manager
-from kybern.admin.store import etcd_admin
+from kybern.admin.store import etcd_admin, local_member
 from kybern.admin.store.etcd_admin import MemberRow, StoreEndpoints
 from kybern.bootstrap import bundles, membership
 from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.cluster_file import Layout, check_host
-from kybern.cli.commands.join import host_layout
-from kybern.cli.commands.store import store
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.exit_codes import invoke
+from kybern.cli.util.host_setup import host_layout
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.cli.util.tables import OutputOption
 from kybern.config.loading import load
@@ -110,7 +108,7 @@ def recover(
     services.stop(["kybern-master", "kybern-store"])
     try:
         options = [option for option, enabled in (("--yes", yes), ("--dry-run", dry_run)) if enabled]
-        if invoke(store, "kybern store", ["--config", str(folder / "store.yaml"), "recover", *options]) != 0:
+        if not local_member.run_offline("recover", folder / "store.yaml", options):
             raise typer.Exit(1)
         if dry_run:
             return

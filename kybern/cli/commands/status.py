@@ -14,20 +14,11 @@ from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util import compose_services
 from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.findings import format_findings, is_healthy, report_for, status_of_host
+from kybern.cli.util.findings import format_findings, is_healthy, report_for, status_of_host, table
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.tables import OutputOption, render
+from kybern.cli.util.tables import OutputOption
 from kybern.client.kubeconfig import default_files
-
-
-def table(status: ClusterStatus) -> str:
-    """For people."""
-    rows = [("KIND", "NAME", "ADDRESS", "STATE", "LEADER", "VERSION", "DETAIL")]
-    rows += [
-        (r.kind, r.name, r.address, r.state, "yes" if r.leader else "", r.version, r.detail) for r in status.daemons
-    ]
-    return render(rows)
 
 
 def status(

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
-import sys
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +13,7 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.store import etcd_admin, snapshot_files
+from kybern.admin.store import etcd_admin, local_member, snapshot_files
 from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.console import run_with_spinner as _run
@@ -323,56 +321,21 @@ def join(
     Needs a store that runs without this member; `--config` comes before the command, and names the member's store.yaml.
     """
     config = load(_connection(context).config, StoreConfig)
-    others = [address for name, address in sorted(config.clients.items()) if name != config.name]
-    configured = _endpoints(context)
-    access = StoreEndpoints([a for a in configured.addresses if a != config.client_address] or others, configured.tls)
-    # Check that the store can accept the member before moving any data aside.
-    members = _run("asking the store", etcd_admin.members(access, linearizable=True))
-    local_member = find_local_member(members, config)
-    if local_member is not None:
+
+    def ask() -> None:
         typer.echo(
             f"{config.name} is a member already. It will be removed and join again, empty: do this when its data "
             f"in {config.data_dir} is lost for good. While it learns, the store survives one loss less."
         )
         confirm(config.name, yes=yes)
-    # First here: while the group still knows the old member, one without its data is not let in.
-    _run_store_command("join", context, None, [])
 
-    async def change() -> MemberRow:
-        if local_member is not None:
-            await etcd_admin.remove_member(access, int(local_member.id, 16))
-        return await etcd_admin.add_member(access, config.peer_address, learner=False)
-
-    added = _run("telling the store", change())
+    added = asyncio.run(local_member.join(_connection(context).config, _endpoints(context), ask))
     typer.echo(f"{config.name} may join as member {added.id}. Next, here: systemctl start kybern-store")
 
 
-def find_local_member(members: Sequence[MemberRow], config: StoreConfig) -> MemberRow | None:
-    """The member that a configuration is for; one that was added and has not started has only an address.
-
-    Raises:
-        UserError: when its address is another member's, or the other way round.
-    """
-    matches = [m for m in members if m.name == config.name or m.peer_address == config.peer_address]
-    for candidate in matches:
-        if len(matches) > 1 or candidate.name not in ("", config.name):
-            raise UserError(
-                f"the store has the member {candidate.name or candidate.id} at {candidate.peer_address}, "
-                f"and this one is to be {config.name} at {config.peer_address}",
-                "`kybern store member list` shows them, `kybern store member remove` removes one that is gone",
-            )
-    return matches[0] if matches else None
-
-
 def _run_store_command(command: str, context: typer.Context, bump: int | None, arguments: Sequence[str]) -> None:
-    """Run kybern-store on this host's data directory: only it knows the format."""
     bump_option = [] if bump is None else [f"--bump-revision={bump}"]
-    config = f"--config={_connection(context).config.absolute()}"
-    # -P keeps the current folder off sys.path.
-    program = [sys.executable, "-P", "-m", "store.main"]
-    sys.stdout.flush()
-    result = subprocess.run([*program, command, config, *bump_option, *arguments], check=False)
-    if result.returncode:
+    if not local_member.run_offline(command, _connection(context).config, [*bump_option, *arguments]):
         raise typer.Exit(1)
 
 

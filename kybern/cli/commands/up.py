@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
-import json
 import time
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -14,8 +12,7 @@ import msgspec
 import typer
 import yaml
 
-from kybern import command
-from kybern.admin.host import join_tokens
+from kybern.admin.host.identity import default_address, host_name
 from kybern.admin.host.masters import grpc_addresses
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.systemd import service_manager, uses_units
@@ -25,9 +22,8 @@ from kybern.api.types import Service
 from kybern.bootstrap import membership
 from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, check_name, parse_settings
-from kybern.cli.commands.install import install_host
-from kybern.cli.commands.join import host_name
 from kybern.cli.util.console import run_with_spinner
+from kybern.cli.util.host_setup import install_host
 from kybern.cli.util.options import DataOption, FolderOption
 from kybern.client.grpc import GrpcClient
 from kybern.config.models import DockerRuntime, NodeConfig
@@ -105,58 +101,6 @@ def exposure(service: Service, address: str) -> str:
     if node_port := next((port.node_port for port in service.spec.ports if port.node_port), 0):
         return f"It is open to everybody at http://{address}:{node_port}/. To close it: {patch('ClusterIP')}"
     return f"That address is inside the cluster. To open the example to everybody: {patch('NodePort')}"
-
-
-def can_start_alone(layout: Layout, members: Mapping[str, str]) -> bool:
-    """Whether `kybern init` can start the first master: nobody else is needed, and units are installed."""
-    return len(members) == 1 and uses_units(layout)
-
-
-def join_instructions(layout: Layout, *, node: bool) -> list[str]:
-    """How to reach a master that runs, and the commands that add hosts to it, with new tokens.
-
-    Raises:
-        UserError: when it does not serve.
-    """
-    lines = [f"It is running. For kubectl: export KUBECONFIG={layout.folder}/admin.kubeconfig"]
-    for purpose, master in (("To add another master", True), ("To add a node", False)):
-        join_token = join_tokens.new_token(master=master)
-        run_with_spinner("asking the master", join_tokens.store_token(layout.folder, join_token))
-        lines += [f"{purpose} ({join_tokens.describe_validity(join_token)}; `kybern token create` makes a new one):"]
-        lines += [f"  {join_tokens.join_command(layout.folder, join_token)}{' --node' * (node and master)}"]
-    return lines
-
-
-def default_address() -> str:
-    """This host's address on the default route.
-
-    Raises:
-        UserError: when there is no address, or several candidates.
-    """
-    routes = json.loads(_ip("route", "show", "default") or "[]")
-    for route in routes:
-        if "prefsrc" in route:
-            return str(route["prefsrc"])
-    device = ["dev", routes[0]["dev"]] if routes and "dev" in routes[0] else []
-    links = json.loads(_ip("address", "show", "scope", "global", *device) or "[]")
-    addresses = [
-        a["local"] for link in links for a in link.get("addr_info", []) if _is_host_link(link.get("ifname", ""))
-    ]
-    if not addresses or (len(addresses) > 1 and not device):
-        raise UserError("cannot tell which address of this machine to use", "name it with --address")
-    return str(addresses[0])
-
-
-def _is_host_link(link: str) -> bool:
-    """Whether a link belongs to the machine itself rather than to containers."""
-    return not link.startswith(("docker", "ky", "br-", "veth"))
-
-
-def _ip(*arguments: str) -> str:
-    try:
-        return command.run(["ip", "-4", "-json", *arguments], check=False).stdout
-    except command.CommandError as error:
-        raise UserError(str(error), "apt-get install iproute2, or pass --address") from error
 
 
 def _configure(layout: Layout, name: str, address: str, options: NodeOptions) -> None:

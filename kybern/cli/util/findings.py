@@ -14,6 +14,7 @@ from kybern.admin.host import cluster_status
 from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
+from kybern.cli.util.tables import render
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.errors import UserError
 from kybern.explain import control_plane
@@ -168,3 +169,12 @@ def _named(about: Ref) -> str:
     if about.name == about.kind.lower() and not about.namespace:
         return f"the {about.name}"
     return f"{about} in {about.namespace}" if about.namespace else str(about)
+
+
+def table(status: ClusterStatus) -> str:
+    """For people."""
+    rows = [("KIND", "NAME", "ADDRESS", "STATE", "LEADER", "VERSION", "DETAIL")]
+    rows += [
+        (r.kind, r.name, r.address, r.state, "yes" if r.leader else "", r.version, r.detail) for r in status.daemons
+    ]
+    return render(rows)

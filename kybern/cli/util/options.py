@@ -28,3 +28,20 @@ def global_options(
     ] = False,
 ) -> None:
     """The options that come before a command's name."""
+
+
+ApiAddressOption = Annotated[
+    str,
+    typer.Option(
+        "--api-address",
+        metavar="ADDRESS",
+        help="A second address of this machine at which it serves the Kubernetes API.",
+    ),
+]
+NodeOption = Annotated[bool, typer.Option("--node", help="Make this machine a node too, so that it runs pods.")]
+
+
+def was_given(context: typer.Context, parameter: str) -> bool:
+    """Whether an option is on the command line. A default must not replace what a host's files say."""
+    source = context.get_parameter_source(parameter)
+    return source is not None and source.name == "COMMANDLINE"

@@ -18,8 +18,8 @@ from kybern.admin.host.cluster_status import ClusterStatus, gather_status
 from kybern.bootstrap.bundles import encode_config, read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
 from kybern.bootstrap.health_checks import health
-from kybern.cli.commands.status import table
 from kybern.cli.main import run
+from kybern.cli.util.findings import table
 from kybern.client.memory_store import MemoryStore
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig

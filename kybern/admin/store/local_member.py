@@ -1,0 +1,60 @@
+"""Changes this host's stopped member of the store: lets it join the others, or runs an offline command on its data."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from kybern.admin.store import etcd_admin
+from kybern.admin.store.etcd_admin import MemberRow, StoreEndpoints
+from kybern.config.loading import load
+from kybern.config.models import StoreConfig
+from kybern.errors import UserError
+
+
+def find_local_member(members: Sequence[MemberRow], config: StoreConfig) -> MemberRow | None:
+    """The member that a configuration is for; one that was added and has not started has only an address.
+
+    Raises:
+        UserError: when its address is another member's, or the other way round.
+    """
+    matches = [m for m in members if m.name == config.name or m.peer_address == config.peer_address]
+    for candidate in matches:
+        if len(matches) > 1 or candidate.name not in ("", config.name):
+            raise UserError(
+                f"the store has the member {candidate.name or candidate.id} at {candidate.peer_address}, "
+                f"and this one is to be {config.name} at {config.peer_address}",
+                "`kybern store member list` shows them, `kybern store member remove` removes one that is gone",
+            )
+    return matches[0] if matches else None
+
+
+async def join(config_file: Path, configured: StoreEndpoints, ask: Callable[[], None] = lambda: None) -> MemberRow:
+    """Empty the member, and add it to the running store. `ask` may raise to keep an existing member of that name.
+
+    Raises:
+        UserError: when the store does not accept the member, or its data cannot be moved aside.
+    """
+    config = load(config_file, StoreConfig)
+    others = [address for name, address in sorted(config.clients.items()) if name != config.name]
+    access = StoreEndpoints([a for a in configured.addresses if a != config.client_address] or others, configured.tls)
+    # Check that the store can accept the member before moving any data aside.
+    existing = find_local_member(await etcd_admin.members(access, linearizable=True), config)
+    if existing is not None:
+        ask()
+    # This comes first: while the group still knows the old member, one without its data is not let in.
+    if not run_offline("join", config_file):
+        raise UserError(f"{config.name} was not added to the store")
+    if existing is not None:
+        await etcd_admin.remove_member(access, int(existing.id, 16))
+    return await etcd_admin.add_member(access, config.peer_address, learner=False)
+
+
+def run_offline(command: str, config_file: Path, arguments: Sequence[str] = ()) -> bool:
+    """Run kybern-store, which alone knows the data's format. It prints its own errors; returns whether it succeeded."""
+    # -P keeps the current folder off sys.path.
+    program = [sys.executable, "-P", "-m", "store.main", command, f"--config={config_file.absolute()}"]
+    sys.stdout.flush()
+    return subprocess.run([*program, *arguments], check=False).returncode == 0

@@ -81,7 +81,9 @@ def _other_backups(claim: Stored, backups: Sequence[Backup]) -> str:
         places.append(f"Its backup {last.id[:8]} was written to {last.destination}.")
     # A claim that a restore has created has a new UID, but so has a stranger with the same name. The user decides.
     if namesakes := [backup for backup in backups if backup.claim == claim.name]:
-        places.append(f"Another claim of that name has {_dated(namesakes[-1])}; `kybern volume restore` reads that.")
+        places.append(
+            f"Another claim of that name has {_dated(namesakes[-1])}; `kybern backup volume restore` reads that."
+        )
     if not places:
         return ""
     return " ".join([f"claim {claim.namespace}/{claim.name} has no backup of its own in this destination.", *places])

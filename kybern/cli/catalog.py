@@ -10,3 +10,12 @@ SECTIONS = {
 }
 # The commands whose module has another name.
 MODULES = {"apply": "compose", "delete": "compose"}
+# Released spellings that help does not show: by group and name, the module and the function that they run.
+ALIASES = {
+    "backup": {"verify": ("store_compare", "compare_snapshot")},
+    "volume": {
+        "backup": ("backup_volume", "run_backup"),
+        "list": ("backup_volume", "list_backups"),
+        "restore": ("backup_volume", "restore"),
+    },
+}

@@ -9,7 +9,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from kybern.cli.arguments import HELP_OPTIONS
-from kybern.cli.catalog import MODULES, SECTIONS
+from kybern.cli.catalog import ALIASES, MODULES, SECTIONS
 from kybern.cli.help import rendering
 from kybern.cli.util.options import global_options
 
@@ -44,13 +44,25 @@ def application(command: str = "") -> typer.Typer:
     )
     names = [name for section in SECTIONS.values() for name in section]
     for name in [command] if command in names else names:
-        implementation = getattr(import_module(f"kybern.cli.commands.{MODULES.get(name, name)}"), name)
+        implementation = _load(MODULES.get(name, name), name)
         if isinstance(implementation, typer.Typer):
+            _add_aliases(implementation, name)
             app.add_typer(implementation, name=name)
         else:
             app.command(name)(implementation)
     _use_plain_help(app)
     return app
+
+
+def _load(module: str, name: str) -> Any:
+    return getattr(import_module(f"kybern.cli.commands.{module}"), name)
+
+
+def _add_aliases(group: typer.Typer, name: str) -> None:
+    registered = {command.name for command in group.registered_commands}
+    for alias, (module, function) in ALIASES.get(name, {}).items():
+        if alias not in registered:
+            group.command(alias, hidden=True)(_load(module, function))
 
 
 def _use_plain_help(app: typer.Typer) -> None:

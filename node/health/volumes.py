@@ -71,7 +71,7 @@ class VolumeCheck:
     def _gone(self, claim: Ref, path: Path) -> Finding:
         cause = f"The folder of claim {claim.name} on node {self._node} is gone, although a pod uses it: {path}."
         text = "Bring it back and restart the pod, or restore a backup"
-        step = Next(text, f"kybern volume restore {claim.name} --overwrite -n {claim.namespace}")
+        step = Next(text, f"kybern backup volume restore {claim.name} --overwrite -n {claim.namespace}")
         return Finding(reasons.VOLUME_FAILING, cause, step, claim)
 
     def _filling(self, users: list[tuple[Ref, Path, Space]]) -> Iterator[Finding]:

@@ -85,8 +85,8 @@ stage_check() {
   claim data | run kubectl apply --filename -
   start_pod data
   run kubectl exec data -- sh -c 'uname -m >/data/file'
-  run kybern volume backup data
-  run kybern volume restore copy --from data
+  run kybern backup volume run data
+  run kybern backup volume restore copy --from data
   start_pod copy
   expect '^aarch64$' kubectl exec copy -- cat /data/file
 

@@ -106,7 +106,7 @@ async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> lis
     except HostError as error:
         # Nothing is deleted on that machine, and removing it may be what repairs the cluster.
         return f"Its volumes cannot be listed. {error}".splitlines()
-    heading = "No other node has the data of these volumes; `kybern volume restore` brings a backup back:"
+    heading = "No other node has the data of these volumes; `kybern backup volume restore` brings a backup back:"
     return [heading, *claims] if claims else []
 
 

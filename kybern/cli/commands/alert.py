@@ -45,13 +45,19 @@ _OTHER_KINDS = ("cluster", "master", "store", "storemember")
 
 @alert.command("test")
 def send_test(
-    kubeconfig: KubeconfigOption = None, context: ContextOption = "", folder: ReadOnlyFolderOption = CONFIG_DIR
+    output: OutputOption = "table",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
     """Have a master send a test message to every receiver, and a heartbeat. Exits with 1 if one does not arrive."""
     request = _api(kubeconfig, context, folder).ask("POST", ALERTS_TEST_PATH, {})
     probe = msgspec.json.decode(_call(request), type=Probe)
-    for name, problem in probe.problems.items():
-        typer.echo(printable(f"{name}: failed: {problem}" if problem else f"{name}: sent by {probe.master}"))
+    if output == "json":
+        typer.echo(msgspec.json.encode(probe).decode())
+    else:
+        for name, problem in probe.problems.items():
+            typer.echo(printable(f"{name}: failed: {problem}" if problem else f"{name}: sent by {probe.master}"))
     if probe.warning:
         raise UserError(printable(probe.warning))
     if any(probe.problems.values()):

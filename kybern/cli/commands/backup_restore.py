@@ -156,7 +156,9 @@ def _as_user_error() -> Iterator[None]:
     except (BackupError, KubeconfigError) as error:
         raise UserError(printable(str(error))) from error
     except StatusError as error:
-        hint = "this needs an administrator; `kybern volume restore` restores a claim" if error.code == 403 else ""
+        hint = (
+            "this needs an administrator; `kybern backup volume restore` restores a claim" if error.code == 403 else ""
+        )
         raise UserError(printable(error.message.strip() or f"the API answers with {error.code}"), hint) from error
 
 

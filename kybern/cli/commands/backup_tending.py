@@ -85,6 +85,7 @@ def check(
     repair: Annotated[
         bool, typer.Option("--repair", help="Drop the data that cannot be read, so that backups store it again.")
     ] = False,
+    output: OutputOption = "table",
     namespace: OnlyOption = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
@@ -101,7 +102,11 @@ def check(
         # The owner's record holds no backups, and is worth a line only if a scheduled check has found damage there.
         if not namespace and (record := (await _tended(api)).get(OWNER)) is not None and not record.sound:
             chosen.append(OWNER)
-        if failed := await _ask_each(api, [Request("repair" if repair else "check", name) for name in chosen]):
+        requests = [Request("repair" if repair else "check", name) for name in chosen]
+        failed = await _ask_each(api, requests, err=output == "json")
+        if output == "json":
+            typer.echo(msgspec.json.encode({"checked": [_title(name) for name in chosen], "failed": failed}).decode())
+        if failed:
             raise UserError(f"the check failed for {', '.join(failed)}")
 
     _call(run, kubeconfig, context, folder)
@@ -263,13 +268,14 @@ def _fail_for(failures: Mapping[str, str]) -> None:
         raise UserError(printable("; ".join(f"{_title(name)}: {text}" for name, text in sorted(failures.items()))))
 
 
-async def _ask_each(api: ObjectsClient, requests: Sequence[Request], *, err: bool = False) -> list[str]:
-    """Print each result; returns the titles of the repositories where it failed."""
-    failed = []
+async def _ask_each(api: ObjectsClient, requests: Sequence[Request], *, err: bool = False) -> dict[str, str]:
+    """Print each result; returns the messages of the failures, by the title of their repository."""
+    failed = {}
     for request in requests:
         result = await backup_requests.ask(api, request)
         typer.echo(printable(f"{_title(request.repository)}: {result.message}"), err=err)
-        failed += [_title(request.repository)] if result.failed else []
+        if result.failed:
+            failed[_title(request.repository)] = result.message
     return failed
 
 

@@ -17,6 +17,7 @@ from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import FolderOption, ReadOnlyFolderOption
+from kybern.cli.util.tables import Output, OutputOption
 from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
 from kybern.client.etcd import EtcdClient
 from kybern.client.store import (
@@ -68,9 +69,9 @@ def enable(folder: FolderOption = CONFIG_DIR) -> None:
 
 
 @encryption.command()
-def status(folder: ReadOnlyFolderOption = CONFIG_DIR) -> None:
+def status(output: OutputOption = "table", folder: ReadOnlyFolderOption = CONFIG_DIR) -> None:
     """Count the stored objects by the key that they are encrypted with."""
-    _print_summary(run_with_spinner("reading", _scan_store(_master_config(folder), rewrite=False)))
+    _print_summary(run_with_spinner("reading", _scan_store(_master_config(folder), rewrite=False)), output)
 
 
 @encryption.command()
@@ -84,9 +85,12 @@ def rewrite(
     typer.echo(f"{summary.rewritten} objects {'would be' if dry_run else 'were'} rewritten.")
 
 
-def _print_summary(summary: RewriteSummary) -> None:
-    for name, count in sorted(summary.keys.items()):
-        typer.echo(f"{name}: {count} objects")
+def _print_summary(summary: RewriteSummary, output: Output = "table") -> None:
+    if output == "json":
+        typer.echo(msgspec.json.encode({"keys": dict(summary.keys), "problems": summary.problems}).decode())
+    else:
+        for name, count in sorted(summary.keys.items()):
+            typer.echo(f"{name}: {count} objects")
     if summary.problems:
         raise UserError(f"{len(summary.problems)} objects cannot be read: {summary.problems[0]}")
 

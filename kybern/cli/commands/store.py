@@ -15,6 +15,7 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.store import etcd_admin, local_member, snapshot_files
 from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
+from kybern.cli.commands.store_compare import compare_snapshot
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.console import run_with_spinner as _run
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, access_unless_on_master, call_api, rest_client
@@ -224,6 +225,9 @@ def snapshot_verify(file: FileArgument) -> None:
     """Verify a file's length and checksum."""
     checksum = _run("checking the file", asyncio.to_thread(snapshot_files.verify, file))
     typer.echo(f"{file}: whole, SHA-256 {checksum}")
+
+
+snapshot.command("compare")(compare_snapshot)
 
 
 @snapshot.command("status")

@@ -23,7 +23,7 @@ from kybern.formatting import ago, kubectl, ref, sentence, several
 
 
 def _command(namespace: str, *words: str) -> str:
-    return shlex.join(["kybern", "volume", *words, *(("-n", namespace) if namespace != "default" else ())])
+    return shlex.join(["kybern", "backup", "volume", *words, *(("-n", namespace) if namespace != "default" else ())])
 
 
 def _backed_up(world: ClusterState, claims: Iterable[AnyObject]) -> Iterator[tuple[AnyObject, str]]:
@@ -107,7 +107,7 @@ def deleted_in_use(world: ClusterState, claim: Object) -> Iterator[Finding]:
     if users := volume_backups.lasting_users(claim, world.find(PODS, Pod, claim.namespace)):
         cause = f"The claim {claim.name} was deleted, and goes as soon as pod {users[0].name} is replaced."
         text = "If that was a mistake, back the claim up now, and restore it once it is gone"
-        step = Next(text, _command(claim.namespace, "backup", claim.name))
+        step = Next(text, _command(claim.namespace, "run", claim.name))
         yield Finding(reasons.CLAIM_DELETED_IN_USE, cause, step, severity=Severity.WARNING)
 
 
@@ -181,7 +181,7 @@ def _failed(claim: AnyObject, now: datetime) -> Finding | None:
     if last is None or not last.error:
         return None
     cause = f"Its backup failed {ago(last.attempted, now)} ago: {sentence(last.error, 600)}. {_last_good(last, now)}."
-    step = Next("Fix that, and try again", _command(claim.namespace, "backup", claim.name))
+    step = Next("Fix that, and try again", _command(claim.namespace, "run", claim.name))
     return Finding(reasons.BACKUP_FAILED, cause, step, ref(claim, "PersistentVolumeClaim"))
 
 

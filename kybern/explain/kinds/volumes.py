@@ -153,7 +153,7 @@ def _held(claim: AnyObject) -> Finding:
     release = kubectl(claim.namespace, "annotate", "pvc", claim.name, f"{VOLUME_HOLD}-")
     step = Next(
         f"Restore or import it. To let its pods start without the data, run `{release}`",
-        f"kybern volume restore {claim.name} -n {claim.namespace}",
+        f"kybern backup volume restore {claim.name} -n {claim.namespace}",
     )
     return Finding(
         reasons.CLAIM_AWAITS_DATA, f"No pod gets the claim {claim.name} before its data is back, and {why}.", step

@@ -250,7 +250,7 @@ class Backups:
         except NoRepositoryError as error:
             raise BackupError(
                 f"{error}, which had backups; is it mounted there? To start an empty one: "
-                f"kybern volume backup {claim.name} -n {claim.namespace} --init"
+                f"kybern backup volume run {claim.name} -n {claim.namespace} --init"
             ) from error
         await self._is_shared(repository, node, "")
         return listing

@@ -52,7 +52,7 @@ class Sources:
             await repository.check_seen_by(node)
             backup = volume_backups.choose(listed, name, request.backup, original.uid if original is not None else "")
         except LookupError as error:
-            raise BackupError(f"{error}; `kybern volume list` shows the backups") from error
+            raise BackupError(f"{error}; `kybern backup volume list` shows the backups") from error
         except NoRepositoryError as error:
             raise BackupError(f"claim {name} has no backup: {error}") from error
         return Source(repository, backup.id), backup

@@ -162,12 +162,12 @@ async def use(site):
     await site.type("""kubectl patch pvc data-db-0 -p '{"spec": {"resources": {"requests": {"storage": "300Mi"}}}}'""")
     await site.type("kubectl wait --for=jsonpath={.status.capacity.storage}=300Mi pvc/data-db-0 --timeout=2m")
     assert int((await site.type("kubectl exec db-0 -- df -m /data")).split()[-5]) > 250
-    await site.type("kubectl exec db-0 -- touch /data/saved && kybern volume backup data-db-0")
+    await site.type("kubectl exec db-0 -- touch /data/saved && kybern backup volume run data-db-0")
     await site.type("kubectl exec db-0 -- rm /data/saved")
     # As a pod with the host's root has them: copies of all mounts, which do not follow an unmount.
     await machine.must("/usr/bin/unshare --mount sleep 3600 >/dev/null 2>&1 &")
     await site.type(f"kubectl drain {record.primary} --ignore-daemonsets")
     await site.runs_on(record.peer)
     await site.record()
-    await site.type("kybern volume restore data-db-0 --overwrite")
+    await site.type("kybern backup volume restore data-db-0 --overwrite")
     await site.type("kubectl exec db-0 -- test -e /data/saved")

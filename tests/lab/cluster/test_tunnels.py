@@ -91,8 +91,8 @@ def test_nodes_that_accept_no_connection_are_reached_through_every_master(hidden
         assert forwarded_page(hidden, server) == b"behind NAT"
         assert "hidden" in hidden.kubectl(through, "get", "--raw", f"/api/v1/nodes/{node}/proxy/stats/summary")
 
-    shell(hidden, "kybern volume backup hidden")
-    assert "hidden" in shell(hidden, "kybern volume list").stdout
+    shell(hidden, "kybern backup volume run hidden")
+    assert "hidden" in shell(hidden, "kybern backup volume list").stdout
 
     status = on_host(hidden, "m1", f"kybern status --output json --dir {hidden.lab.etc('m1')}")
     nodes = [(row["state"], row["detail"]) for row in json.loads(status.stdout)["daemons"] if row["kind"] == "node"]

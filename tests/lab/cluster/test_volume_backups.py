@@ -71,7 +71,7 @@ def test_a_claim_is_backed_up_moved_and_restored_after_its_node_is_lost(cluster,
     in_database(cluster, "touch /fail; echo later > /data/rows")
     assert "the pre-hook in container db" in shell(cluster, commands[1], check=False).stderr
     assert in_database(cluster, "cat /post-hook").count("ran") >= 2
-    assert "Add --overwrite" in shell(cluster, "kybern volume restore data-db-0", check=False).stderr
+    assert "Add --overwrite" in shell(cluster, "kybern backup volume restore data-db-0", check=False).stderr
     for query in ("?namespace=default", "?repository=_cluster", ""):
         stranger = cluster.try_kubectl("get", "--as=stranger", "--raw", f"/kybern/v1/volumebackups{query}")
         assert "Forbidden" in stranger.stderr
@@ -85,7 +85,7 @@ def test_a_claim_is_backed_up_moved_and_restored_after_its_node_is_lost(cluster,
     assert in_database(cluster, "cat /data/rows /data/hook; echo unsaved > /data/rows") == "rows\nflushed\n"
 
     cluster.command("cut", "n2")
-    restore = typed("kybern volume restore data-db-0 --fence n2")
+    restore = typed("kybern backup volume restore data-db-0 --fence n2")
     cluster.until(lambda: restore in shell(cluster, "kybern why sts/db").stdout, "why suggests the restore")
     shell(cluster, restore)
     runs_on(cluster, "n1")
@@ -95,7 +95,9 @@ def test_a_claim_is_backed_up_moved_and_restored_after_its_node_is_lost(cluster,
     assert [file.read_text() for file in left] == ["unsaved\n"]
 
     def backups():
-        return [backup["id"] for backup in json.loads(shell(cluster, "kybern volume list data-db-0 -o json").stdout)]
+        return [
+            backup["id"] for backup in json.loads(shell(cluster, "kybern backup volume list data-db-0 -o json").stdout)
+        ]
 
     assert "this cluster" in shell(cluster, typed("kybern backup take-over")).stdout
     oldest, *others = backups()

@@ -143,7 +143,7 @@ def test_an_encrypted_backup_is_verified_and_restored(site: Site) -> None:
     m1(rewrite)
     m1(typed("sudo kybern store snapshot save now.snapshot"))
     m1(typed("sudo kybern store snapshot list"))
-    assert "can be restored" in m1(typed("sudo kybern backup verify") + " now.snapshot")
+    assert "can be restored" in m1(typed("sudo kybern store snapshot compare") + " now.snapshot")
     m1(ADMIN + "kubectl create secret generic after-the-copy")
     for command in session("docs/reference/snapshots.md", "Restore a copy"):
         m1(command.replace("FILE", "now.snapshot"))

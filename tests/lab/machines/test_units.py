@@ -112,7 +112,7 @@ def test_a_restore_under_the_unit_gives_every_attribute_back(machines: Site, vol
 
     m1("kybern config set volume_backup.destination=/mnt/backup")
     machines["n1"]("mkdir -p /mnt/backup")
-    m1("kybern volume backup files && kybern volume restore copy --from files")
+    m1("kybern backup volume run files && kybern backup volume restore copy --from files")
     (copy,) = volumes.glob("*_copy*/sub")
     assert attributes(copy) == attributes(original)
 

@@ -103,7 +103,7 @@ def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited]
         tell(f"warning: these differ from the backup, and are used as they are: {_listed(outcome.differing)}")
     for claim in (stored for stored in outcome.existing if Key(stored.namespace, stored.name) in awaited):
         if claim.plural == "persistentvolumeclaims":
-            line = f"kybern volume restore {claim.name} -n {choice.target} --overwrite"
+            line = f"kybern backup volume restore {claim.name} -n {choice.target} --overwrite"
             # That command reads only the namespace's own backups.
             own_backup = choice.target == choice.namespace and not choice.foreign
             how = f"`{line}` replaces them" if own_backup else "to replace them, delete it and its workload first"

@@ -54,7 +54,7 @@ class Source:
             hint = "it is the one of the Secret kube-system/volume-backup-password, as it was last changed"
             raise UserError(f"the password does not open {self.location}", hint) from error
         if not backups:
-            hint = "is it mounted here? If it has only volumes, `kybern volume restore` brings those back"
+            hint = "is it mounted here? If it has only volumes, `kybern backup volume restore` brings those back"
             raise UserError(f"{self.location} has no complete backup of a cluster", hint)
         matching = [backup for backup in backups if backup.id.startswith(prefix)]
         if prefix and len(matching) != 1:

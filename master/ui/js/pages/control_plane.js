@@ -41,7 +41,7 @@ export function volumeBackups(claims) {
   const summary = `${times.length} of ${plural(records.length, "claim")} backed up${oldest}.`;
   const failed = records.filter((record) => record?.error).length;
   if (!failed) return [{ name: "Volume backups", state: times.length ? "Fine" : "", summary }];
-  const next = { text: "See the reason with `kybern why` on the claim, or list the backups", command: "kybern volume list" };
+  const next = { text: "See the reason with `kybern why` on the claim, or list the backups", command: "kybern backup volume list" };
   return [{ name: "Volume backups", state: "Broken", summary: `${summary} The last attempt failed for ${failed}.`, next }];
 }
 

@@ -60,6 +60,25 @@ def test_options_that_belong_together(option, companion):
     assert [name for name, c in COMMANDS.items() if option in options(c) and companion not in options(c)] == []
 
 
+def test_every_report_has_json():
+    reports = ("list", "status", "check", "compare", "test", "get", "why", "timeline", "trash", "silences")
+    assert [name for name, c in COMMANDS.items() if name.split()[-1] in reports and "-o" not in options(c)] == []
+
+
+def test_the_older_spellings_in_the_manual_run_the_same_commands():
+    page = (Path(__file__).parents[4] / "docs/compatibility.md").read_text()
+    spellings = re.findall(r"^\| `(kybern .*)` \| `(kybern \w+) (\w+)` \|$", page, re.MULTILINE)
+    assert len(spellings) == 4
+    for name, group, older in spellings:
+        assert TREE[group].commands[older].callback.__wrapped__ is COMMANDS[name].callback.__wrapped__
+
+
+def test_only_a_group_imports_other_commands_and_only_its_own():
+    for path in Path(commands.__file__).parent.glob("*.py"):
+        imported = re.findall(r"from kybern\.cli\.commands(?:\.| import )(\w+)", path.read_text())
+        assert [name for name in imported if not name.startswith(f"{path.stem}_")] == [], path.name
+
+
 def test_no_command_has_a_confirmation_of_its_own():
     modules = Path(commands.__file__).parent.rglob("*.py")
     assert [

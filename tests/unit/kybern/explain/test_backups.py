@@ -37,7 +37,7 @@ def database(node, *, pod_node="n9", error=""):
 @pytest.mark.parametrize("subject", [("pod", "db-0"), ("pvc", "data")])
 async def test_a_lost_node_gets_the_restore_command(node, pod_node, fence, subject):
     finding = (await database(node, pod_node=pod_node).why(*subject, "shop")).finding
-    assert finding.next.command == f"kybern volume restore data{fence} -n shop"
+    assert finding.next.command == f"kybern backup volume restore data{fence} -n shop"
 
 
 async def test_a_failed_backup_is_the_claims_problem_and_not_its_pods():

@@ -1,4 +1,4 @@
-"""`kybern volume restore --fence` beside the node controller."""
+"""`kybern backup volume restore --fence` beside the node controller."""
 
 from typing import Any
 

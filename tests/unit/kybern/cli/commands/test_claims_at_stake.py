@@ -8,7 +8,7 @@ import msgspec
 
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.cli.commands import volume
+from kybern.cli.commands import backup_volume, volume
 
 
 def test_overwrite_names_the_size_and_the_last_backup(tmp_path, monkeypatch, capsys):
@@ -18,8 +18,9 @@ def test_overwrite_names_the_size_and_the_last_backup(tmp_path, monkeypatch, cap
     requests.find.return_value = msgspec.convert(claim, StorageObject)
     requests.backups.return_value = [Backup("a" * 8, "other", datetime.now(UTC))]
     requests.run_together.return_value = {}
-    monkeypatch.setattr(volume, "_call", lambda run, *_: asyncio.run(run(requests)))
+    for module in (backup_volume, volume):
+        monkeypatch.setattr(module, "run_requests", lambda run, *_: asyncio.run(run(requests)))
     monkeypatch.setattr("kybern.admin.volumes.archives.pieces", lambda *_: iter([b"tar"]))
-    volume.restore(["db"], source="other", overwrite=True)
+    backup_volume.restore(["db"], source="other", overwrite=True)
     volume.import_("db", str(tmp_path), overwrite=True)
     assert capsys.readouterr().err == "--overwrite replaces the files of shop/db (2Gi, no backup)\n" * 2

@@ -1,8 +1,8 @@
-"""What `kybern backup verify` makes of two stores."""
+"""What `kybern store snapshot compare` makes of two stores."""
 
 from __future__ import annotations
 
-from kybern.cli.commands.backup import compare
+from kybern.cli.commands.store_compare import compare
 from kybern.client.store import KeyValue
 
 

@@ -1,0 +1,153 @@
+"""`kybern backup volume`: backs up, lists and restores single claims."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from typing import Annotated
+
+import msgspec
+import typer
+
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.cli.util.claims import (
+    ClaimsArgument,
+    claim_name,
+    claim_names,
+    existing_claims,
+    name_overwritten,
+    node_name,
+    print_results,
+    run_requests,
+    tell,
+)
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
+from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.tables import OutputOption, format_size, render
+from kybern.duration import format_age
+from kybern.errors import UserError
+from kybern.formatting import printable
+
+volume = typer.Typer(help="Back up, list and restore single claims.", no_args_is_help=True)
+
+
+@volume.command("run")
+def run_backup(
+    claims: ClaimsArgument,
+    init: Annotated[bool, typer.Option("--init", help="Start an empty repository if the old one is gone.")] = False,
+    namespace: NamespaceOption = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Back claims up now, with the hooks of the pods that use them.
+
+    The destination is a setting: kybern config set volume_backup.destination=/mnt/backup
+    """
+
+    async def run(requests: VolumeRequests) -> None:
+        for name in await existing_claims(requests, claims):
+            print_results("backup", {name: await requests.run(name, action="backup", init=init)})
+        tell(volume_backups.KEEP_PASSWORD)
+
+    run_requests(run, namespace, kubeconfig, context, folder)
+
+
+@volume.command("list")
+def list_backups(
+    claim: Annotated[str, typer.Argument(metavar="CLAIM", help="Only this claim's. Default: all.")] = "",
+    output: OutputOption = "table",
+    namespace: NamespaceOption = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """List a namespace's backups, also those of claims that are gone, and say which claims have none."""
+
+    async def run(requests: VolumeRequests) -> None:
+        only = claim_name(claim) if claim else ""
+        backups = [backup for backup in await requests.backups() if only in ("", backup.claim)]
+        if output == "json":
+            typer.echo(msgspec.json.encode(backups).decode())
+            return
+        typer.echo(_table(backups) if backups else f"no backups in namespace {requests.namespace}")
+        for note in _notes([c for c in await requests.claims() if only in ("", c.name)], backups):
+            tell(note)
+        tell(volume_backups.KEEP_PASSWORD)
+
+    run_requests(run, namespace, kubeconfig, context, folder)
+
+
+@volume.command("restore")
+def restore(
+    claims: ClaimsArgument,
+    backup_id: Annotated[str, typer.Option("--backup", metavar="ID", help="Which backup. Default: the newest.")] = "",
+    source: Annotated[str, typer.Option("--from", metavar="CLAIM", help="Take another claim's backup.")] = "",
+    to: Annotated[str, typer.Option("--to", metavar="NODE", help="Default: its own node, or one that fits.")] = "",
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace the files that the claim has.")] = False,
+    fence: Annotated[
+        str, typer.Option("--fence", metavar="NODE", help="The claim's node is off for good: mark it out of service.")
+    ] = "",
+    namespace: NamespaceOption = "",
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Give claims the files of a backup, on another node if theirs is lost. A claim that is gone is created.
+
+    The pods that use the claims are deleted once the files are ready, and their controllers create them again. The
+    claims change together: a restore that fails or is interrupted leaves all of them as they were.
+    """
+
+    async def run(requests: VolumeRequests) -> None:
+        wanted, origin = claim_names(claims), claim_name(source) if source else ""
+        if len(wanted) > 1 and (backup_id or source):
+            raise UserError("--backup and --from are for one claim at a time")
+        backups = await requests.backups()
+        uids = {claim.name: claim.uid for claim in await requests.claims()}
+        try:
+            chosen = {
+                name: volume_backups.choose(backups, origin or name, backup_id, uids.get(origin or name, ""))
+                for name in wanted
+            }
+        except LookupError as error:
+            raise UserError(
+                str(error), f"`kybern backup volume list -n {requests.namespace}` shows the backups"
+            ) from error
+        if to:
+            await requests.check_node(node_name("--to", to))
+        if overwrite:
+            await name_overwritten(requests, wanted)
+        if fence:
+            await requests.fence(node_name("--fence", fence), wanted)
+        common = {"action": "restore", "source": origin, "node": to, "overwrite": overwrite}
+        fields = {name: common | {"backup": one.id} for name, one in chosen.items()}
+        documents = {name: volume_transfers.claim_document(name, one) for name, one in chosen.items()}
+        print_results("restore", await requests.run_together(fields, documents))
+
+    run_requests(run, namespace, kubeconfig, context, folder)
+
+
+def _table(backups: Sequence[Backup]) -> str:
+    now = datetime.now(UTC)
+    rows = [
+        (printable(b.claim), b.short_id, f"{b.time:%Y-%m-%d %H:%M:%S}",
+         format_age(max((now - b.time).total_seconds(), 0)), format_size(b.size))
+        for b in sorted(backups, key=lambda b: (b.claim, b.time))
+    ]  # fmt: skip
+    return render([("CLAIM", "BACKUP", "TIME (UTC)", "AGE", "SIZE"), *rows])
+
+
+def _notes(claims: Sequence[StorageObject], backups: Sequence[Backup]) -> Iterator[str]:
+    for claim in claims:
+        last = volume_backups.last_backup(claim.metadata.annotations)
+        if last is not None and last.error:
+            yield f"warning: the last backup of {claim.name} failed: {last.error}"
+        elif all(backup.claim != claim.name for backup in backups):
+            yield f"warning: {claim.name} has no backup"
+        elif last is not None:
+            yield from (f"warning: {claim.name}: {warning}" for warning in last.warnings)

@@ -1,0 +1,93 @@
+"""What the commands about claims share: checking names, calling the API, and printing results."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_transfers import Result
+from kybern.api.helpers.claims_at_stake import describe_claim
+from kybern.api.syntax import names
+from kybern.cli.util.kubeconfig import load_access
+from kybern.client.kubeconfig import KubeconfigError
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+from kybern.formatting import printable
+
+ClaimsArgument = Annotated[list[str], typer.Argument(metavar="CLAIM...", help="Names of PersistentVolumeClaims.")]
+
+
+def run_requests(
+    run: Callable[[VolumeRequests], Awaitable[None]],
+    namespace: str,
+    kubeconfig: Path | None,
+    context: str,
+    folder: Path,
+) -> None:
+    """Run requests about the claims of a namespace. An error of the API becomes a UserError."""
+    access = load_access(kubeconfig, context, Path(folder))
+    if namespace and (problems := names.label(namespace)):
+        raise UserError(f"--namespace: {problems[0]}")
+
+    async def main() -> None:
+        async with ObjectsClient(access) as api:
+            await run(VolumeRequests(api, namespace or access.namespace, tell))
+
+    try:
+        asyncio.run(main())
+    except (StatusError, KubeconfigError) as error:
+        raise UserError(printable(str(error))) from error
+
+
+def tell(text: str) -> None:
+    """Print a message on standard error."""
+    typer.echo("\n".join(map(printable, text.split("\n"))), err=True)
+
+
+def claim_name(word: str) -> str:
+    """The name in `NAME` or `pvc/NAME`. Anything else is a UserError."""
+    kind, _, name = word.rpartition("/")
+    if kind not in ("", "pvc", "persistentvolumeclaim", "persistentvolumeclaims") or names.subdomain(name):
+        raise UserError(f"{word!r} is not the name of a claim", "`kubectl get pvc` lists them")
+    return name
+
+
+def claim_names(words: Sequence[str]) -> list[str]:
+    """The names of claims, each once."""
+    return list(dict.fromkeys(map(claim_name, words)))
+
+
+def node_name(option: str, name: str) -> str:
+    """An option's value, checked to be a node's name. Anything else is a UserError."""
+    if names.subdomain(name):
+        raise UserError(f"{option}: {name!r} is not the name of a node")
+    return name
+
+
+async def existing_claims(requests: VolumeRequests, words: Sequence[str]) -> list[str]:
+    """The claims' names, once all are known to exist."""
+    return [(await requests.claim(name)).name for name in claim_names(words)]
+
+
+async def name_overwritten(requests: VolumeRequests, claims: Sequence[str]) -> None:
+    """Print the size and the last backup of each claim whose files are about to be replaced."""
+    for name in claims:
+        if (claim := await requests.find(name)) is not None and claim.spec.get("volumeName"):
+            tell(f"--overwrite replaces the files of {describe_claim(claim, datetime.now(UTC))}")
+
+
+def print_results(action: str, results: Mapping[str, Result]) -> None:
+    """Print each claim's result. A failed result is a UserError."""
+    if failed := [result.message for result in results.values() if result.phase == "Failed"]:
+        raise UserError(printable(f"the {action} of {', '.join(results)} failed: {failed[0]}"))
+    for name, result in results.items():
+        typer.echo(printable(f"{name}: {result.message}"))
+        for warning in result.warnings:
+            tell(f"warning: {warning}")

@@ -21,9 +21,11 @@ jobs:
           - more-cases
           - tenants
           - workloads
+          - volumes
           - requests
           - mutants
           - store-faults
+          - ca-replacement
           - isolation
           - endurance
           - kubectl
@@ -35,9 +37,11 @@ jobs:
           - providers
           - compare-control-plane
           - compare-node
+          - compare-compose
           - reboots
           - fresh-install
           - from-laptop
+          - team
           - replication-faults
           - replication-guide
           - conformance

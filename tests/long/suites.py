@@ -249,10 +249,16 @@ SUITES = (
     ),
     Suite(
         "from-laptop",
-        "`kybern cluster` on bare systems with apt, sudo and a jump host, while `up` is killed; a team's first year",
-        full="python -m tests.lab.machines.from_laptop && python -m tests.lab.machines.team",
-        smallest="python -m tests.lab.machines.from_laptop --rounds 1 --kills 0"
-        " && python -m tests.lab.machines.team --steps 2",
+        "`kybern cluster` on bare systems with apt, sudo and a jump host, while `up` is killed",
+        full="python -m tests.lab.machines.from_laptop",
+        smallest="python -m tests.lab.machines.from_laptop --rounds 1 --kills 0",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
+        "team",
+        "a team's first year, from two laptops and CI, with no command typed on a server",
+        full="python -m tests.lab.machines.team",
+        smallest="python -m tests.lab.machines.team --steps 2",
         programs=("minio",),
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),

@@ -272,7 +272,8 @@ class Transfers:
             )
         state = await self._ask(node, Step.INSPECT, message_of(old))
         if state.has_files and not state.missing and not request.overwrite:
-            beside = f", or restore next to them: kybern backup volume restore NEW-CLAIM --from {request.source or claim.name}"
+            command = f"kybern backup volume restore NEW-CLAIM --from {request.source or claim.name}"
+            beside = f", or restore next to them: {command}"
             at_stake = describe_claim(claim, self._controller.clock.now())
             raise BackupError(
                 f"claim {at_stake} has files on node {node.name}. Add --overwrite to replace them"

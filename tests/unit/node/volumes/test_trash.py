@@ -37,10 +37,11 @@ ALLOWED = {
     "runtime/cri/log_rotation.py": ("rmtree", "containers' logs"),
     "runtime/interface.py": ("rm", "the permissions of a device, not the program"),
     "volumes/csi.py": ("unlink unlink", "a driver's mount points, and the notes of them"),
+    "volumes/filling.py": ("rename rename unlink", "the work folder with an image's files"),
     "volumes/fs/tree.py": ("rename unlink", "tree.remove itself"),
     "volumes/identity.py": ("unlink unlink", "marks and notes"),
     "volumes/kubelet_layout.py": ("unlink unlink", "mount points"),
-    "volumes/manager.py": ("tree.remove", "a pod's own directory, without what is mounted in it"),
+    "volumes/manager.py": ("tree.remove tree.remove", "a pod's own directories, without what is mounted in them"),
     "volumes/projected/atomic_writer.py": ("tree.remove unlink unlink", "files that are written from API objects"),
     "volumes/sub_path.py": ("unlink", "mount points"),
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import replace
@@ -40,7 +41,10 @@ def apply(
     namespace: TargetNamespaceOption = "",
     profile: ProfileOption = None,
     env_file: EnvFileOption = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change; change nothing.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Change nothing: as --diff on a terminal, and as -o yaml elsewhere.")
+    ] = False,
+    diff: Annotated[bool, typer.Option("--diff", help="Show what would change; change nothing.")] = False,
     output: Annotated[
         Literal["table", "yaml", "json"],
         typer.Option("--output", "-o", help="yaml and json print the manifests, and change nothing."),
@@ -117,7 +121,9 @@ def apply(
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
-    options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run, wait, with_data=not no_data)
+    if diff and output != "table":
+        raise UserError("--diff shows a difference and -o prints manifests, so give only one of them")
+    options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run or diff, wait, with_data=not no_data)
     terminal = compose_project.TerminalOutput(all_notes=all_notes)
 
     def run(name: str, work: Callable[[Applier], Awaitable[None]]) -> None:
@@ -143,7 +149,9 @@ def apply(
     has_cluster = (
         kubeconfig or context or any(os.access(f, os.R_OK) for f in default_files(folder / "admin.kubeconfig"))
     )
-    if output != "table" or (dry_run and not has_cluster):
+    # Scripts pipe the manifests of --dry-run into kubectl.
+    shows_difference = diff or (has_cluster and sys.stdout.isatty())
+    if output != "table" or (dry_run and not shows_difference):
         with compose_project.user_errors(all_notes=True):
             exported = exporting.export(project, settings, namespace, strict=strict, with_data=not no_data)
         typer.echo(compose_project.format_manifests(exported, "json" if output == "json" else "yaml"), nl=False)

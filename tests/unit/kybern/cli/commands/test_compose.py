@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -40,3 +41,17 @@ def test_notes_fit_a_screen_with_the_most_serious_first() -> None:
     lines = format_notes([*notes, Note("z", "volumes", "missing", Weight.BLOCKS)], complete=False).splitlines()
     assert lines[:4] == ["In the way:", "  z: volumes: missing", "Not taken over as it is:", "  a and b: key0: differs"]
     assert lines[20:] == ["--all-notes shows 83 more notes."]
+
+
+def test_dry_run_gives_a_script_the_manifests_and_a_terminal_the_difference(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "compose.yaml").write_text("services: {db: {image: db}}")
+    command = ["apply", "--compose", str(tmp_path), "--kubeconfig", str(tmp_path / "absent")]
+    assert run([*command, "--dry-run"]) == 0
+    assert "kind: Deployment" in capsys.readouterr().out
+    # Only the difference needs the cluster.
+    assert (run([*command, "--diff"]), "absent" in capsys.readouterr().err) == (1, True)
+    assert (run([*command, "--diff", "-o", "json"]), capsys.readouterr().out) == (1, "")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert (run([*command, "--dry-run"]), "absent" in capsys.readouterr().err) == (1, True)

@@ -107,11 +107,21 @@ class Applier:
         if images != settings.images:
             unpinned = convert(project, replace(settings, images=images), namespace)
         final = pinning.pinned(unpinned, digests)
-        if final.manifests() != converted.manifests() or self._inspector.older_nodes:
+        if final.manifests() != converted.manifests() or self._inspector.older_nodes or self._inspector.obstacle:
             shown, converted = plan.notes, final
             plan, copies = await self._plan(converted, state)
             self._output.notes([note for note in plan.notes if note not in shown])
-        await self._carry_out(converted, Revision.of(converted), state, plan, copies)
+        history, revision = History(client, state), Revision.of(converted)
+        await self._copy(converted, state, copies)
+        if not await history.begin(revision):
+            self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
+        try:
+            await self._change(converted, state, plan, {copy.claim for copy in copies}, history.previous)
+        except RolloutError as error:
+            if history.previous not in (None, revision):
+                error.hint += "; --rollback returns to the previous apply"
+            raise
+        await self._finish(history, revision, state)
 
     async def roll_back(self) -> None:
         """Return to the last apply that succeeded before the current one. The data in volumes stays as it is."""
@@ -130,8 +140,12 @@ class Applier:
             plan.orphans = [name for name in plan.orphans if name not in added]
         if self._options.dry_run:
             self._describe(converted, plan, ())
-        else:
-            await self._carry_out(converted, revision, state, plan, ())
+            return
+        await self._copy(converted, state, ())
+        await self._change(converted, state, plan, set(), history.before(revision))
+        # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
+        await history.begin(revision)
+        await self._finish(history, revision, state)
 
     # --- before anything changes
 
@@ -158,11 +172,11 @@ class Applier:
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
         if not options.force:
             plan.notes += older_versions.data_in_containers(converted, state)
-            if self._inspector.older_nodes or self._inspector.lacks_nodes:
+            if self._inspector.older_nodes or self._inspector.obstacle:
                 plan.notes += older_versions.unmounted_claims(converted, state)
-        if self._inspector.lacks_nodes:
-            text = "none is ready, so no VOLUME of a new image gets a claim; apply again when a node is ready"
-            plan.notes.append(Note("", "nodes", text, Weight.DATA))
+        if obstacle := self._inspector.obstacle:
+            text = f"no VOLUME of a new image gets a claim until a later apply can inspect the image: {obstacle}"
+            plan.notes.append(Note("", "images", text, Weight.DATA))
         removed = [*plan.outdated, *(plan.orphans if options.prune else ())]
         plan.notes += await exposure.conflicts(self._client, converted.shared, state, removed, force=options.force)
         require_no_blockers(plan.notes, strict=options.strict)
@@ -200,24 +214,7 @@ class Applier:
             if document["kind"] == "Namespace" and plan.steps[name_of(document)].action is Action.CREATE:
                 await self._client.apply(document, force=False)
 
-    async def _carry_out(
-        self, converted: ConvertedProject, revision: Revision, state: State, plan: Plan, copies: Sequence[Copy]
-    ) -> None:
-        history = History(self._client, state)
-        await self._copy(converted, state, copies)
-        if not await history.begin(revision):
-            self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
-        try:
-            await self._change(converted, state, plan, {copy.claim for copy in copies}, history)
-            if self._options.wait:
-                names = [name_of(workload.document) for workload in converted.workloads]
-                is_quiet = all(plan.steps[n].action is Action.KEEP and not pending(state.owned[n]) for n in names)
-                await self._rollout.wait(names, steady_for=0 if is_quiet else _STEADY_SECONDS)
-                self._output.line(f"{converted.project} is up")
-        except RolloutError as error:
-            if history.previous not in (None, revision):
-                error.hint += "; --rollback returns to the previous apply"
-            raise
+    async def _finish(self, history: History, revision: Revision, state: State) -> None:
         await history.succeed()
         previous = history.previous
         await delete_unused_copies(self._client, state, [*revision.needs, *(previous.needs if previous else ())])
@@ -225,7 +222,9 @@ class Applier:
     async def _copy(self, converted: ConvertedProject, state: State, copies: Sequence[Copy]) -> None:
         """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted."""
         before = state.mounted().record
-        record = before.updated(Record(converted.record.entries, tuple(each.claim for each in copies if each.is_data)))
+        record = before.updated(
+            Record(converted.record.entries, tuple(each.claim for each in copies if each.is_only_here))
+        )
         if record != before:
             await self._client.apply(record_object(converted.project, record), force=True)
         for copy in copies:
@@ -236,7 +235,7 @@ class Applier:
             self._output.line(f"{format_name((CLAIM, copy.claim))} created")
 
     async def _change(
-        self, converted: ConvertedProject, state: State, plan: Plan, filled: set[str], history: History
+        self, converted: ConvertedProject, state: State, plan: Plan, filled: set[str], previous: Revision | None
     ) -> None:
         for kind, name in plan.unlabelled:
             label = {"metadata": {"labels": {ROLE: COPY}}}
@@ -251,14 +250,24 @@ class Applier:
                 await self._apply(document, plan)
         # Old policies go only after the new ones have come, because a pod that no policy selects is open.
         await self._remove([name for name in plan.outdated if name[0] == POLICY])
-        await self._apply_workloads(converted, state, plan, history)
+        await self._apply_workloads(converted, state, plan, previous)
         await self._remove([name for name in plan.outdated if name[0] != POLICY and name not in first])
         self._report_orphans(plan)
+        if self._options.wait:
+            await self._wait_until_up(converted, state, plan)
 
-    async def _apply_workloads(self, converted: ConvertedProject, state: State, plan: Plan, history: History) -> None:
+    async def _wait_until_up(self, converted: ConvertedProject, state: State, plan: Plan) -> None:
+        names = [name_of(workload.document) for workload in converted.workloads]
+        is_quiet = all(plan.steps[name].action is Action.KEEP and not pending(state.owned[name]) for name in names)
+        await self._rollout.wait(names, steady_for=0 if is_quiet else _STEADY_SECONDS)
+        self._output.line(f"{converted.project} is up")
+
+    async def _apply_workloads(
+        self, converted: ConvertedProject, state: State, plan: Plan, previous: Revision | None
+    ) -> None:
         documents = [workload.document for workload in converted.workloads]
         by_service = {each["name"]: name_of(document) for document in documents for each in containers_of(document)}
-        previous_images = self._images_of(history.previous)
+        previous_images = self._images_of(previous)
         for workload in converted.workloads:
             name = name_of(workload.document)
             # Applying a service counts as starting it, so `service_started` needs no wait.

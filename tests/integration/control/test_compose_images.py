@@ -9,6 +9,7 @@ import pytest
 
 from kybern.admin.compose import inspected
 from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.applying.objects import RESOURCES
 from kybern.admin.compose.service import anonymous
 from kybern.api import resources
 from kybern.errors import UserError
@@ -45,3 +46,16 @@ async def test_a_bad_image_and_an_older_node_are_reported_before_anything_runs(s
     assert not shop.has(resources.DEPLOYMENTS, "db")
     await shop.apply("tmpfs: /t")
     assert "an older Kybern, or CRI-O, runs on old" in shop.said
+
+
+async def test_a_namespace_with_limits_does_not_stop_the_apply(shop: Shop) -> None:
+    await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
+    limits = {"metadata": {"name": "least"}, "spec": {"limits": [{"type": "Container", "min": {"memory": "8Mi"}}]}}
+    await shop.world.client.create(RESOURCES["LimitRange"], limits, "shop")
+    await shop.apply("mem_limit: 16m, mem_reservation: 16m")
+    assert inspected.recorded([shop.read(resources.DEPLOYMENTS, "db")])
+    quota = {"metadata": {"name": "full"}, "spec": {"hard": {"pods": "0"}}}
+    await shop.world.client.create(RESOURCES["ResourceQuota"], quota, "shop")
+    await shop.apply("", "  extra: {image: b}")
+    assert "no VOLUME of a new image gets a claim" in shop.said
+    assert shop.has(resources.DEPLOYMENTS, "extra")

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.rollout import Rollout
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -140,3 +141,35 @@ async def test_a_failed_job_runs_again(shop: Shop) -> None:
         await Rollout(shop.client, 60, print).wait([("Job", "db")], to_complete=True)
     await shop.apply("deploy: {mode: replicated-job}")
     assert shop.read(JOBS, "db")["metadata"]["uid"] != uid
+
+
+async def test_an_interrupted_rollback_can_be_repeated(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupt(*_: object) -> None:
+        raise InterruptedError
+
+    def command() -> object:
+        return shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["args"]
+
+    await shop.apply("command: good")
+    await shop.apply("command: bad")
+    with monkeypatch.context() as patch:
+        patch.setattr(Applier, "_apply_workloads", interrupt)
+        with pytest.raises(InterruptedError):
+            await shop.roll_back()
+    await shop.roll_back()
+    assert command() == ["good"]
+    await shop.roll_back()
+    assert command() == ["bad"]
+
+
+async def test_rollback_works_in_a_namespace_that_was_restored_under_another_name(shop: Shop) -> None:
+    await shop.apply("scale: 0")
+    await shop.apply("scale: 1")
+    await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "copy"}})
+    copy = replace(shop, client=replace(shop.client, namespace="copy"))
+    for secret in await shop.client.labelled("Secret"):
+        metadata = {key: secret["metadata"][key] for key in ("name", "labels")}
+        await copy.client.apply({**secret, "apiVersion": "v1", "metadata": metadata}, force=False)
+    await copy.roll_back()
+    deployments = [*await copy.client.all("Deployment"), *await shop.client.all("Deployment")]
+    assert [deployment["spec"]["replicas"] for deployment in deployments] == [0, 1]

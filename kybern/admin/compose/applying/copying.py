@@ -20,7 +20,7 @@ from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import claims, local_docker, local_files
 from kybern.admin.compose.storage.grouping import claims_of
-from kybern.admin.compose.storage.local_docker import DockerError
+from kybern.admin.compose.storage.local_docker import DockerError, DockerTimeoutError
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.admin.compose.storage.model import DockerVolume, Origin
 from kybern.admin.volumes import archives
@@ -54,10 +54,15 @@ class Copy:
 
     @property
     def is_data(self) -> bool:
-        """Whether other checkouts of the project lack what is copied."""
+        """Whether a service may have written what is copied."""
         if isinstance(self.origin, Path):
             return local_files.has_content(self.origin)
         return isinstance(self.origin, DockerVolume)
+
+    @property
+    def is_only_here(self) -> bool:
+        """Whether other checkouts of the project lack what is copied."""
+        return self.is_data and not (isinstance(self.origin, Path) and local_files.is_as_checked_out(self.origin))
 
 
 def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -> tuple[list[Copy], list[Note]]:
@@ -71,13 +76,13 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
     # A mount of a single file cannot start without the file.
     paths = {c: path for c, path in origins.items() if isinstance(path, Path) and (with_data or path.is_file())}
     volumes = {claim: origin for claim, origin in origins.items() if isinstance(origin, DockerVolume) and with_data}
-    notes = []
+    notes = list(_taken_claims(converted, state)) if with_data else []
     for claim, path in paths.items():
         try:
             copies.append(Copy(claim, path, local_files.readable_size(path)))
         except OSError as error:
             problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
-            notes.append(_blocker(f"{problem}. Run this apply with sudo and --kubeconfig"))
+            notes.append(_blocker(f"{problem}. {local_files.SUDO_ADVICE}"))
     unnamed = {claim for claim in new if claim.startswith(anonymous.PREFIX) and with_data}
     has_folders = any(copy.is_data for copy in copies)
     if (has_folders or volumes or unnamed) and has_docker():
@@ -87,11 +92,13 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
         except DockerError as error:
             if has_folders and not error.is_stopped:
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
+            elif isinstance(error, DockerTimeoutError):
+                notes.append(_blocker(f"{error}, and may have the data of the new volumes; {_NO_DATA}"))
             elif names := several(sorted({*volumes, *unnamed})):
                 text = f"Docker cannot be asked for the data of {names}, so none is copied: {error}"
                 notes.append(Note("", "volumes", text, Weight.DATA))
     if with_data and all(note.weight is not Weight.BLOCKS for note in notes):
-        lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_data}
+        lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_only_here}
         for claim in sorted(lacking):
             problem = f"the volume {claim} is missing, and this computer does not have its data"
             notes.append(_blocker(f"{problem}. Apply where the data is, or restore it; {_NO_DATA}"))
@@ -100,6 +107,16 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
 
 def _blocker(text: str) -> Note:
     return Note("", "volumes", text, Weight.BLOCKS)
+
+
+def _taken_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:
+    """Two projects in one namespace may each have a `./data`, and must not start on each other's data."""
+    mounted = {claim for workload in state.workloads for claim in claims_of(workload)}
+    for claim in sorted((converted.origins.keys() & state.claims.keys()) - mounted):
+        owner = state.claims[claim]["metadata"].get("labels", {}).get(naming.PROJECT, state.project)
+        if owner != state.project and isinstance(origin := converted.origins[claim], Path):
+            problem = f"{origin} cannot be copied, because the volume {claim} belongs to the project {owner}"
+            yield _blocker(f"{problem}. Use another namespace; with --no-data, both projects share that volume")
 
 
 def _anonymous_volumes(project: str, wanted: set[str]) -> dict[str, DockerVolume]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import zlib
+from dataclasses import replace
 
 import msgspec
 
@@ -37,8 +38,14 @@ class Revision(msgspec.Struct, frozen=True):
         return cls(shared, list(converted.workloads), converted.record, needs)
 
     def as_project(self, project: str, namespace: str) -> ConvertedProject:
-        """The project to apply in order to return to this revision."""
-        return ConvertedProject(project, namespace, self.shared, self.workloads, (), record=self.record)
+        """The project to apply in order to return to this revision. A restore may have renamed its namespace."""
+
+        def moved(document: Document) -> Document:
+            return {**document, "metadata": {**document["metadata"], "namespace": namespace}}
+
+        shared = [moved(document) for document in self.shared if document["kind"] != "Namespace"]
+        workloads = [replace(workload, document=moved(workload.document)) for workload in self.workloads]
+        return ConvertedProject(project, namespace, shared, workloads, (), record=self.record)
 
 
 class History:
@@ -60,11 +67,15 @@ class History:
         """The last apply that succeeded before the current one."""
         return _unpack(self._previous.get("revision", b""))
 
+    def before(self, revision: Revision) -> Revision | None:
+        """What `previous` is once a revision has been recorded."""
+        return self.current if "succeeded" in self._current and self.current != _as_stored(revision) else self.previous
+
     async def begin(self, revision: Revision) -> bool:
         """Record an apply, unless it repeats the last one. Returns False if it is too large to be kept."""
         packed = zlib.compress(msgspec.json.encode(revision))
         fits = len(packed) <= MAX_CONTENT_BYTES
-        if self.current != _unpack(packed):
+        if self.current != _as_stored(revision):
             if "succeeded" in self._current:
                 self._previous = await self._write("previous", self._current)
             self._current = await self._write("current", {"revision": packed if fits else b""})
@@ -87,6 +98,10 @@ class History:
         document["metadata"]["labels"] = {naming.PROJECT: self._client.project, ROLE: RECORD}
         await self._client.apply(document, force=True)
         return data
+
+
+def _as_stored(revision: Revision) -> Revision:
+    return msgspec.json.decode(msgspec.json.encode(revision), type=Revision)
 
 
 def _unpack(packed: bytes) -> Revision | None:

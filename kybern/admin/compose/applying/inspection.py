@@ -63,7 +63,8 @@ class Inspector:
         self._progress = progress
         # The ready nodes that are known to ignore the requests of pods.
         self.older_nodes: list[str] = []
-        self.lacks_nodes = False
+        # Why no node can be asked at all.
+        self.obstacle = ""
 
     async def read_nodes(self) -> None:
         """Learn what the nodes can do. A user who may not list nodes learns it only from an inspection."""
@@ -75,7 +76,7 @@ class Inspector:
             return
         ready = [node for item in listed.items if (node := decode(item, Node)).ready]
         self.older_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
-        self.lacks_nodes = not ready
+        self.obstacle = "" if ready else "no node is ready"
 
     async def inspect(
         self, converted: ConvertedProject, known: Mapping[str, InspectedImage]
@@ -89,10 +90,17 @@ class Inspector:
         services = (_Service(c, each.document) for each in converted.workloads for c in containers_of(each.document))
         new = [s for s in services if s.label not in known or known[s.label].reference != s.reference]
         # On an older node, the empty claim for a VOLUME would hide the image's files.
-        if not new or self.older_nodes or self.lacks_nodes:
+        if not new or self.older_nodes or self.obstacle:
             return images
         self._progress(f"pulling the images of {several([service.label for service in new])}")
-        answers = await _ask_nodes(self._client, new, self._timeout)
+        try:
+            answers = await _ask_nodes(self._client, new, self._timeout)
+        except StatusError as error:
+            # A role or a quota may allow the project's workloads, and no further pod.
+            if error.reason != Reason.FORBIDDEN:
+                raise
+            self.obstacle = error.message
+            return images
         self.older_nodes = sorted({answer for answer in answers.values() if isinstance(answer, str)})
         for service in new:
             if isinstance(facts := answers[service.reference], ImageFacts) and not self.older_nodes:
@@ -110,7 +118,7 @@ async def _ask_nodes(
     deadline = asyncio.get_running_loop().time() + timeout
     try:
         for name, service in waiting.items():
-            await client.apply(_pod(name, client.project, service), force=False)
+            await _create_pod(client, name, service)
         while waiting:
             await asyncio.sleep(_POLL_INTERVAL)
             pods = await _pods(client)
@@ -123,6 +131,18 @@ async def _ask_nodes(
         for name in await _pods(client):
             await client.delete(("Pod", name))
     return answers
+
+
+async def _create_pod(client: ProjectClient, name: str, service: _Service) -> None:
+    """The pod requests nothing, so that it fits a full node, unless a LimitRange demands the service's requests."""
+    try:
+        await client.apply(_pod(name, client.project, service, {}), force=False)
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        amounts = service.container.get("resources", {})
+        requests = {**amounts.get("limits", {}), **amounts.get("requests", {})}
+        await client.apply(_pod(name, client.project, service, requests), force=False)
 
 
 async def _pods(client: ProjectClient) -> dict[str, Pod]:
@@ -156,7 +176,7 @@ def _answer(pod: Pod | None, service: _Service, overdue: float) -> ImageFacts | 
     return None
 
 
-def _pod(name: str, project: str, service: _Service) -> dict[str, Any]:
+def _pod(name: str, project: str, service: _Service, requests: Mapping[str, str]) -> dict[str, Any]:
     """A pod that every level of Pod Security admits, on a node on which the service may run. Pure."""
     of_service = service.workload["spec"]["template"]["spec"]
     # A ResourceQuota or a LimitRange may demand limits. A GPU would be taken from the service's old pod.
@@ -167,7 +187,7 @@ def _pod(name: str, project: str, service: _Service) -> dict[str, Any]:
         "imagePullPolicy": service.container["imagePullPolicy"],
         # An older node tries to start the container, and no image can have this program.
         "command": ["/proc/none"],
-        "resources": {"limits": limits, "requests": dict.fromkeys(limits, "0")},
+        "resources": {"limits": limits, "requests": {key: requests.get(key, "0") for key in limits}},
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
     }
     spec = {

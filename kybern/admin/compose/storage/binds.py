@@ -12,7 +12,7 @@ from kybern.admin.compose.mounted import Entry, Kind, Location, Record
 from kybern.admin.compose.notes import Blocker, DataNote
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
 from kybern.admin.compose.storage import copies, local_files
-from kybern.admin.compose.storage.deciding import Source, UnmountableError
+from kybern.admin.compose.storage.deciding import Source, UnmountableError, is_source_code
 from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.api.helpers.backups.volume_transfers import new_claim
 from kybern.api.wellknown import LABEL_HOSTNAME
@@ -61,7 +61,7 @@ def _block(bind: Bind, error: Exception) -> None:
     reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else str(error)
     text = f"{path} cannot be mounted: {reason}. Use a node's with --mount {path}=NODE:PATH, or --skip-mount {path}"
     if isinstance(error, PermissionError):
-        text = f"{path} cannot be read whole: {reason}. Run this apply with sudo and --kubeconfig"
+        text = f"{path} cannot be read whole: {reason}. {local_files.SUDO_ADVICE}"
     bind.pod.note("volumes", Blocker(text))
 
 
@@ -90,7 +90,9 @@ def _mount(bind: Bind, storage: Storage, binds: Sequence[Bind], decided: Mapping
         case Kind.SKIPPED if entry.chosen:
             bind.pod.remark("volumes", f"{_shown(bind)} is not mounted, because of --skip-mount")
         case Kind.SKIPPED:
-            bind.pod.note("volumes", f"{_shown(bind)} stays unmounted: pods have no Docker socket")
+            bind.pod.note(
+                "volumes", f"{_shown(bind)} stays unmounted, as an older Kybern left it; --mount changes that"
+            )
         case Kind.NODE:
             _mount_from_node(bind, entry.location)
         case Kind.DATA:
@@ -124,6 +126,9 @@ def _mount_data(bind: Bind, location: Location, storage: Storage) -> None:
     options = {key: value for key, value in bind.options.items() if key != "mountPropagation"}
     options |= {"subPath": location.path} if location.path else {}
     pod.mount(claim, {"persistentVolumeClaim": {"claimName": claim}}, bind.target, **options)
+    if is_source_code(bind):
+        text = f"{path} hides the code of each new build at {bind.target}; --skip-mount {path} runs the image's code"
+        pod.note("volumes", DataNote(text))
     if claim in settings.mounted.claims:
         pod.note("volumes", DataNote(f"{path} is {location}; changes on this computer do not reach it"))
     elif bind.source.exists():

@@ -32,6 +32,14 @@ class UnmountableError(Exception):
     """Why the services cannot get a path."""
 
 
+def is_source_code(bind: Bind) -> bool:
+    """Whether a service mounts a folder that its image is built from, as developers do."""
+    if (build := bind.pod.definition.get("build")) is None:
+        return False
+    context = Path(os.path.normpath(build.get("context") or bind.pod.building.project.folder))
+    return bind.source == context or (context in bind.source.parents and local_files.is_committed(bind.source))
+
+
 class Source:
     """One file or folder of the host, with all mounts of it. `decided` has the folders around it already."""
 
@@ -62,13 +70,22 @@ class Source:
         if self._recorded is not None and self._recorded.location.kind is not Kind.FILES:
             is_file = self._recorded.is_file
         if (chosen := self._chosen()) is not None:
-            return Entry(paths, chosen, chosen=True, writable=self._writable, is_file=is_file)
-        if self._recorded is not None and self._recorded.chosen:
-            return self._recorded
-        location, node = self._known(), self._settings.folders_on
-        if node and not self._stays_with_folders_on(location):
-            location = self._on_node(node, self._path)
-        return Entry(paths, location or self._from_disk(), writable=self._writable, is_file=is_file)
+            entry = Entry(paths, chosen, chosen=True, writable=self._writable, is_file=is_file)
+        elif self._recorded is not None and self._recorded.chosen:
+            entry = self._recorded
+        else:
+            location, node = self._known(), self._settings.folders_on
+            if node and not self._stays_with_folders_on(location):
+                location = self._on_node(node, self._path)
+            entry = Entry(paths, location or self._from_disk(), writable=self._writable, is_file=is_file)
+        if entry.location.kind is not Kind.FILES or not self._path.is_dir():
+            return entry
+        has_files = local_files.has_content(self._path)
+        if not has_files and chosen is None and self._recorded is not None and self._recorded.has_files:
+            raise UnmountableError(
+                f"it is empty on this computer, and only --mount {self._paths[0]}=files empties its copy"
+            )
+        return replace(entry, has_files=has_files)
 
     def _chosen(self) -> Location | None:
         if str(self._path) in self._settings.skipped:
@@ -89,7 +106,8 @@ class Source:
         if (entry := self._recorded) is not None:
             claim_is_gone = entry.location.kind is Kind.DATA and entry.location.claim not in self._mounted.claims
             now_writable = entry.location.kind is Kind.FILES and self._writable and not entry.writable
-            if not claim_is_gone and not (now_writable and self._path.exists()):
+            awaits_data = self._writable and entry.location.claim in self._mounted.record.filled
+            if (awaits_data or not claim_is_gone) and not (now_writable and self._path.exists()):
                 return entry.location
         # Workloads from saved manifests, and those of earlier releases, have no record.
         for location in self._present:
@@ -97,12 +115,20 @@ class Source:
                 return location
             if location.kind is Kind.FILES and not self._path.exists():
                 return location
-        # Legacy (0.2.0): it started a service without Docker's socket, and such a service goes on running.
+        # Legacy (0.2.0): it started services without such mounts, and those services go on as they are.
         runs = all(bind.pod.label in self._mounted.services for bind in self._binds)
-        if runs and not self._present and not self._settings.folders_on and str(self._path) in _DOCKER_SOCKETS:
-            return Location(Kind.SKIPPED) if self._mounted.is_unrecorded else None
+        runs_without = runs and not self._present and self._mounted.is_unrecorded
+        if runs_without and not self._settings.folders_on and self._is_dispensable():
+            return Location(Kind.SKIPPED)
         imported = self._claim_name() in self._mounted.claims and not self._present and not self._path.is_file()
         return self._own_claim() if imported else None
+
+    def _is_dispensable(self) -> bool:
+        """Whether services that run without the path keep no data there."""
+        if str(self._path) in _SYSTEM_FOLDERS:
+            return not self._writable
+        is_system = str(self._path) in _DOCKER_SOCKETS or self._belongs_to_the_machine()
+        return is_system or all(map(is_source_code, self._binds))
 
     def _stays_with_folders_on(self, known: Location | None) -> bool:
         """Whether --host-folders-on leaves the path alone. The node may not have the project's own configuration."""
@@ -137,9 +163,7 @@ class Source:
         if self._belongs_to_the_machine():
             raise UnmountableError("it is a part of this machine's system")
         if not path.exists():
-            # Docker creates a missing folder. A missing file is a mistake.
-            if path.suffix or path.parent == Path("/etc") or any(PurePosixPath(b.target).suffix for b in self._binds):
-                raise UnmountableError("it does not exist, and its name does not look like that of a folder")
+            self._require_new_folder()
             return self._within_outer() or self._own_claim()
         if not path.is_file() and not path.is_dir():
             raise UnmountableError("it is neither a file nor a folder")
@@ -150,6 +174,19 @@ class Source:
             return shared
         hidden = {str(inner.relative_to(path)): False for inner in self._inner}
         return Location(Kind.FILES) if local_files.read_tree(path, hidden) is not None else self._own_claim()
+
+    def _require_new_folder(self) -> None:
+        """Raise UnmountableError unless Docker would have created the missing path, as a folder that is meant."""
+        if any(bind.must_exist for bind in self._binds):
+            raise UnmountableError("it does not exist, and `create_host_path` is false")
+        suffixes = {self._path.suffix, *(PurePosixPath(bind.target).suffix for bind in self._binds)}
+        if suffixes - {"", ".d"} or self._path.parent == Path("/etc"):
+            raise UnmountableError("it does not exist, and its name does not look like that of a folder")
+        user = self._binds[0].pod.building.project.variables.get("SUDO_USER")
+        for spelling in (each for each in self._paths if user and each.startswith("~/")):
+            meant = Path(os.path.expanduser(f"~{user}"), spelling.removeprefix("~/"))  # noqa: PTH111 - never fails
+            if os.access(meant, os.F_OK):
+                raise UnmountableError(f"it does not exist, but {meant} does. {local_files.SUDO_ADVICE}")
 
     def _belongs_to_the_machine(self) -> bool:
         path = self._path

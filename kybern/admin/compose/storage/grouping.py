@@ -5,11 +5,13 @@ A volume is made where its first pod runs. Placed one by one, the volumes of a l
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from kybern.document import Document
+from kybern.formatting import several
 
 _CLAIM = "PersistentVolumeClaim"
 # A volume of another class may be reachable from every node.
@@ -37,6 +39,15 @@ def place_together(building: ProjectBuilder, workloads: Sequence[Document]) -> N
                 own[name]["metadata"].setdefault("annotations", {})[SAME_NODE_AS] = ",".join(others)
         members = [each for each in workloads if claims_of(each) & group & own.keys() and each["kind"] != "DaemonSet"]
         _share_constraints(building, members)
+        _note_mixed_classes(building, {name: own[name]["spec"].get("storageClassName") for name in group & own.keys()})
+
+
+def _note_mixed_classes(building: ProjectBuilder, classes: Mapping[str, str | None]) -> None:
+    """The file names no class for a folder, a large copy of files, or an image's VOLUME."""
+    replicated = sorted(name for name, kind in classes.items() if kind == "replicated")
+    if replicated and (others := sorted(classes.keys() - set(replicated))):
+        text = f"the services of {several(replicated)} cannot fail over without replicas of {several(others)} too"
+        building.notes.add("", "volumes", DataNote(text))
 
 
 def _share_constraints(building: ProjectBuilder, members: Sequence[Document]) -> None:

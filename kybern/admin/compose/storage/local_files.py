@@ -22,6 +22,8 @@ MAX_TREE_ENTRIES = 50_000
 _PLACEHOLDERS = (".git", ".keep", ".empty", ".placeholder", "readme")
 _LITTER = ("__pycache__", ".DS_Store")
 _STATE_ENDINGS = (".db", ".sqlite", ".sqlite3", ".log", "acme.json")
+# Plain sudo changes `~`, and drops the variables that the file may use.
+SUDO_ADVICE = "Run this apply with `sudo -E`"
 _SQLITE_HEADER = b"SQLite format 3\0"
 
 
@@ -165,9 +167,11 @@ def is_state_file(path: Path) -> bool:
 
 def is_committed(folder: Path) -> bool:
     """Whether a folder has files and git tracks all of them, so that no service has written there."""
-    tracked = _git_files(folder)
-    if tracked is None or all(map(_is_placeholder, tracked)):
-        return False
+    return not all(map(_is_placeholder, _git_files(folder) or ())) and is_as_checked_out(folder)
+
+
+def is_as_checked_out(folder: Path) -> bool:
+    """Whether a folder is in a git checkout, and has no files that git does not track."""
     others = _git_files(folder, "--others", "--directory", "--no-empty-directory")
     return others is not None and all(name in _LITTER for name in others)
 

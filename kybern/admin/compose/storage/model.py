@@ -19,6 +19,8 @@ class Bind:
     target: str
     # Fields of the container's volumeMount.
     options: Document
+    # Whether the file says `create_host_path: false`.
+    must_exist: bool = False
 
     @property
     def writable(self) -> bool:

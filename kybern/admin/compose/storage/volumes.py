@@ -34,7 +34,6 @@ _VOLUME_NOTES = {"labels": _UNLABELLED}
 _BIND_NOTES = {
     "selinux": Remark("files are not relabelled"),
     "recursive": "what is mounted below it is included, and stays writable",
-    "create_host_path": "",
 }
 _PLAIN = "its contents are taken as they are"
 _SOURCE_NOTES = {
@@ -101,6 +100,7 @@ def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> Non
     image = mount.section("image")
     if written := mount.text(UNKNOWN_MODE):
         pod.note("volumes", f"{source}:{target} is read-only, although Compose ignores `{written}`; write `ro`")
+    must_exist = "create_host_path" in bind and not bind.flag("create_host_path")
     propagation = _propagation(pod, bind, source)
     # With the target, since several mounts may have the same option.
     for fields, texts, prefix in (
@@ -115,7 +115,7 @@ def _mount(pod: PodBuilder, mount: Fields, target: str, storage: Storage) -> Non
     if kind == "tmpfs":
         tmpfs.mount(pod, target, memory, read_only=bool(read_only))
     elif kind == "bind":
-        storage.binds.append(Bind(pod, Path(source), target, {**read_only, **propagation}))
+        storage.binds.append(Bind(pod, Path(source), target, {**read_only, **propagation}, must_exist))
     elif kind == "image":
         inner = {"subPath": path.lstrip("/")} if (path := image.text("subpath")) else {}
         pod.mount(f"image-{naming.label(source, 40)}", {"image": {"reference": source}}, target, readOnly=True, **inner)

@@ -8,18 +8,21 @@ import os
 import shutil
 import subprocess
 import tarfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kybern.admin.compose.applying.copying import plan_copies
+from kybern.admin.compose.applying.older_versions import data_in_containers
 from kybern.admin.compose.applying.state import State, record_name, record_object
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.mounted import Kind, Location, Mounted, Record, locations_of
-from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage import local_files
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from tests.unit.kybern.admin.compose.test_converting import converted, service
@@ -197,3 +200,104 @@ def test_data_that_is_missing_or_unreadable_blocks(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(os, "access", lambda *_: False)
     (note,) = plan_copies(result, NEW, with_data=True)[1]
     assert (note.weight, "cannot be read whole" in note.text) == (Weight.BLOCKS, True)
+
+
+def blockers(notes: Iterable[Note]) -> str:
+    return "\n".join(note.text for note in notes if note.weight is Weight.BLOCKS)
+
+
+def as_released() -> State:
+    """The service s0, which an earlier release has started without its mounts."""
+    spec = {"replicas": 1, "template": {"metadata": {}, "spec": {"containers": [{"name": "s0"}]}}}
+    return State("shop", {("Deployment", "s0"): {"kind": "Deployment", "metadata": {"name": "s0"}, "spec": spec}}, {})
+
+
+def test_upgrade_does_not_replace_a_containers_data_by_the_local_folder(tmp_path: Path) -> None:
+    write(tmp_path, "data/stale")
+    state = as_released()
+    result = project(tmp_path, "./data:/a", mounted=state.mounted())
+    assert "kybern volume import folder-data" in blockers(data_in_containers(result, state))
+    assert not blockers(data_in_containers(result, State("shop", state.owned, claims(result))))
+
+
+@pytest.mark.parametrize("mount", [".:/app", "./src:/app", "/lib/modules:/m", "/var/log:/logs:ro"])
+def test_upgrade_leaves_a_service_without_its_source_code_and_system_folders(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mount: str
+) -> None:
+    write(tmp_path, "src/main.py", "data/row")
+    monkeypatch.setattr(local_files, "is_committed", lambda folder: folder.name == "src")
+    text = f"services: {{s0: {{build: ., volumes: ['{mount}', './data:/data']}}}}"
+    result = converted(tmp_path, text, ConvertOptions(mounted=as_released().mounted()))
+    assert (mounted(result), blockers(result.notes)) == ({"/data": "folder-data"}, "")
+
+
+def test_source_code_that_is_copied_only_once_is_reported(tmp_path: Path) -> None:
+    notes = converted(tmp_path, "services: {s0: {build: ., volumes: ['.:/app']}}").notes
+    assert any("hides the code of each new build" in note.text for note in notes)
+
+
+@pytest.mark.parametrize("is_chosen", [False, True])
+def test_a_checkout_with_an_empty_folder_does_not_empty_the_copy(tmp_path: Path, is_chosen: bool) -> None:
+    write(tmp_path, "rules/.gitkeep", "rules/deny")
+    chosen = {f"{tmp_path}/rules": "files"}
+    cluster = Mounted(record=project(tmp_path, "./rules:/a:ro", chosen=chosen if is_chosen else {}).record)
+    (tmp_path / "rules/deny").unlink()
+    assert "is empty on this computer" in blockers(project(tmp_path, "./rules:/a:ro", mounted=cluster).notes)
+    emptied = project(tmp_path, "./rules:/a:ro", mounted=cluster, chosen=chosen)
+    later = project(tmp_path, "./rules:/a:ro", mounted=Mounted(record=emptied.record))
+    assert not blockers([*emptied.notes, *later.notes])
+
+
+def test_committed_files_do_not_stand_in_for_an_interrupted_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_docker(tmp_path, monkeypatch)
+    write(tmp_path, "data/seed")
+    record = Record(project(tmp_path, "./data:/a").record.entries, filled=("folder-data",))
+    state = State("shop", {record_name("shop"): record_object("shop", record)}, {})
+    monkeypatch.setattr(local_files, "_git_files", lambda _, *options: [] if options else ["seed"])
+    result = project(tmp_path, "./data:/a", mounted=state.mounted())
+    assert "does not have its data" in blockers(plan_copies(result, state, with_data=True)[1])
+
+
+def test_sudo_does_not_turn_the_users_data_into_an_empty_volume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(tmp_path, "ann/data/row")
+    monkeypatch.setattr(os.path, "expanduser", {"~": f"{tmp_path}/root", "~ann": f"{tmp_path}/ann"}.get)
+    text = f"services: {{s0: {{image: a, volumes: ['{tmp_path}/root/data:/a']}}}}"
+    assert not blockers(converted(tmp_path, text).notes)
+    assert "sudo -E" in blockers(converted(tmp_path, text, environment={"SUDO_USER": "ann"}).notes)
+
+
+def test_a_missing_folder_may_end_in_d(tmp_path: Path) -> None:
+    assert mounted(project(tmp_path, "./conf.d:/etc/conf.d")) == {"/etc/conf.d": "folder-conf-d"}
+
+
+def test_a_missing_folder_blocks_without_create_host_path(tmp_path: Path) -> None:
+    mount = "{type: bind, source: ./nas, target: /a, bind: {create_host_path: false}}"
+    result = converted(tmp_path, f"services: {{s0: {{image: a, volumes: [{mount}]}}}}")
+    assert "create_host_path" in blockers(result.notes)
+
+
+def test_a_docker_that_hangs_does_not_leave_volumes_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def hang(command: list[str], **_: object) -> None:
+        raise subprocess.TimeoutExpired(command, 60)
+
+    fake_docker(tmp_path, monkeypatch)
+    monkeypatch.setattr(subprocess, "run", hang)
+    assert "has not answered" in blockers(plan_copies(project(tmp_path, "db:/a"), NEW, with_data=True)[1])
+
+
+def test_another_projects_claim_does_not_stand_in_for_a_local_folder(tmp_path: Path) -> None:
+    write(tmp_path, "data/row")
+    others = converted(tmp_path, "services: {db: {image: a, volumes: ['./data:/a']}}", name="blog")
+    state = State("shop", {}, claims(others))
+    result = project(tmp_path, "./data:/a", mounted=state.mounted())
+    assert "belongs to the project blog" in blockers(plan_copies(result, state, with_data=True)[1])
+
+
+def test_a_volume_that_keeps_a_replicated_one_from_failing_over_is_reported(tmp_path: Path) -> None:
+    text = "services: {db: {image: a, volumes: ['db:/db', /b]}}\nvolumes: {db: {x-kybern: {class: replicated}}}"
+    assert any("cannot fail over" in note.text for note in converted(tmp_path, text).notes)
+    assert not converted(tmp_path, text.replace(", /b", "")).notes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from collections.abc import Callable
@@ -25,11 +26,16 @@ def confirm(answer: str, *, yes: bool, only_on_terminal: bool = False) -> None:
     Raises:
         UserError: the user typed something else, or there is no input.
     """
-    if yes or (only_on_terminal and not (sys.stdin.isatty() and sys.stderr.isatty())):
+    if yes or (only_on_terminal and not _was_typed_by_hand()):
         return
     typer.echo(f"Type {answer} to go on: ", nl=False, err=True)
     if interruptibly(sys.stdin.readline).strip() != answer:
         raise UserError("not confirmed; nothing was changed", "--yes skips the question")
+
+
+def _was_typed_by_hand() -> bool:
+    """A script may run on a terminal too, but only an interactive shell gives each command its own process group."""
+    return sys.stdin.isatty() and sys.stderr.isatty() and os.getpgrp() == os.getpid()
 
 
 def interruptibly(ask: Callable[[], str]) -> str:

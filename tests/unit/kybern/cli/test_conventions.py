@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import io
+import os
 import re
 import shlex
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import typer
@@ -129,3 +131,13 @@ def test_only_the_name_confirms(monkeypatch, typed):
 def test_a_script_gets_no_new_question(capsys):
     confirm("m1", yes=False, only_on_terminal=True)
     assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("typed_by_hand", [True, False])
+def test_a_script_that_runs_on_a_terminal_gets_no_new_question_either(monkeypatch, typed_by_hand):
+    terminal = Mock(readline=Mock(return_value="m1\n"))
+    monkeypatch.setattr(sys, "stdin", terminal)
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    monkeypatch.setattr(os, "getpgrp", os.getpid if typed_by_hand else os.getppid)
+    confirm("m1", yes=False, only_on_terminal=True)
+    assert terminal.readline.called == typed_by_hand

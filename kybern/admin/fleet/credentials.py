@@ -30,8 +30,7 @@ _IF_SUPPORTED = "kybern user --help >/dev/null 2>&1 || exit 0; "
 async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, report: Report) -> str:
     """The token for this computer: `present` while that is good, or a new one. Empty if only the shared key will do.
 
-    Raises:
-        HostError: when it has none, and no master gives one.
+    A failure is only reported. A webhook may refuse the new user, and repairing that webhook takes a kubeconfig.
     """
     failures = []
     for master in masters:
@@ -39,9 +38,12 @@ async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, rep
             return await _token_from(master, cluster, present, report)
         except HostError as error:
             failures.append(error)
-    if not present:
-        raise failures[0]
-    report(f"This computer's credential was not checked. {failures[0]}")
+    for line in str(failures[0]).splitlines():
+        report(line)
+    if present:
+        report("This computer's credential was neither checked nor renewed. `kybern cluster up` tries that again.")
+    else:
+        report("This computer gets the shared key, because no user could be added. `kybern cluster up` tries again.")
     return present
 
 

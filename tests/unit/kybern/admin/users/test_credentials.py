@@ -117,6 +117,14 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
     assert command in master.ask.call_args.args[0]
 
 
+async def test_a_cluster_that_refuses_a_new_user_still_lets_its_administrator_in():
+    master, lines = AsyncMock(), list[str]()
+    master.ask.side_effect = ["[]", HostError("m1: failed calling webhook")]
+    assert await credentials.laptop_token([master], "shop", "", lines.append) == ""
+    assert "failed calling webhook" in lines[0]
+    assert "gets the shared key" in lines[1]
+
+
 @pytest.mark.parametrize("answer", ["", HostError("m1: nothing was revoked")])
 async def test_a_removal_says_when_the_certificates_still_work(answer):
     master, lines = AsyncMock(), list[str]()

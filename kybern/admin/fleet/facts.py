@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import msgspec
+from cryptography import x509
 
 from kybern import pki
 from kybern.admin.fleet import record
@@ -209,7 +210,7 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
         address_gone=address in lost,
         lost_api_address=next((at for at in lost if at != address), ""),
         restore_id=str(cluster.get("restore_id", "")),
-        ca_id=min(pki.cluster_ids(files["pki/ca.crt"]), default=""),
+        ca_id=_own_ca_id(files["pki/ca.crt"]),
     )
     try:
         stored = msgspec.json.decode(files.get(record.FILE, b"{}"), type=Record)
@@ -217,3 +218,11 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
         raise ValueError(f"{record.FILE}: {error}") from error
     # The machine may have kept the record of an earlier cluster.
     return replace(found, record=stored if is_master and stored.id == found.id else Record(found.id))
+
+
+def _own_ca_id(pem: bytes) -> str:
+    """The id of a file's first CA, which is the cluster's own; empty if there is none. Users may append further CAs."""
+    try:
+        return pki.cluster_id(x509.load_pem_x509_certificate(pem))
+    except ValueError:
+        return ""

@@ -57,6 +57,12 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
     if member is not None and (not member.restore_id or member.role == NODE):
         remedy = "name bare machines. If only some masters are lost, `kybern cluster recover` goes on without them"
         raise UserError(f"{key} is {member.name} of the cluster {member.cluster}; nothing was changed", remedy)
+    # A restore writes its cluster file before the masters' record, so this cluster has another file.
+    if member is not None and member.record.revision and (original is None or original.id != member.id):
+        raise UserError(
+            f"{key} is in a cluster that was restored earlier, and {request.file} is not its file; nothing was changed",
+            "name bare machines. To go on with that cluster and the data that it has, name its file with --file",
+        )
     if original is not None and (member is None or original.id != member.id):
         await _require_lost(choice, original, request, login)
     if member is None:
@@ -73,10 +79,13 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
         report(f"The original's cluster file is now {copy}.")
     await up.up(dataclasses.replace(request, inventory=wanted), connections, report)
     options = ["--take-over"] if choice.takes_over else []
+    # The cluster may have taken over in an earlier run.
+    is_drill = False
     # Not under the machine's lock: this only follows the masters, perhaps for hours.
     async for line in first.lines(choice.command("--no-tokens", *options)):
         report(line)
-    if not choice.takes_over:
+        is_drill = is_drill or line.startswith("It is a drill")
+    if is_drill:
         report(f"To delete the drill afterwards: kybern cluster destroy --file {shlex.quote(str(request.file))}")
 
 

@@ -385,7 +385,7 @@ async def update_kubeconfig(
     Without `create`, files that do not have the cluster stay as they are.
 
     Raises:
-        HostError: when the first master has no credentials, or no master gives this computer a token.
+        HostError: when the first master has no credentials.
     """
     urls = {m.name: api_urls(m, addresses[m.name], shells[m.name]) for m in machines if m.is_master}
     first = next(machine for machine in machines if machine.is_master)

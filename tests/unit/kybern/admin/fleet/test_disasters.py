@@ -115,6 +115,35 @@ async def test_a_drill_takes_neither_a_machine_nor_the_file_of_the_original(site
     assert site.changes == []
 
 
+async def restore_again(site, monkeypatch, revision, file_id, said="", *, takes_over=False):
+    """Name a machine that has a restored cluster already; returns the output."""
+
+    async def lines(*_):
+        yield said
+
+    monkeypatch.setattr(Shell, "lines", lines)
+    monkeypatch.setattr(up, "up", AsyncMock())
+    first = ours(1, restore_id="1", record=Record("abc-1", revision))
+    request, reached, _ = site.arguments(m1=dataclasses.replace(first, files={"master.yaml": b"{}"}))
+    request = dataclasses.replace(request, loaded=Inventory(id=file_id) if file_id else None)
+    choice, output = restoring.Restore("/backup", "secret", {}, takes_over=takes_over), list[str]()
+    site.file.touch()
+    await restoring.restore(choice, Login(), request, reached, output.append)
+    return "\n".join(output)
+
+
+@pytest.mark.parametrize(("file_id", "takes_over"), [("", False), ("", True), ("abc", True)])
+async def test_an_earlier_restore_is_not_taken_for_an_interrupted_one(site, monkeypatch, file_id, takes_over):
+    await restore_again(site, monkeypatch, 0, file_id, takes_over=takes_over)
+    with pytest.raises(UserError, match="was restored earlier"):
+        await restore_again(site, monkeypatch, 1, file_id, takes_over=takes_over)
+
+
+@pytest.mark.parametrize(("said", "is_drill"), [("It is a drill: ...", True), ("The cluster is restored.", False)])
+async def test_only_a_drill_gets_the_advice_to_destroy_it(site, monkeypatch, said, is_drill):
+    assert ("cluster destroy" in await restore_again(site, monkeypatch, 1, "abc-1", said)) == is_drill
+
+
 def test_the_advice_for_lost_masters_needs_no_login():
     plane = control_plane.ControlPlane(dict.fromkeys(("m1", "m2", "m3")), dict.fromkeys(("m1", "m2", "m3")))
     found = [*control_plane.findings(plane, utc_now()), *control_plane.version_skew(["1", "2"])]

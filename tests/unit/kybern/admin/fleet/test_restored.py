@@ -76,6 +76,19 @@ def test_a_node_of_the_original_is_no_member_of_the_restored_cluster():
     assert (host, "restored from a backup" in problem) == ("root@h2", True)
 
 
+def test_a_further_ca_does_not_change_the_clusters_id():
+    cas = [pki.new_ca("ca", pki.utc_now()) for _ in range(2)]
+    for own, further in (cas, cas[::-1]):
+        files = {
+            "pki/ca.crt": own.cert_pem + further.cert_pem,
+            "node.yaml": b"{name: n1, address: 127.0.0.1}",
+            "cluster.yaml": b"{members: {}, endpoint: e}",
+        }
+        found = facts.parse(f"file {name} {base64.b64encode(data).decode()}" for name, data in files.items())
+        assert found.membership is not None
+        assert found.membership.id == pki.cluster_id(own.cert)
+
+
 def test_the_facts_of_a_machine_have_its_restore_id():
     files = {
         "pki/ca.crt": b"",

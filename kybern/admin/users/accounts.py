@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 import msgspec
@@ -27,6 +28,8 @@ from kybern.errors import UserError
 # Annotations of a user's account: when its last token expires, and which key has signed that token.
 EXPIRES = "kybern.io/token-expires"
 KEY_ID = "kybern.io/token-key"
+# The annotation with the namespace of a user's kubeconfigs. The bindings cannot tell, since any tenant may add one.
+DEFAULT_NAMESPACE = "kybern.io/default-namespace"
 VALID = "valid"
 # Every namespace has this account.
 DEFAULT_ACCOUNT = "default"
@@ -56,6 +59,14 @@ class User(msgspec.Struct, frozen=True):
     key_id: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class Credential:
+    """The user's part of a kubeconfig."""
+
+    token: str = field(repr=False)
+    namespace: str
+
+
 @contextlib.contextmanager
 def ignoring(reason: Reason) -> Iterator[None]:
     """Leave the block in silence if the API refuses for this reason."""
@@ -78,8 +89,10 @@ def check_name(name: str) -> None:
         raise UserError(f"NAME {name!r}: that name is reserved")
 
 
-async def add(api: ObjectsClient, name: str, role: str, namespaces: Sequence[str]) -> list[str]:
-    """Create a user with a role in these namespaces, or in all if there are none. Returns warnings.
+async def add(
+    api: ObjectsClient, name: str, role: str, namespaces: Sequence[str], lifetime: timedelta
+) -> tuple[Credential, list[str]]:
+    """Create a user with a role in these namespaces, or in all if there are none. Returns its credential, and warnings.
 
     Raises:
         UserError: when the user exists, or the role or a namespace does not.
@@ -91,26 +104,33 @@ async def add(api: ObjectsClient, name: str, role: str, namespaces: Sequence[str
         if names.label(namespace) or (place := await _find(api, NAMESPACES, namespace)) is None:
             raise UserError(f"--namespace {namespace}: there is no such namespace", "create it first")
         places.append(place)
-    if await _find(api, SERVICE_ACCOUNTS, name) is not None:
-        raise UserError(f"there is a user {name} already", f"`kybern user renew {name}` writes another kubeconfig")
-    # An interrupted removal or a restored namespace may have left the bindings of an earlier user of this name.
-    await _unbind(api, name)
+    if (existing := await _find(api, SERVICE_ACCOUNTS, name)) is not None:
+        if EXPIRES in existing.metadata.annotations:
+            remedy = f"`kybern user renew {name}` writes another kubeconfig"
+        else:
+            remedy = f"if adding that user was interrupted, run `kybern user remove {name}` first"
+        raise UserError(f"there is a user {name} already", remedy)
     with ignoring(Reason.ALREADY_EXISTS):
         await api.create(NAMESPACES, {"metadata": {"name": USERS_NAMESPACE}})
-    await api.create(SERVICE_ACCOUNTS, {"metadata": {"name": name}}, USERS_NAMESPACE)
+    annotations = {DEFAULT_NAMESPACE: namespaces[0]} if namespaces else {}
+    # Of two administrators who add the same name, the second fails here, before it touches a binding.
+    await api.create(SERVICE_ACCOUNTS, {"metadata": {"name": name, "annotations": annotations}}, USERS_NAMESPACE)
     binding = {
         "metadata": {"name": _binding_name(name)},
         "roleRef": {"apiGroup": CLUSTER_ROLES.group, "kind": CLUSTER_ROLES.kind, "name": role},
         "subjects": [{"kind": "ServiceAccount", "namespace": USERS_NAMESPACE, "name": name}],
     }
     try:
+        # An interrupted removal or a restored namespace may have left the bindings of an earlier user of this name.
+        await _unbind(api, name)
         for namespace in [place.name for place in places] or [""]:
             await api.create(_binding_resource(namespace), binding, namespace)
+        credential = await issue(api, name, lifetime)
     except StatusError:
         with contextlib.suppress(StatusError):
             await remove(api, name)
         raise
-    return warnings_about(name, role, places)
+    return credential, warnings_about(name, role, places)
 
 
 def warnings_about(name: str, role: str, namespaces: Sequence[Object]) -> list[str]:
@@ -126,8 +146,8 @@ def warnings_about(name: str, role: str, namespaces: Sequence[Object]) -> list[s
     ]
 
 
-async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> str:
-    """A new token for a user. Earlier tokens stay valid.
+async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> Credential:
+    """A new credential for a user. Earlier tokens stay valid.
 
     Raises:
         UserError: when there is no such user.
@@ -141,7 +161,7 @@ async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> str:
     earlier = noted.get(EXPIRES, "") if noted.get(KEY_ID) == claims.key_id else ""
     annotations = {EXPIRES: max(earlier, rfc3339(claims.expires)), KEY_ID: claims.key_id}
     await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
-    return token
+    return Credential(token, noted.get(DEFAULT_NAMESPACE, "default"))
 
 
 async def listed(api: ObjectsClient, now: datetime) -> list[User]:
@@ -179,23 +199,22 @@ async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
 
 async def remove(api: ObjectsClient, name: str) -> list[Right]:
     """Delete a user, which ends all of the user's tokens. Returns the rights in bindings that `add` did not make."""
-    await delete_account(api, USERS_NAMESPACE, name)
+    await delete_at_once(api, SERVICE_ACCOUNTS, name, USERS_NAMESPACE)
     return await _unbind(api, name)
 
 
-async def delete_account(api: ObjectsClient, namespace: str, name: str) -> None:
-    """Delete a service account at once. A finalizer would keep the account, and so its tokens, alive."""
+async def delete_at_once(api: ObjectsClient, resource: Resource, name: str, namespace: str) -> None:
+    """Delete an account or a binding. A finalizer would keep its tokens or its role in force."""
     with ignoring(Reason.NOT_FOUND):
-        await api.delete(SERVICE_ACCOUNTS, name, namespace)
-        await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"finalizers": None}}, namespace)
+        await api.delete(resource, name, namespace)
+        await api.patch(resource, name, {"metadata": {"finalizers": None}}, namespace)
 
 
 async def _unbind(api: ObjectsClient, name: str) -> list[Right]:
     kept = []
     for right in _rights(name, await _bindings(api)):
         if right.binding == _binding_name(name):
-            with ignoring(Reason.NOT_FOUND):
-                await api.delete(_binding_resource(right.namespace), right.binding, right.namespace)
+            await delete_at_once(api, _binding_resource(right.namespace), right.binding, right.namespace)
         else:
             kept.append(right)
     return kept

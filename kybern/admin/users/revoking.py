@@ -22,7 +22,7 @@ from kybern.api.helpers.credentials import (
     RevocationStatus,
     key_of,
 )
-from kybern.api.resources import CONFIG_MAPS, NODES
+from kybern.api.resources import CONFIG_MAPS, NODES, SERVICE_ACCOUNTS
 from kybern.api.types import ConfigMap, decode
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.client.objects import ObjectsClient
@@ -53,7 +53,7 @@ async def revoke_shared_key(connect: Connect) -> list[str]:
     """
     api = connect()
     warnings = await _revoke(connect, [ADMIN_USER], await _status_of_capable(api))
-    await accounts.delete_account(connect(), dashboard.NAMESPACE, dashboard.ADMIN_ACCOUNT)
+    await accounts.delete_at_once(connect(), SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE)
     return warnings
 
 

@@ -72,8 +72,9 @@ def add(
         raise UserError("give either --namespace or --all-namespaces")
     order = _check_order(name, ttl, out, force=force)
     access = load_access(kubeconfig, context, folder)
-    warnings = call_api(accounts.add(rest_client(access), name, role, namespaces or ()))
-    _write_kubeconfig(order, access)
+    api = rest_client(access)
+    credential, warnings = call_api(accounts.add(api, name, role, namespaces or (), order.lifetime))
+    _write_kubeconfig(order, credential, api, access)
     for warning in warnings:
         typer.echo(f"warning: {warning}", err=True)
 
@@ -92,7 +93,10 @@ def renew(
 
     The earlier kubeconfigs stay valid. To end one that is lost, remove the user and add the user again.
     """
-    _write_kubeconfig(_check_order(name, ttl, out, force=force), load_access(kubeconfig, context, folder))
+    order = _check_order(name, ttl, out, force=force)
+    access = load_access(kubeconfig, context, folder)
+    api = rest_client(access)
+    _write_kubeconfig(order, call_api(accounts.issue(api, name, order.lifetime)), api, access)
 
 
 @user.command("list")
@@ -195,17 +199,15 @@ def _check_order(name: str, ttl: str, out: str, *, force: bool) -> _Order:
     return _Order(name, lifetime, file)
 
 
-def _write_kubeconfig(order: _Order, access: Access) -> None:
-    api = rest_client(access)
-    rights = call_api(accounts.rights_of(api, order.name))
-    token = call_api(accounts.issue(api, order.name, order.lifetime))
-    namespace = next((right.namespace for right in rights if right.namespace), "default")
+def _write_kubeconfig(order: _Order, credential: accounts.Credential, api: ObjectsClient, access: Access) -> None:
     # kubectl tries only one server, so it gets one that has just answered.
-    text = tokens.kubeconfig_for(order.name, token, namespace, dataclasses.replace(access, server=api.server))
+    access = dataclasses.replace(access, server=api.server)
+    text = tokens.kubeconfig_for(order.name, credential.token, credential.namespace, access)
     if order.file is None:
         typer.echo(text, nl=False)
         return
     atomic_file.write(order.file, text.encode(), mode=0o600)
+    rights = call_api(accounts.rights_of(api, order.name))
     lifetime = format_age(order.lifetime.total_seconds())
     typer.echo(f"Wrote {order.file} for {order.name}: {_roles(rights)}, valid for {lifetime}.")
 

@@ -71,7 +71,7 @@ class Requests:
         now, known = self._controller.clock.monotonic(), self._abandoned.pop(namespace, {})
         for claim in self._caches.claims_in(namespace):
             values = claim.metadata.annotations
-            if PROVISIONAL not in values or REQUEST in values or claim.deleting or not self._is_disposable(claim):
+            if PROVISIONAL not in values or REQUEST in values or claim.deleting or not await self._is_disposable(claim):
                 continue
             if now - known.get(claim.uid, now) < _RESULT_TIMEOUT:
                 self._abandoned.setdefault(namespace, {})[claim.uid] = known.get(claim.uid, now)
@@ -83,10 +83,12 @@ class Requests:
                 )  # fmt: skip
         return namespace not in self._abandoned
 
-    def _is_disposable(self, claim: Item) -> bool:
-        """Not while a pod waits for it: its StatefulSet would create an empty one, and the pod would start."""
-        held = VOLUME_HOLD in claim.metadata.annotations
-        return held and not claim.spec.get("volumeName") and not self._caches.pods_of(claim.key)
+    async def _is_disposable(self, claim: Item) -> bool:
+        """Whether a claim that was created for a restore or import can be deleted again."""
+        if VOLUME_HOLD not in claim.metadata.annotations or claim.spec.get("volumeName"):
+            return False
+        # The StatefulSet of a waiting pod would create an empty claim, and the pod would start.
+        return not self._caches.pods_of(claim.key) and not await self._transfers.is_undecided(claim)
 
     async def answer(self, claim: Item) -> None:
         """Do what a claim's request asks for, with the others of its group, and write the results."""
@@ -208,7 +210,7 @@ class Requests:
                 values: Document = {RESULT: volume_backups.encode(result)}
                 if latest.metadata.annotations.get(REQUEST) == claim.metadata.annotations[REQUEST]:
                     values[REQUEST] = None
-                if not self._is_disposable(latest):
+                if PROVISIONAL in latest.metadata.annotations and not await self._is_disposable(latest):
                     values[PROVISIONAL] = None
                 if latest.uid == claim.uid:
                     await self._annotate(latest, values, latest.metadata.resource_version)

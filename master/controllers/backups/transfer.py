@@ -211,6 +211,10 @@ class Transfers:
             await asyncio.sleep(_POLL_INTERVAL / 10)
         return Outcome(f"the {request.action} is done: its data is on node {transfer.target.node}")
 
+    async def is_undecided(self, claim: Item) -> bool:
+        """Whether a claim's transfer has not ended. It may have taken effect in a history that the store has lost."""
+        return (found := await self._transfer_of(claim)) is not None and not found[1].ended
+
     async def tidy(self, claim: Item) -> None:
         """`settle` for a claim's volume."""
         if (found := await self._transfer_of(claim)) is not None:

@@ -23,7 +23,18 @@ from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.api.helpers.volume_binding import StorageObject, claim_key, host_path_of
 from kybern.api.syntax.file_names import FileName, below
 from kybern.clock import Clock
-from kybern.formats.trash import FOLDER, INDEX, PURGING, RECORD, Claim, Entry, Record, Removal, indexed_folders
+from kybern.formats.trash import (
+    FOLDER,
+    INDEX,
+    PURGING,
+    RECORD,
+    Claim,
+    Entry,
+    Record,
+    Removal,
+    entries_in,
+    indexed_folders,
+)
 from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.interface import Host, run_in_thread
@@ -156,6 +167,15 @@ def superseded_entry(volume_uid: str) -> str:
 def is_copy(entry: Entry) -> bool:
     """Whether an entry holds a copy of a replicated volume. A local volume's name also has a namespace."""
     return entry.data.name.endswith(FOLDER_SUFFIX) and entry.data.name.count("_") == 1
+
+
+def set_aside_deleted(path: Path) -> None:
+    """Turn the deleted data that was at a path into data that is set aside. Blocks."""
+    for entry in entries_in(path.parent / FOLDER):
+        if entry.record is not None and entry.is_deleted and entry.data.name == path.name:
+            record = msgspec.structs.replace(entry.record, reason=Removal.UNKNOWN)
+            atomic_file.write(entry.folder / RECORD, msgspec.json.encode(record))
+            _log_kept(path, entry.folder, record.reason)
 
 
 def purge(entry: Path) -> None:

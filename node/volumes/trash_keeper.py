@@ -150,6 +150,13 @@ class TrashKeeper:
         with suppress(OSError):
             await self._prober.run(entry.folder, (entry.folder / _READ).touch)
 
+    async def set_aside(self, path: Path) -> None:
+        """Keep the deleted data of a path until an administrator purges it, because a volume names that path again."""
+        folder = path.parent / FOLDER
+        with _logging_failure(folder), suppress(FileNotFoundError):
+            async with self._disk_locks[(await self._prober.run(folder, folder.stat)).st_dev]:
+                await self._prober.run(folder, partial(trash.set_aside_deleted, path))
+
     async def purge(self, entry: Entry, why: str) -> None:
         """Delete an entry for good."""
         log.info("purging %s: %s", entry.data, why)

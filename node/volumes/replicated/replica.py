@@ -462,6 +462,9 @@ class Replica:
             volume, latest = await self._read()
             await self._write(volume, replace(latest, copies={**latest.copies, name: self._memory.identity}))
         elif not exists:
+            if self._node.keeper is not None:
+                # A restored store may have brought back a deleted volume.
+                await self._node.keeper.set_aside(Path(record.folder))
             raise OSError(f"{FILES_FAULT_PREFIX} {record.folder} do not exist; is its disk mounted?")
         elif creates or not self._is_expected(record):
             raise OSError(OTHER_FILES.message)

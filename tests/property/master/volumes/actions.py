@@ -103,11 +103,14 @@ class Actions:
         if self._rig.claim(name) or self._client.read(STATEFUL_SETS, "copy", NAMESPACE):
             return
         action, fields = self._rng.choice([("import", {}), ("restore", {"source": CLAIM})])
+        await self.create_filled(name, storage_class, action, fields)
+        await self.deploy("copy", ["data"], storage_class)
+
+    async def create_filled(self, name, storage_class, action, fields):
         request = volume_backups.encode(self._new_request(action, [name], fields))
         claim = volume_transfers.new_claim(name, "1Gi", storage_class)
         claim["metadata"]["annotations"] = {REQUEST: request, PROVISIONAL: "true", VOLUME_HOLD: "it waits"}
         await self._client.create(PERSISTENT_VOLUME_CLAIMS, claim, NAMESPACE)
-        await self.deploy("copy", ["data"], storage_class)
 
     async def cancel(self):
         for name in self._claims_of_a_pod():

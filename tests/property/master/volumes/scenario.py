@@ -48,14 +48,17 @@ _MAX_RECOVERY_INTERVALS = 6
 _TMPFS = "/dev/shm"
 
 
-def play(seed):
-    """Returns the run's history. Raises AssertionError with the run's story."""
+def play(seed, script=None):
+    """Returns the run's history. Raises AssertionError with the run's story.
+
+    `script` gets the rig and the actions of an empty cluster, and takes the place of the random steps.
+    """
     parent = _TMPFS if os.access(_TMPFS, os.W_OK) else None
     with tempfile.TemporaryDirectory(prefix="kybern-", dir=parent) as folder, edges.replaced(seed):
-        return run_virtual(_play(seed, Path(folder)))
+        return run_virtual(_play(seed, Path(folder), script))
 
 
-async def _play(seed, folder):
+async def _play(seed, folder, script):
     rng, mixture = random.Random(seed), seed % len(_REPLICATED_SHARES)
     history = History()
     rig = DiskRig(folder, history, ("n1", "n2", "n3"))
@@ -63,9 +66,8 @@ async def _play(seed, folder):
     try:
         with _logging_to(history):
             try:
-                await _begin(rig, actions, rng, mixture)
-                for _ in range(_STEPS):
-                    await _step(rig, actions, rng, mixture)
+                await _start(rig)
+                await (script(rig, actions) if script else _act_at_random(rig, actions, rng, mixture))
                 await _recover(rig, actions)
             finally:
                 await rig.stop()
@@ -76,7 +78,7 @@ async def _play(seed, folder):
     return history
 
 
-async def _begin(rig, actions, rng, mixture):
+async def _start(rig):
     for resource, document in classes()[:2]:
         parameters = document.get("parameters", {})
         rig.client.put(resource, {**document, "parameters": parameters and {**parameters, "rebuildAfter": "10s"}})
@@ -84,11 +86,16 @@ async def _begin(rig, actions, rng, mixture):
     for name in rig.machines:
         rig.start_agent(name)
     await asyncio.sleep(0.1)
+
+
+async def _act_at_random(rig, actions, rng, mixture):
     claims = ["data", "log"] if rng.random() < 0.15 else ["data"]
     await actions.deploy("db", claims, "replicated" if rng.random() < _REPLICATED_SHARES[mixture] else "local")
     await rig.until(rig.history.owed)
     await actions.back_up()
     await asyncio.sleep(5)
+    for _ in range(_STEPS):
+        await _step(rig, actions, rng, mixture)
 
 
 async def _step(rig, actions, rng, mixture):

@@ -13,10 +13,19 @@ from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
 from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
+from kybern.api.helpers.backups.volume_backups import KEEP_PASSWORD
+from kybern.api.helpers.volume_binding import host_path_of
 from kybern.errors import UserError
+from kybern.formats.trash import FOLDER, RECORD, Removal
 from kybern.struct import replace
 
-_LIST_FOLDERS = 'for folder in /var/lib/kybern/volumes/pvc-*; do [ ! -e "$folder" ] || echo "$folder"; done'
+# This lists the folders that a reset deletes: those of volumes, and those of deleted claims in the trash.
+_LIST_FOLDERS = f"""
+for folder in /var/lib/kybern/volumes/pvc-*; do [ ! -e "$folder" ] || echo "$folder"; done
+for folder in /var/lib/kybern/volumes/{FOLDER}/*/pvc-*; do
+  if grep -qs '"reason":"{Removal.DELETED}"' "$folder/../{RECORD}"; then echo "$folder"; fi
+done
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +56,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
             raise UserError(problem, "run `kybern cluster upgrade` first")
     warning = [
         f"The cluster {wanted.name} will end, and all of its objects will be deleted. Its backups stay.",
+        *(KEEP_PASSWORD.splitlines() if fleet.masters else ()),
         f"These machines will be reset: {', '.join(f'{m.name} ({m.host.ssh})' for m in doomed)}.",
         *(f"{name} does not answer, and will not be reset." for name in connections.failures),
         *await _at_stake(fleet, doomed, wanted, shells, keep_volumes=ending.keep_volumes),
@@ -75,17 +85,21 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
 async def _at_stake(
     fleet: Fleet, doomed: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], *, keep_volumes: bool
 ) -> list[str]:
-    """Name the claims. Without the API, the names of the volumes' folders have to tell."""
+    """Name the claims, and the folders that the API does not know. Without the API, the folders' names have to tell."""
     fate = "stay on the disks" if keep_volumes else "will be deleted; --keep-volumes leaves them on the disks"
+    listings = await on_all(shells[machine.name].ask(_LIST_FOLDERS) for machine in doomed)
+    folders = [f"  {m.name}: {line}" for m, text in zip(doomed, listings, strict=True) for line in text.splitlines()]
     for master in fleet.masters:
         with contextlib.suppress(HostError):
             storage = await volumes.look(shells[master.name], wanted)
             unlisted = [node.name for node in storage.nodes if node.name not in wanted.hosts]
             lines = [f"{name} is not in the cluster file, and will not be reset." for name in unlisted]
-            claims = storage.describe_all(datetime.now(UTC))
-            return [*lines, f"These volumes {fate}:", *claims] if claims else lines
-    listings = await on_all(shells[machine.name].ask(_LIST_FOLDERS) for machine in doomed)
-    folders = [f"  {m.name}: {line}" for m, text in zip(doomed, listings, strict=True) for line in text.splitlines()]
+            if claims := storage.describe_all(datetime.now(UTC)):
+                lines += [f"These volumes {fate}:", *claims]
+            named = {part for volume in storage.volumes for part in host_path_of(volume).split("/")}
+            if others := [folder for folder in folders if folder.rpartition("/")[2] not in named]:
+                lines += [f"These deleted claims and folders without a volume {fate}:", *others]
+            return lines
     return [f"The API does not answer. These volumes {fate}:", *folders] if folders else []
 
 

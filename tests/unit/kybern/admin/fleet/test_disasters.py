@@ -1,7 +1,9 @@
 """`kybern cluster recover`, `restore` and `destroy`: what they refuse, and what they name before they delete it."""
 
+import asyncio
 import dataclasses
 import json
+import subprocess
 from unittest.mock import AsyncMock
 
 import pytest
@@ -11,9 +13,12 @@ from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Connections, Login
+from kybern.clock import SystemClock
 from kybern.errors import UserError
 from kybern.explain import control_plane
+from kybern.formats.trash import Removal
 from kybern.pki import utc_now
+from node.volumes.trash import Trash
 from tests.unit.kybern.admin.fleet.test_plan import bare, member, refusals
 from tests.unit.kybern.admin.fleet.test_removal import CLAIMS, VOLUMES, claim, volume
 
@@ -42,7 +47,10 @@ class Site:
 def site(tmp_path, monkeypatch):
     site = Site(tmp_path / "cluster.yaml")
 
-    async def ask(shell, *_):
+    async def ask(shell, script, *_):
+        if "/var/lib/kybern/volumes" in script:
+            script = script.replace("/var/lib/kybern/volumes", str(tmp_path / shell.name))
+            return await asyncio.to_thread(subprocess.check_output, ["sh", "-ec", script], text=True)
         return site.answers.get(shell.name, "")
 
     async def change(shell, script, *_):
@@ -98,8 +106,25 @@ async def test_an_ending_names_replicated_claims_too_and_spares_other_clusters(s
     assert list(inventory.parse(site.file.read_bytes()).hosts) == ["m5"]
 
 
-async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site):
-    site.answers["m5"] = "/var/lib/kybern/volumes/pvc-1_default_db"
+async def test_an_ending_names_the_data_that_the_api_does_not_know(site, tmp_path):
+    stored = [volume("pvc-known", "m1")]
+    site.answers["m1"] = json.dumps({VOLUMES.plural: stored, CLAIMS.plural: [], "nodes": [], "pods": []})
+    for name in ("known", "forgotten", "deleted", "aside"):
+        (tmp_path / f"m1/pvc-{name}").mkdir(parents=True)
+    for name, reason in (("deleted", Removal.DELETED), ("aside", Removal.UNKNOWN)):
+        Trash(tmp_path, SystemClock()).discard(tmp_path / f"m1/pvc-{name}", reason)
+    await destroying.destroy(destroying.Ending(site.warning.extend), *site.arguments(m1=ours(1)))
+    folders = [line.rpartition("/")[2] for line in site.warning if line.startswith("  m1: ")]
+    assert folders == ["pvc-forgotten", "pvc-deleted"]
+
+
+async def test_an_ending_says_how_to_save_the_password_of_the_backups(site):
+    await destroying.destroy(destroying.Ending(site.warning.extend), *site.arguments(m1=ours(1)))
+    assert any("get secret volume-backup-password" in line for line in site.warning)
+
+
+async def test_an_ending_goes_on_without_a_master_and_names_the_folders(site, tmp_path):
+    (tmp_path / "m5/pvc-1_default_db").mkdir(parents=True)
     with pytest.raises(UserError, match="cannot keep volumes"):
         await destroying.destroy(destroying.Ending(print, keep_volumes=True), *site.arguments(m5=ours(5)))
     await destroying.destroy(destroying.Ending(site.warning.extend), *site.arguments(m5=ours(5)))

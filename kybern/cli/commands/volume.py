@@ -160,7 +160,8 @@ def import_(
             await requests.check_node(node_name("--to", to))
         archive, document = local, volume_transfers.new_claim(name, size or _DEFAULT_SIZE, storage_class)
         if from_trash:
-            item = trash.choose(await trash.list_items(requests.api, tell), from_trash)
+            listing = await trash.list_items(requests.api, tell)
+            item = trash.choose(listing.items, from_trash, complete=not listing.warnings)
             if not namespace and not item.claim.startswith(f"{requests.namespace}/"):
                 problem = f"{from_trash} is not a deleted claim of namespace {requests.namespace}"
                 raise UserError(problem, "name the namespace that gets the files with -n")
@@ -194,12 +195,16 @@ def list_trash(
     """
 
     async def run(requests: VolumeRequests) -> None:
-        items = await trash.list_items(requests.api, tell)
-        items = [item for item in items if not namespace or item.claim.startswith(f"{namespace}/")]
+        listing = await trash.list_items(requests.api, tell)
+        if namespace and not all(item.claim for item in listing.items):
+            tell("note: nodes have also set data aside, which is listed only without --namespace")
+        items = [item for item in listing.items if not namespace or item.claim.startswith(f"{namespace}/")]
         if output == "json":
             typer.echo(msgspec.json.encode(items).decode())
         elif items:
             typer.echo(trash.table(items, datetime.now(UTC)))
+        elif listing.warnings:
+            typer.echo("nothing was found, but the list is incomplete")
         else:
             typer.echo(f"the trash has no claim of namespace {namespace}" if namespace else "the trash is empty")
 
@@ -220,7 +225,7 @@ def purge(
     doomed: list[Item] = []
 
     async def find(requests: VolumeRequests) -> None:
-        items = await trash.list_items(requests.api, tell)
+        items = (await trash.list_items(requests.api, tell)).items
         doomed.extend(dict.fromkeys(item for word in entries for item in trash.matching(items, word)))
 
     async def run(requests: VolumeRequests) -> None:

@@ -23,7 +23,7 @@ _RETRY_TIMEOUT = 30.0
 _RETRY_INTERVAL = 1.0
 
 
-async def list_items(api: Api, tell: Callable[[str], None]) -> list[Item]:
+async def list_items(api: Api, tell: Callable[[str], None]) -> Listing:
     """The entries of all nodes that answer. `tell` gets a warning for each other node."""
     try:
         listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TIMEOUT), Listing)
@@ -33,7 +33,8 @@ async def list_items(api: Api, tell: Callable[[str], None]) -> list[Item]:
         raise
     for warning in listing.warnings:
         tell(f"warning: {warning}")
-    return sorted(listing.items, key=lambda item: (item.claim, item.time.timestamp() if item.time else 0))
+    items = sorted(listing.items, key=lambda item: (item.claim, item.time.timestamp() if item.time else 0))
+    return Listing(tuple(items), listing.warnings)
 
 
 def matching(items: Sequence[Item], word: str) -> list[Item]:
@@ -44,14 +45,16 @@ def matching(items: Sequence[Item], word: str) -> list[Item]:
     return matches
 
 
-def choose(items: Sequence[Item], word: str) -> Item:
-    """The one entry that a word means. A secondary copy is taken only by its own name."""
+def choose(items: Sequence[Item], word: str, *, complete: bool = True) -> Item:
+    """The one entry that a word means. A secondary copy, or an entry of an incomplete list, needs its own name."""
     matches = matching(items, word)
     best = [item for item in matches if not item.secondary or item.name == word]
     if len(best) > 1 or len({item.path.rpartition("/")[2] for item in matches}) > 1:
         problem = f"{word} is in the trash more than once"
     elif not best:
         problem = f"the trash has only a secondary copy of {word}, which may lack writes"
+    elif not complete and best[0].name != word:
+        problem = f"the part of the trash that is not listed may have a newer entry of {word}"
     else:
         return best[0]
     raise UserError(problem, printable(f"name the entry that you want: {', '.join(item.name for item in matches)}"))

@@ -86,7 +86,11 @@ def lost_on_disk(world: ClusterState, claims: Iterable[AnyObject], missing: Find
     lost = [(c, age) for c, age in _backed_up(world, claims) if f" {c.wanted.get('volumeName')} " in missing.cause]
     if not lost:
         return None
-    step = Next("Mount its disk; or restore the backup", _command(lost[0][0].namespace, "restore", lost[0][0].name))
+    text = (
+        "Mount its disk. After a restore of the store, `kybern volume trash` or `kybern status` may name its newest "
+        "files. Otherwise restore the backup; what was written since is lost"
+    )
+    step = Next(text, _command(lost[0][0].namespace, "restore", lost[0][0].name))
     return Finding(reasons.VOLUME_RESTORABLE, f"{missing.cause.removesuffix('.')}; {_ages(lost)}.", step)
 
 

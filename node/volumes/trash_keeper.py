@@ -198,7 +198,8 @@ class TrashKeeper:
 
     async def _free(self, entries: Sequence[Entry], size: int, inodes: int) -> None:
         """Purge entries in order. Their sizes are counted, because some file systems report freed room late."""
-        for entry in entries:
+        spared = await self._spared(entries, size, inodes)
+        for entry in sorted(entries, key=lambda entry: entry.folder in spared):
             if size <= 0 and inodes <= 0:
                 return
             freed_size, freed_inodes = await self.usage(entry)
@@ -207,6 +208,22 @@ class TrashKeeper:
                 with _logging_failure(entry.folder):
                     await self.purge(entry, "its disk is short of room")
                     size, inodes = size - freed_size, inodes - freed_inodes
+
+    async def _spared(self, entries: Sequence[Entry], size: int, inodes: int) -> set[Path]:
+        """The older entries that can stay, because a larger entry has to go in any case."""
+        due, spared = [], set()
+        for entry in entries:
+            if size <= 0 and inodes <= 0:
+                break
+            own_size, own_inodes = await self.usage(entry)
+            size, inodes = size - own_size, inodes - own_inodes
+            due.append((entry.folder, own_size, own_inodes))
+        for folder, own_size, own_inodes in reversed(due):
+            # An entry that cannot be measured may be the largest.
+            if own_inodes and size + own_size <= 0 and inodes + own_inodes <= 0:
+                size, inodes = size + own_size, inodes + own_inodes
+                spared.add(folder)
+        return spared
 
     async def _expire(self, *, saves: bool) -> None:
         for device, folders in (await self._disks()).items():

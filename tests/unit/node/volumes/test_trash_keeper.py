@@ -159,6 +159,15 @@ async def test_the_oldest_give_way_before_an_eviction(disk, free_bytes, free_ino
     assert disk.names() == {"aside", *left.split()}
 
 
+@virtual
+async def test_older_entries_stay_if_a_large_entry_has_to_go_anyway(disk, monkeypatch):
+    await disk.fill()
+    monkeypatch.setattr(tree, "usage", lambda path: (28 if path.name == "new" else 1, 1))
+    disk.free_bytes = 45
+    await disk.keeper().give_way()
+    assert disk.names() == {"aside", "old", "middle"}
+
+
 @pytest.mark.parametrize(("needed", "left"), [(60, "old middle new"), (75, "new"), (91, "old middle new")])
 @virtual
 async def test_an_allocation_purges_only_if_that_makes_it_fit(disk, needed, left):

@@ -16,7 +16,8 @@ from kybern.admin.compose.project import did_you_mean
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
 from kybern.document import Document
 
-_CONFIG_MAP = "kybern-https"
+# The end of the name of the ConfigMap. Projects may share a namespace, so the name also has that of the project.
+_SUFFIX = ".https"
 _KEY = "choices"
 _FLAG = re.compile(r"([\w.-]+)(?::([0-9]{1,5}))?=(.*)")
 
@@ -49,11 +50,15 @@ class HttpsChoices(msgspec.Struct, frozen=True):
         route_labels = earlier.route_labels if self.route_labels is None else self.route_labels
         return HttpsChoices(tuple(sites), route_labels, earlier.stored)
 
-    def documents(self, *, has_labels: bool) -> list[Document]:
+    def documents(self, project: str, *, has_labels: bool) -> list[Document]:
         """The ConfigMap that records the choices, if there is anything to record."""
         record = HttpsChoices(self.sites, self.route_labels if has_labels or self.stored else None, stored=True)
         needed = self.stored or self.sites or record.route_labels is False
-        document: Document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": _CONFIG_MAP}}
+        document: Document = {
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": f"compose.{project}{_SUFFIX}"},
+        }
         return [{**document, "data": {_KEY: msgspec.json.encode(record).decode()}}] if needed else []
 
 
@@ -75,12 +80,13 @@ def parse_flags(https: Sequence[str], route_labels: bool | None, services: Colle
 
 
 def _recorded(owned: Mapping[tuple[str, str], Mapping[str, Any]]) -> HttpsChoices:
-    if (record := owned.get(("ConfigMap", _CONFIG_MAP))) is not None:
+    if name := next((name for kind, name in owned if kind == "ConfigMap" and name.endswith(_SUFFIX)), ""):
+        record = owned["ConfigMap", name]
         try:
             return msgspec.json.decode(record.get("data", {}).get(_KEY, ""), type=HttpsChoices)
         except msgspec.DecodeError as error:
             hint = "delete it, and repeat the flags --https and --no-route-labels of earlier applies"
-            raise ComposeError(f"the ConfigMap {_CONFIG_MAP} cannot be read: {error}", hint) from error
+            raise ComposeError(f"the ConfigMap {name} cannot be read: {error}", hint) from error
     # Legacy (0.2.0): it ignored the labels. An upgrade must not publish a service, or take a proxy's ports away.
     labels = [document["metadata"]["labels"] for (kind, _), document in owned.items() if kind == "Service"]
     return HttpsChoices(route_labels=False if labels and all(INGRESS_READY_ONLY not in own for own in labels) else None)

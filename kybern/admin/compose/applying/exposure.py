@@ -92,7 +92,7 @@ async def _read_others(client: ProjectClient, own: Collection[ObjectName]) -> _O
         cluster = settings.overlay(Cluster(), settings.parse((stored or {}).get("data", {}).get(settings.KEY, "")))
     except ValueError:
         # A newer cluster may have settings that this command does not know.
-        cluster = Cluster(load_balancer_addresses=())
+        cluster = Cluster(load_balancer_addresses=[])
     namespace = await client.find(("Namespace", client.namespace))
     confined = namespace is not None and is_confined(namespace["metadata"].get("labels", {}))
     return _Others(await listed(Node), await listed(Service), await listed(Ingress), cluster, confined)

@@ -53,7 +53,7 @@ def plan(project: Project, settings: ConvertOptions, notes: Notes) -> tuple[Proj
         ComposeError: when `x-kybern` is malformed.
     """
     choices, labelled = settings.https, _read_labels(project, notes)
-    record = choices.documents(has_labels=bool(labelled.origins))
+    record = choices.documents(project.name, has_labels=bool(labelled.origins))
     try:
         routes = list(_named_routes(project, choices))
         behind = {network_owner(project, route.service) for route in routes}

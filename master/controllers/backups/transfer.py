@@ -28,6 +28,7 @@ from kybern.backups.errors import BackupError
 from kybern.backups.steps import Step
 from kybern.document import Document
 from kybern.duration import format_age
+from kybern.formatting import argument
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import placement, planning
@@ -276,7 +277,7 @@ class Transfers:
             )
         state = await self._ask(node, Step.INSPECT, message_of(old))
         if state.has_files and not state.missing and not request.overwrite:
-            command = f"kybern backup volume restore NEW-CLAIM --from {request.source or claim.name}"
+            command = f"kybern backup volume restore NEW-CLAIM --from {argument(request.source or claim.name)}"
             beside = f", or restore next to them: {command}"
             at_stake = describe_claim(claim, self._controller.clock.now())
             raise BackupError(

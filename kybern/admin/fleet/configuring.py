@@ -42,7 +42,7 @@ def change_for(machine: Machine, wanted: Inventory) -> Change:
     files = machine.facts.files
     names = [name for name in ("cluster.yaml", "master.yaml", "node.yaml") if name in files]
     before, after = ({name: yaml_file.parse(files[name]) for name in names} for _ in range(2))
-    if wanted.endpoint:
+    if wanted.endpoint and "cluster.yaml" in after:
         _set_endpoint(after, wanted.endpoint)
     if "node.yaml" in after and wanted.proxy_ports is not None:
         after["node.yaml"]["ingress"] = None if wanted.proxy_ports is False else wanted.proxy_ports

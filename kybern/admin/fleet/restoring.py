@@ -77,7 +77,7 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
         copy = request.file.with_name(f"{request.file.name}.before-restore")
         atomic_file.write(copy, request.file.read_bytes(), mode=0o644)
         report(f"The original's cluster file is now {copy}.")
-    await up.up(dataclasses.replace(request, inventory=wanted), connections, report)
+    await up.up(dataclasses.replace(request, inventory=wanted, has_changed=True), connections, report)
     options = ["--take-over"] if choice.takes_over else []
     # The cluster may have taken over in an earlier run.
     is_drill = False

@@ -55,6 +55,8 @@ class Request:
     # The machines, and the settings and fields, that the command line has. They are never taken for stale.
     named: Collection[str] = ()
     given: Collection[str] = ()
+    # Whether the command has changed a machine already, as a restore has.
+    has_changed: bool = False
 
 
 def require_all(connections: Connections) -> None:
@@ -121,7 +123,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     recorded = own.record if own else record.Record()
     named = {m.name for key, m in zip(wanted.hosts, machines, strict=True) if key in request.named}
     wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines}, id=own.id if own else "")
-    wishes = record.wishes(wanted, recorded, request.given)
+    wishes = _with_endpoint(record.wishes(wanted, recorded, request.given), own)
     # A master that is in the cluster already, if there is one.
     guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
     joins = any(machine.joins for machine in machines)
@@ -165,12 +167,22 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
     members = await _looked_again(machines, shells) if planned.steps else machines
-    changed |= await configuring.configure(members, wishes, shells, report)
+    changed |= await configuring.configure(members, wishes, shells, report) or request.has_changed
     await _record(request, wanted, wishes, members, shells, report)
     report(f"The cluster {wanted.name} is up." if changed else f"The cluster {wanted.name} is up; nothing was changed.")
     for line in unlisted(state, shells, request.file):
         report(line)
     await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
+
+
+def _with_endpoint(wishes: Inventory, own: facts.Membership | None) -> Inventory:
+    """Ask for the cluster's endpoint on all machines, since a change of it may have been interrupted.
+
+    An endpoint that is a master's address is left alone: it passes to another master when that one leaves.
+    """
+    if wishes.endpoint or own is None or urlsplit(own.endpoint).hostname in own.masters.values():
+        return wishes
+    return replace(wishes, endpoint=own.endpoint)
 
 
 def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[str, Shell]:

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from kybern.admin.fleet import facts, inventory, lock, maintenance, masters, network, ssh, up
+from kybern.admin.fleet import configuring, facts, inventory, lock, maintenance, masters, network, ssh, up
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import Shell
@@ -27,6 +27,7 @@ class Team:
         self.settings = parse_settings(["event_ttl=7200"])
         self.record = Record("abc")
         self.joined = []
+        self.endpoint = "https://10.0.0.1:6443"
         hosts = {f"m{n}": Host(f"root@h{n}", "master" if n <= 3 else "node") for n in self.members}
         # As earlier versions wrote it, without an id.
         inventory.save(self.ada, Inventory(hosts=hosts, settings={"event_ttl": "7200"}))
@@ -40,7 +41,13 @@ class Team:
         if (number := int(shell.hostname[1])) not in self.members:
             return bare(number)
         known = {name: address for name, address in MASTERS.items() if int(name[1]) in self.members}
-        return member(number, masters=known, ca_id="abc", record=self.record if number <= 3 else Record("abc"))
+        return member(
+            number,
+            masters=known,
+            endpoint=self.endpoint,
+            ca_id="abc",
+            record=self.record if number <= 3 else Record("abc"),
+        )
 
     async def write_record(self, _shells, record):
         self.record = msgspec.json.decode(msgspec.json.encode(record), type=Record)
@@ -151,6 +158,13 @@ def test_only_the_command_line_undoes_kybern_config_set(team):
     team.config_set("event_ttl=200")
     cluster.up(set_=["event_ttl=100"], file=team.ada)
     assert team.settings.event_ttl == 100
+
+
+def test_anybody_s_run_finishes_an_interrupted_change_of_the_endpoint(team, monkeypatch):
+    monkeypatch.setattr(configuring, "configure", configure := AsyncMock(return_value=True))
+    team.endpoint = "https://api.example.org:6443"
+    cluster.up(file=team.bob)
+    assert configure.call_args.args[1].endpoint == team.endpoint
 
 
 def test_a_run_that_changes_nothing_keeps_the_revision(team):

@@ -21,6 +21,7 @@ from kybern.findings import Finding, Next, Ref
 from kybern.pb.v1 import health_pb2, health_pb2_grpc
 from kybern.problems import PROBLEMS, Problems
 from kybern.reasons import FindingReason
+from kybern.rpc.revocations import RevokedCertificates
 from kybern.rpc.server import RpcServer
 from kybern.struct import replace
 from master.apiserver.server import ApiServer
@@ -43,11 +44,11 @@ async def test_a_master_learns_the_problems_and_the_clock_of_another(tmp_path: P
     rpc = RpcServer(config.grpc_address, config.tls, [])
     async with ApiServer(store) as first, ApiServer(store, clock=Ahead()) as second:
         token = PROBLEMS.set(own)
-        Peers(replace(config, name="m2"), store, second).serve(rpc)
+        Peers(replace(config, name="m2"), store, second, RevokedCertificates()).serve(rpc)
         PROBLEMS.reset(token)
         await rpc.start()
         try:
-            plane = await Peers(config, store, first).gather()
+            plane = await Peers(config, store, first, RevokedCertificates()).gather()
             async with health_checks.channel(config.grpc_address, tls(tmp_path, "node")) as channel:
                 with pytest.raises(grpc.aio.AioRpcError, match="only a master"):
                     await health_pb2_grpc.MasterHealthStub(channel).Report(health_pb2.HealthReportRequest())
@@ -73,7 +74,9 @@ async def test_a_master_whose_certificate_has_expired_is_told_from_one_that_is_d
     async with ApiServer(store) as server:
 
         async def about_m2() -> list[str]:
-            found = control_plane.findings(await Peers(config, store, server).gather(), server.clock.now())
+            found = control_plane.findings(
+                await Peers(config, store, server, RevokedCertificates()).gather(), server.clock.now()
+            )
             return [finding.reason for finding in found if finding.object == Ref("Master", "m2")]
 
         assert await about_m2() == ["NotChecked"]

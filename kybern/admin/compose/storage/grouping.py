@@ -6,6 +6,7 @@ A volume is made where its first pod runs. Placed one by one, the volumes of a l
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
@@ -18,7 +19,7 @@ _CLAIM = "PersistentVolumeClaim"
 _CLASSES_ON_A_NODE = (None, "local", "replicated")
 
 
-def claims_of(workload: Document) -> set[str]:
+def claims_of(workload: Mapping[str, Any]) -> set[str]:
     """The names of the claims that a workload mounts."""
     volumes = workload["spec"]["template"]["spec"].get("volumes", ())
     return {volume["persistentVolumeClaim"]["claimName"] for volume in volumes if "persistentVolumeClaim" in volume}

@@ -9,6 +9,7 @@ import pytest
 
 from kybern.api.helpers.backups.volume_trash import Item, Listing
 from kybern.cli.commands import volume
+from kybern.cli.util import trash
 from kybern.errors import UserError
 
 SILENT = ("the trash of node n2 is not listed: its agent does not answer",)
@@ -19,7 +20,7 @@ def serve(monkeypatch, listing):
     monkeypatch.setattr(
         volume, "run_requests", lambda run, *_: asyncio.run(run(SimpleNamespace(api=api, namespace="shop")))
     )
-    monkeypatch.setattr(volume.trash, "require_room", AsyncMock(side_effect=UserError("the entry was chosen")))
+    monkeypatch.setattr(trash, "require_room", AsyncMock(side_effect=UserError("the entry was chosen")))
 
 
 @pytest.mark.parametrize(("word", "outcome"), [("shop/db", "may have a newer entry"), ("a", "was chosen")])

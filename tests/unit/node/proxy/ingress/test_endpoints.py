@@ -1,5 +1,7 @@
 """The commands that change a running HAProxy's servers."""
 
+from typing import Any
+
 import msgspec
 
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
@@ -32,7 +34,7 @@ def test_a_server_that_is_used_again_ends_up_enabled():
 
 
 def test_a_service_that_publishes_unready_pods_can_keep_the_proxy_from_them():
-    states = ({"serving": True}, {"serving": False}, {"serving": True, "terminating": True})
+    states: tuple[Any, ...] = ({"serving": True}, {"serving": False}, {"serving": True, "terminating": True})
     document = slice_document([endpoint(f"10.0.0.{n}", ready=True, **state) for n, state in enumerate(states, 1)])
     pool = Pool(WEB, "http", 4, "")
     assert len(pool.targets(lambda _: [as_slice(document)], ready=True)) == 3

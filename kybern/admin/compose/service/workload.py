@@ -151,7 +151,8 @@ def _outer_labels(pod: PodBuilder, deploy: Fields) -> None:
 
 def _job(pod: PodBuilder, restart: str, attempts: int | None, count: int) -> Document:
     limit = 0 if restart == "no" else attempts if attempts is not None else _UNLIMITED_RETRIES
-    pod.spec["restartPolicy"] = "Never" if restart == "no" else "OnFailure"
+    # With OnFailure, the Job would delete its pod, and the log, as soon as the last attempt has started.
+    pod.spec["restartPolicy"] = "OnFailure" if limit == _UNLIMITED_RETRIES else "Never"
     spec: Document = {"backoffLimit": limit, "template": _template(pod)}
     if pod.keeps or pod.writes_to_host:
         spec["podReplacementPolicy"] = "Failed"

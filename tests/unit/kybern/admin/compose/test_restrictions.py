@@ -135,3 +135,10 @@ def test_env_file_syntax(tmp_path: Path, written: str, value: str) -> None:
     (tmp_path / "first.env").write_text("HOST=db\n")
     (tmp_path / "second.env").write_text(f"{written}\n")
     assert service(tmp_path, "env_file: [first.env, second.env]")[1]["env"][1] == {"name": "A", "value": value}
+
+
+def test_the_last_attempt_of_a_job_runs_to_its_end(tmp_path: Path) -> None:
+    text = "services: {limited: {image: a, restart: 'on-failure:1'}, endless: {image: a, restart: on-failure}}"
+    jobs = specs(converted(tmp_path, text, ConvertOptions()), "Job")
+    assert (jobs["limited"]["backoffLimit"], jobs["limited"]["template"]["spec"]["restartPolicy"]) == (1, "Never")
+    assert jobs["endless"]["template"]["spec"]["restartPolicy"] == "OnFailure"

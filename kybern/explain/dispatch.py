@@ -9,6 +9,7 @@ from typing import Any
 
 from kybern import reasons
 from kybern.api import errors
+from kybern.api.helpers import node_findings
 from kybern.api.kinds.admissionregistration import (
     MUTATING_BINDINGS,
     MUTATING_POLICIES,
@@ -131,6 +132,9 @@ def with_events(world: ClusterState, subject: Object, verdict: Diagnosis) -> Dia
 
 def concerns(finding: Finding, explanation: Explanation) -> bool:
     """Whether a daemon's finding is about an explained object, or about something that it depends on."""
+    if finding.reason in node_findings.LISTS_DIRECTORIES:
+        # The directories belong to any namespace. The explanation of a claim names those of its own volume.
+        return finding.object == explanation.object
     own = explanation.finding
     held_up = explanation.state is State.WAITING or (
         own is not None and own.reason in reasons.SYMPTOM_OF_STOPPED_CONTROLLERS

@@ -68,8 +68,8 @@ def checks_of(
             # Removing unused images may be enough.
             Check("disk space", disks.shortages, 10, after=25),
             Check("volumes", VolumeCheck(agent, lambda: disks.devices).look, 30),
-            # The source of a transfer has no volume until it is deleted.
-            Check("directories of volumes", directories.look, 60, after=150),
+            # The source of a transfer has no volume until it is deleted, so two looks must see a directory.
+            Check("directories of volumes", directories.look, 30, after=35),
             Check("claim sizes", ClaimSizeCheck(agent).look, 30),
             Check("trash", TrashCheck(volumes.placement.trash, root, replicator, agent.context.blocking).look, 30),
         ]

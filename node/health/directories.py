@@ -18,6 +18,7 @@ from kybern.api.types import decode
 from kybern.client.interface import Client
 from kybern.findings import Finding
 from kybern.formatting import argument, several
+from kybern.struct import replace
 from node.findings import on_node, warning
 from node.volumes import identity
 from node.volumes.fs import tree
@@ -85,4 +86,5 @@ def _finding(strays: Sequence[Path]) -> Finding:
     )
     text = "delete them if nobody needs their data, or rename them. To get the files back in a new claim"
     command = f"sudo kybern volume import NEW-CLAIM {argument(str(strays[0]))} -n NAMESPACE --kubeconfig KUBECONFIG"
-    return warning(reasons.VOLUME_DIRECTORY_LEFT, cause, on_node(text, command))
+    finding = warning(reasons.VOLUME_DIRECTORY_LEFT, cause, on_node(text, command))
+    return replace(finding, lines=tuple(map(str, strays)))

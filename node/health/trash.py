@@ -12,6 +12,7 @@ from kybern import reasons
 from kybern.api.helpers.replication import FILES
 from kybern.findings import Finding
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
+from kybern.struct import replace
 from node.findings import on_node, warning
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, VolumeError
@@ -66,4 +67,5 @@ def _finding(entries: Sequence[Entry]) -> Finding:
         source, mount = f"/mnt/{FILES}/DIRECTORY", f"sudo mount -o loop {source}/data /mnt && "
     text = "it keeps its room until you delete it. To get the files back in a new claim"
     command = f"{mount}sudo kybern volume import NEW-CLAIM {source} -n NAMESPACE --kubeconfig KUBECONFIG"
-    return warning(reasons.VOLUME_DATA_SET_ASIDE, " ".join(sentences), on_node(text, command))
+    finding = warning(reasons.VOLUME_DATA_SET_ASIDE, " ".join(sentences), on_node(text, command))
+    return replace(finding, lines=tuple(str(entry.data) for entry in entries))

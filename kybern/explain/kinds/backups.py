@@ -18,6 +18,7 @@ from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import schedule
 from kybern.config.models import VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
+from kybern.explain.kinds import surviving_files
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
 from kybern.formatting import ago, kubectl, ref, sentence, several
 
@@ -76,21 +77,20 @@ def lost_with_node(world: ClusterState, claims: Iterable[AnyObject], pod_node: s
         if node is not None and all(taint.key != wellknown.TAINT_OUT_OF_SERVICE for taint in node.spec.taints):
             step = "Bring the node back; or, only if the machine is off for good, restore the backup on another node"
             fence = ["--fence", name]
+        if places := [place for claim, _ in lost for place in surviving_files.places_of(world, claim)]:
+            cause = f"{cause} {surviving_files.describe(places)}"
+            step = f"Look at those files first; `kybern volume import` takes them. {step}"
         line = _command(lost[0][0].namespace, "restore", *names, *fence)
         return Finding(reasons.VOLUME_NODE_LOST, cause, Next(f"{step}. What was written since is lost", line))
     return None
 
 
-def lost_on_disk(world: ClusterState, claims: Iterable[AnyObject], missing: Finding) -> Finding | None:
-    """How to restore the claim whose volume the finding `VolumeDataMissing` is about."""
-    lost = [(c, age) for c, age in _backed_up(world, claims) if f" {c.wanted.get('volumeName')} " in missing.cause]
-    if not lost:
+def lost_on_disk(world: ClusterState, claim: AnyObject, missing: Finding) -> Finding | None:
+    """How to restore a claim whose data is missing; None if it has no backup."""
+    if not (lost := list(_backed_up(world, [claim]))):
         return None
-    text = (
-        "Mount its disk. After a restore of the store, `kybern volume trash` or `kybern status` may name its newest "
-        "files. Otherwise restore the backup; what was written since is lost"
-    )
-    step = Next(text, _command(lost[0][0].namespace, "restore", lost[0][0].name))
+    text = f"Mount its disk. {surviving_files.LOOK_FIRST}. Otherwise restore the backup; what was written since is lost"
+    step = Next(text, _command(claim.namespace, "restore", claim.name))
     return Finding(reasons.VOLUME_RESTORABLE, f"{missing.cause.removesuffix('.')}; {_ages(lost)}.", step)
 
 

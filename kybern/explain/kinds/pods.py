@@ -37,10 +37,7 @@ def explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
         return verdict
     # Where a backup is the way out, that comes first.
     claims = list(claims_of(world, pod))
-    missing = next((f for f in verdict.findings if f.reason == "VolumeDataMissing"), None)
     finding = backups.lost_with_node(world, claims, pod.spec.node_name)
-    if finding is None and missing is not None:
-        finding = backups.lost_on_disk(world, claims, missing)
     if finding is None or any(map(backups.in_progress, claims)):
         return verdict
     first = broken(ref(pod, "Pod"), verdict.says, finding)

@@ -7,38 +7,82 @@ from datetime import timedelta
 
 from kybern import reasons
 from kybern.api.helpers import default_classes, volume_faults
-from kybern.api.helpers.backups import volume_transfers
+from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.volume_faults import VolumeFault
-from kybern.api.kinds.core.volumes import ACCEPT_DATA_LOSS, PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.kinds.core.volumes import ACCEPT_DATA_LOSS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.kinds.storage import CSI_NODES, STORAGE_CLASSES
+from kybern.api.resources import PODS
 from kybern.api.types import Pod
 from kybern.explain import legacy
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.kinds import backups
+from kybern.explain.kinds import backups, surviving_files
 from kybern.explain.kinds.finalizers import explain_terminating
-from kybern.explain.model import Diagnosis, State, broken, fine, waiting
-from kybern.findings import Finding, Next, Ref
+from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
+from kybern.findings import Finding, Next, Ref, Severity
 from kybern.formatting import ago, argument, command_line, kubectl, ref, sentence, several
 
 _FIRST_CONSUMER = "WaitForFirstConsumer"
 _PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 # For a driver that is installed together with its first claims.
 _DRIVER_STARTS = timedelta(minutes=2)
+# The events of this many of a claim's pods are read.
+_MAX_PODS = 3
 
 
 def volume_problem(world: ClusterState, pod: Pod, message: str) -> Finding | None:
     """What a node says about a volume whose data is not there or cannot be reached. `message` is the pod's."""
+    if (fault := _fault_of(world, pod, message)) is None:
+        return None
+    claim = next((claim for claim in claims_of(world, pod) if _lacks_data(claim, fault)), None)
+    return finding_of(fault) if claim is None else _missing_data(world, claim, fault)
+
+
+def _lacks_data(claim: AnyObject, fault: VolumeFault) -> bool:
+    return fault.reason == reasons.VOLUME_DATA_MISSING and fault.volume == claim.wanted.get("volumeName")
+
+
+def _missing_data(world: ClusterState, claim: AnyObject, fault: VolumeFault) -> Finding:
+    """The finding with the step that loses least: files that a node still has, a backup, or an empty directory."""
+    missing = finding_of(fault)
+    finding = backups.lost_on_disk(world, claim, missing) or missing
+    if not (places := surviving_files.places_of(world, claim)):
+        return finding
+    cause = f"The data of claim {claim.name} is not in its place: {fault.found}. {surviving_files.describe(places)}"
+    return Finding(finding.reason, cause, surviving_files.import_step(claim, places))
+
+
+def _reported_missing(world: ClusterState, claim: AnyObject) -> Finding | None:
+    """That a claim's data is missing. A node finds that out when it starts a container with the claim."""
+    users = volume_backups.lasting_users(claim, world.find(PODS, Pod, claim.namespace))
+    for pod in [pod for pod in users if not pod.ready][:_MAX_PODS]:
+        for status in (*pod.status.init_container_statuses, *pod.status.container_statuses):
+            fault = _fault_of(world, pod, status.state.waiting.message) if status.state.waiting else None
+            if fault is not None and _lacks_data(claim, fault):
+                return _missing_data(world, claim, fault)
+    return None
+
+
+def _deleted_volume(world: ClusterState, claim: AnyObject) -> Iterator[Finding]:
+    volume = world.get(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-")
+    if volume is not None and volume.deleting:
+        cause = f"The volume {volume.name} was deleted, and stays only as long as the claim {claim.name} does."
+        text = "If that was a mistake, keep the claim, and see to it that its data has a backup"
+        step = Next(text, kubectl("", "describe", "pv", argument(volume.name)))
+        yield Finding(reasons.FINALIZER_HOLDS, cause, step, severity=Severity.WARNING)
+
+
+def _fault_of(world: ClusterState, pod: Pod, message: str) -> VolumeFault | None:
     latest = next((event for event in world.events(pod) if event.reason == "FailedMount"), None)
     # The event may be about an earlier failure.
     current = latest is not None and latest.message[:200] in message
     fault = volume_faults.fault_of(latest.metadata.annotations) if latest is not None and current else None
     if fault is not None:
-        return finding_of(fault)
+        return fault
     # The message quotes names and paths from the pod's spec, so a tenant can make it name any volume.
     fault = legacy.volume_fault(message)
     if fault is None or (fault.volume and fault.volume not in _bound_volumes(world, pod)):
         return None
-    return finding_of(fault)
+    return fault
 
 
 def _bound_volumes(world: ClusterState, pod: Pod) -> set[str]:
@@ -51,7 +95,7 @@ def finding_of(fault: VolumeFault) -> Finding:
     if fault.reason == reasons.VOLUME_DATA_MISSING:
         cause = f"The data of volume {fault.volume} is missing: {fault.found}."
         step = (
-            "Mount its disk or restore the directory; after a restore of the store, see `kybern volume trash`. "
+            f"Mount its disk or restore the directory. {surviving_files.LOOK_FIRST}. "
             f"Only to accept the loss and start with {fault.instead}"
         )
         line = kubectl(
@@ -111,13 +155,15 @@ def explain_claim(world: ClusterState, claim: AnyObject) -> Diagnosis:
     about = ref(claim, "PersistentVolumeClaim")
     if finding := backups.lost_with_node(world, [claim]):
         return broken(about, "has its volume on a lost node", finding)
+    if finding := _reported_missing(world, claim):
+        return broken(about, f"{verdict.says}, but its data is not there", finding)
     if finding := backups.failed_backup(world, claim):
         return broken(about, f"{verdict.says}, but its last backup failed", finding)
     if finding := backups.damaged_backup(world, claim):
         return broken(about, f"{verdict.says}, but its backups are damaged", finding)
     if finding := backups.late_backup(world, claim):
         return broken(about, f"{verdict.says}, but its backup is overdue", finding)
-    return verdict
+    return also(verdict, _deleted_volume(world, claim))
 
 
 def explain_binding(world: ClusterState, claim: AnyObject) -> Diagnosis:

@@ -1,16 +1,12 @@
 """`kybern why` suggests the restore of a claim whose node is lost, and reports failed backups."""
 
-from unittest.mock import Mock
-
 import pytest
 
-from kybern import reasons
 from kybern.api.helpers.backups import backup_state, recovery, volume_backups, volume_transfers
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.config.models import VolumeBackup
 from kybern.explain.kinds import backups
 from kybern.explain.model import State
-from kybern.findings import Finding, Next
 from tests.unit.kybern.explain.clusters import THEN, Cluster
 
 
@@ -103,13 +99,3 @@ def test_the_status_that_a_drill_has_left_behind_is_no_finding():
     status = backup_state.Status("/b", "never", THEN, problem="Drill", message="this cluster is a drill")
     state = {backup_state.STATUS: volume_backups.encode(status)}
     assert backups.findings(state, [], [], VolumeBackup("/b", schedule="never"), THEN) == []
-
-
-def test_a_missing_directory_is_looked_for_before_an_older_backup_is_restored():
-    claim = Mock(namespace="shop", wanted={"volumeName": "pv"})
-    last = volume_backups.encode(volume_backups.LastBackup(THEN, "", THEN, "1", "/b"))
-    claim.name, claim.metadata.annotations = "data", {volume_backups.LAST_BACKUP: last}
-    missing = Finding(reasons.VOLUME_DATA_MISSING, "The data of volume pv is missing.", Next("", ""))
-    finding = backups.lost_on_disk(Mock(now=THEN), [claim], missing)
-    assert finding is not None
-    assert finding.next.text.index("kybern volume trash") < finding.next.text.index("restore the backup")

@@ -99,6 +99,8 @@ async def _at_stake(
             named = {part for volume in storage.volumes for part in host_path_of(volume).split("/")}
             if others := [folder for folder in folders if folder.rpartition("/")[2] not in named]:
                 lines += [f"These deleted claims and folders without a volume {fate}:", *others]
+                if not keep_volumes:
+                    lines.append(f"A machine may set a folder without a volume aside in {FOLDER} instead, and says so.")
             return lines
     return [f"The API does not answer. These volumes {fate}:", *folders] if folders else []
 

@@ -1,11 +1,18 @@
-"""The volumes that a reset would delete, for its question and its guard. Reads the disk, volumes and claims."""
+"""The volumes that a reset would delete, for its question and its guard. Reads the disk, volumes and claims.
+
+It moves the directories that no volume names into the trash, where a reset leaves them.
+"""
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 
+import msgspec
+
+from kybern import atomic_file, command
 from kybern.admin.host import cleanup
 from kybern.api.errors import StatusError
 from kybern.api.helpers import replication
@@ -16,6 +23,8 @@ from kybern.api.types import decode
 from kybern.bootstrap.cluster_file import Layout
 from kybern.client.interface import Client
 from kybern.formats import trash
+
+_MEASURE_TIMEOUT = 10.0
 
 
 def folders(layout: Layout) -> list[Path]:
@@ -52,23 +61,49 @@ def is_replica(folder: Path) -> bool:
     return folder.name == _volume_name(folder) + replication.FOLDER_SUFFIX
 
 
-async def describe(client: Client, paths: Sequence[Path], now: datetime) -> list[str]:
-    """The claim of each folder with its size and last backup, or the path of a folder that no volume names.
+async def describe(client: Client, paths: Sequence[Path], now: datetime) -> dict[Path, str]:
+    """The claim of each folder with its size and last backup. A folder that no volume names is left out.
 
     Raises:
         StatusError: when the API does not answer.
     """
-    lines = []
+    lines = {}
     for folder in paths:
         volume = await _read(client, _volume_name(folder))
         if volume is None or folder.name not in Path(host_path_of(volume)).parts:
-            lines.append(str(folder))
             continue
         owner = volume.spec.get("claimRef") or {}
         claim = await _read(client, owner["name"], owner["namespace"]) if {"name", "namespace"} <= set(owner) else None
         text = describe_volume(volume, claim if claim is not None and is_reserved_for(volume, claim) else None, now)
-        lines.append(f"a copy of {text}" if is_replica(folder) else text)
-    return sorted(lines)
+        if volume.spec.get("persistentVolumeReclaimPolicy") == "Retain":
+            text += ", despite its reclaim policy Retain"
+        lines[folder] = f"a copy of {text}" if is_replica(folder) else text
+    return lines
+
+
+def has_held_data(folder: Path) -> bool:
+    """Whether a folder has files, and the marker by which a node has made it a local volume's directory."""
+    return folder.with_name(f".{folder.name[:200]}.identity").exists() and any(folder.iterdir())
+
+
+def size_of(folder: Path) -> int | None:
+    """The bytes that a folder takes; None if they cannot be counted soon."""
+    try:
+        return int(command.run(["du", "-sxB1", "--", folder], timeout=_MEASURE_TIMEOUT).stdout.split()[0])
+    except OSError:
+        return None
+
+
+def set_aside(folder: Path, now: datetime) -> None:
+    """Move a folder into the trash as a possible last copy. The agent must be stopped. Raises OSError."""
+    if not folder.exists():
+        return
+    entry = folder.parent / trash.FOLDER / f"{now:%Y%m%d}-{secrets.token_hex(4)}"
+    atomic_file.make_directories(entry.parent, mode=0o700)
+    record = trash.Record(str(folder), "", trash.Removal.UNKNOWN, now)
+    atomic_file.write(entry / trash.RECORD, msgspec.json.encode(record))
+    folder.rename(entry / folder.name)
+    atomic_file.sync_directory(entry)
 
 
 def _volume_name(folder: Path) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -24,6 +24,7 @@ from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.options import DataOption, FolderOption
+from kybern.cli.util.tables import format_size
 from kybern.client.grpc import GrpcClient
 from kybern.config.agent_files import master_addresses
 from kybern.config.models import NodeConfig, Tls
@@ -72,12 +73,7 @@ def reset(
     if not host_name and cleanup.data_paths(layout, ""):
         # The configuration is gone, or --dir is wrong; the data may still be wanted.
         host_name = "unconfigured"
-    if doomed:
-        lines = (f"  {printable(line)}" for line in asyncio.run(_describe(layout, node, doomed)))
-        typer.echo("\n".join(["These volumes will be deleted; --keep-volumes leaves them:", *lines]), err=True)
-    if not (keep_data or keep_volumes) and (deleted := volumes.deleted_claims(layout)):
-        lines = (f"  {printable(str(path))}" for path in deleted)
-        typer.echo("\n".join(["These deleted claims will be purged; --keep-volumes leaves them:", *lines]), err=True)
+    strays = [] if keep_data or keep_volumes else _name_volumes(layout, node, doomed)
     if host_name and not yes:
         data_deleted = ", and its data will be deleted" + (", except for the volumes" if keep_volumes else "")
         typer.echo(
@@ -86,9 +82,36 @@ def reset(
         confirm(host_name, yes=yes)
     if drain and node is not None:
         typer.echo(f"drain: {asyncio.run(_drain(node, doomed, comes_back=keep_data))}")
-    leftovers = list(_reset_host(layout, node, keep_data=keep_data, keep_volumes=keep_volumes))
+    leftovers = list(_reset_host(layout, node, strays, keep_data=keep_data, keep_volumes=keep_volumes))
     if leftovers:
         raise UserError(f"could not remove {'; '.join(leftovers)}", "fix that, then run `kybern reset` again")
+
+
+def _name_volumes(layout: Layout, node: NodeConfig | None, folders: Sequence[Path]) -> list[Path]:
+    """Say what becomes of the volumes' folders; returns those that are to be set aside."""
+    claims = asyncio.run(_describe(layout, node, folders)) if folders else None
+    strays = [path for path in folders if claims is not None and path not in claims and volumes.has_held_data(path)]
+    doomed = [
+        (claims or {}).get(path) or f"{_with_size(path)}; it may be a claim's only copy"
+        for path in folders
+        if path not in strays
+    ]
+    _print_list("These volumes will be deleted; --keep-volumes leaves them:", doomed)
+    deleted = map(_with_size, volumes.deleted_claims(layout))
+    _print_list("These deleted claims will be purged; --keep-volumes leaves them:", deleted)
+    title = "No volume names these directories. They may have a claim's newest data, and will be set aside:"
+    _print_list(title, map(_with_size, strays))
+    return strays
+
+
+def _with_size(folder: Path) -> str:
+    size = volumes.size_of(folder)
+    return f"{folder}, of unknown size" if size is None else f"{folder}, {format_size(size)} on the disk"
+
+
+def _print_list(title: str, items: Iterable[str]) -> None:
+    if lines := sorted(f"  {printable(item)}" for item in items):
+        typer.echo("\n".join([title, *lines]), err=True)
 
 
 @asynccontextmanager
@@ -100,13 +123,13 @@ async def _connected(node: NodeConfig, tls: Tls) -> AsyncIterator[GrpcClient]:
         await client.close()
 
 
-async def _describe(layout: Layout, node: NodeConfig | None, folders: Sequence[Path]) -> list[str]:
-    """The claims that these folders belong to. Without the API, the folders' names have to tell."""
+async def _describe(layout: Layout, node: NodeConfig | None, folders: Sequence[Path]) -> dict[Path, str] | None:
+    """The claims that these folders belong to; None if the API does not answer."""
     if node is not None:
         with suppress(*_NO_ANSWER):
             async with _connected(node, _admin(layout) or node.tls) as client, asyncio.timeout(_API_TIMEOUT):
                 return await volumes.describe(client, folders, datetime.now(UTC))
-    return [str(folder) for folder in folders]
+    return None
 
 
 def _admin(layout: Layout) -> Tls | None:
@@ -154,7 +177,9 @@ async def _drain(node: NodeConfig, doomed: Sequence[Path], *, comes_back: bool) 
     return f"{evicted} pods evicted{uncordon_hint}"
 
 
-def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool, keep_volumes: bool) -> Iterator[str]:
+def _reset_host(
+    layout: Layout, node: NodeConfig | None, strays: Sequence[Path], *, keep_data: bool, keep_volumes: bool
+) -> Iterator[str]:
     """Stop and remove everything, reporting each step; yields what could not be removed."""
     stopped = service_manager(layout).stop(tuple(reversed(DAEMONS)))
     typer.echo(f"daemons: {', '.join(stopped) + ' stopped' if stopped else 'none were running'}")
@@ -170,6 +195,12 @@ def _reset_host(layout: Layout, node: NodeConfig | None, *, keep_data: bool, kee
         typer.echo("pods, mounts and links: none, this machine was not a node")
     if keep_data:
         return
+    for stray in strays:
+        try:
+            volumes.set_aside(stray, datetime.now(UTC))
+        except OSError as error:
+            yield f"the data, because {stray} cannot be set aside ({error.strerror})"
+            return
     # This needs the certificates that are about to be deleted, but is printed last.
     next_steps = list(_next_steps(layout, node)) if (layout.folder / "cluster.yaml").exists() else []
     member = membership.local_master_name(layout.folder) if (layout.folder / "store.yaml").exists() else ""

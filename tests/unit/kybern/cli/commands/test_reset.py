@@ -174,3 +174,28 @@ def test_reset_names_deleted_claims_and_treats_them_as_the_volumes(tmp_path, run
     run([*OURS, "data/node/agent.lock"], keep_volumes=keep_volumes)
     assert str(rows.parent) in "".join(capsys.readouterr())
     assert rows.exists() == any(tmp_path.iterdir()) == keep_volumes
+
+
+@pytest.mark.usefixtures("api")
+def test_reset_sets_aside_a_directory_that_no_volume_names(tmp_path, run, capsys):
+    run(OURS, drain=False)
+    run([], drain=False)
+    (rows,) = tmp_path.rglob("rows")
+    said = capsys.readouterr()
+    assert f"note: {rows.parent} stays" in said.out
+    assert "will be deleted" not in said.err
+    assert "B on the disk" in said.err
+
+
+def test_reset_without_the_api_gives_sizes_and_a_warning(run, capsys):
+    run(OURS)
+    assert "B on the disk; it may be a claim's only copy" in capsys.readouterr().err
+
+
+def test_reset_marks_a_retained_volume(run, api, capsys):
+    stored = volume("db", "n1")
+    stored["metadata"]["name"] = VOLUME.removeprefix("volumes/").partition("_")[0]
+    stored["spec"] |= {"hostPath": {"path": f"/data/{VOLUME}"}, "persistentVolumeReclaimPolicy": "Retain"}
+    api.put(VOLUMES, stored)
+    run(OURS, drain=False)
+    assert "reclaim policy Retain" in capsys.readouterr().err

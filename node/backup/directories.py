@@ -93,5 +93,11 @@ def remove(trash: Trash, path: Path, expected: str, reason: Removal, claim: Clai
     _discard_staging(trash, path)
 
 
+def discard_staged(trash: Trash, path: Path, claim: Claim) -> None:
+    """Put the staging directory of a path into the trash, as the files of a deleted claim."""
+    staging_of(path).rename(path)
+    trash.discard(path, Removal.DELETED, claim)
+
+
 def _discard_staging(trash: Trash, path: Path) -> None:
     trash.discard(staging_of(path), Removal.UNUSED)

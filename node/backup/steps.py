@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 
@@ -24,6 +25,7 @@ from node.backup.imports import Imports
 from node.backup.reading import ROOM, SIZE, Reader
 from node.backup.trash_steps import TrashSteps
 from node.runtime.interface import ContainerRuntimeError, Runtime
+from node.volumes.fs import tree
 from node.volumes.fs.confinement import Confinement, confined
 from node.volumes.fs.prober import PROBE_TIMEOUT, PathProber
 from node.volumes.identity import confirm, confirmation_of
@@ -32,6 +34,11 @@ from node.volumes.placement import read_uses
 from node.volumes.trash import Trash
 from node.volumes.trash_keeper import TrashKeeper
 
+log = logging.getLogger(__name__)
+
+_COPY = ("cp", "--archive", "--one-file-system", "--no-target-directory")
+# The master waits twice as long for a removal.
+_COPY_TIMEOUT = 300.0
 # In the staging directory.
 _IMPORTED = "imported"
 
@@ -181,12 +188,37 @@ class VolumeSteps:
         if request.step == pb.VolumeRequest.REMOVE:
             claim = self._claim_to_keep(path, request.overwritten) if state.has_files else None
             reason = Removal.SURPLUS if claim is None else Removal.DELETED
+        if claim is not None and self._keeper is not None and is_replicated(path) and not state.missing:
+            reason = await self._copy_to_trash(self._keeper, path, claim)
         await run_in_thread(lambda: directories.remove(self._trash, path, request.directory.identity, reason, claim))
+
+    async def _copy_to_trash(self, keeper: TrashKeeper, path: Path, claim: Claim) -> Removal:
+        """Copy a directory of a replicated volume to its disk's trash; returns the reason for removing the original.
+
+        Inside the volume, the files would take the claim's own room, and the keeper does not purge there.
+        """
+        copy = path.parents[1].with_name(path.name)
+        staging = directories.staging_of(copy)
+        try:
+            await run_in_thread(lambda: self._trash.discard(staging, Removal.UNUSED))
+            size, _ = await run_in_thread(lambda: tree.usage(path))
+            spare, _ = await keeper.spare(copy.parent)
+            if size > spare:
+                keeper.on_shortage(claim.key)
+                return Removal.ERASED
+            await run_in_thread(lambda: directories.begin_restore(copy, size))
+            await command.run_async([*_COPY, path, staging], timeout=_COPY_TIMEOUT)
+            await command.run_async(["sync", "--file-system", staging], timeout=None)
+            await run_in_thread(lambda: directories.discard_staged(self._trash, copy, claim))
+        except (OSError, BackupError, VolumeError) as error:
+            log.warning("%s cannot be copied to the trash: %s", path, error)
+            await run_in_thread(lambda: self._trash.discard(staging, Removal.UNUSED))
+            return Removal.UNVERIFIED
+        return Removal.SURPLUS
 
     def _claim_to_keep(self, path: Path, entry: pb.TrashEntry) -> Claim | None:
         """What to record of files that a user has overwritten; None if they are erased at once."""
-        # In a replicated file system they would take the claim's own room, and the keeper does not purge there.
-        if not entry.claim or self._keeper is None or not self._keeper.retention or is_replicated(path):
+        if not entry.claim or self._keeper is None or not self._keeper.retention:
             return None
         return Claim(entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name)
 

@@ -19,6 +19,7 @@ from kybern.api.helpers import replication
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.types import Pod, decode
+from kybern.api.types.base import Object, ObjectMeta
 from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
@@ -122,6 +123,9 @@ class Reclaimer:
         keeper: TrashKeeper | None,
     ) -> None:
         self._keeper = keeper
+        if keeper is not None:
+            keeper.on_shortage = self._report_shortage
+        self._node = node
         self._client = client
         self._pods = pods
         self._events = events
@@ -160,6 +164,12 @@ class Reclaimer:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_RETRY_INTERVAL if left else None):
                         await self._changed.wait()
+
+    def _report_shortage(self, claim: str) -> None:
+        # As in a kubelet's events, the node's name stands for its uid.
+        node = Object(api_version="v1", kind="Node", metadata=ObjectMeta(self._node, uid=self._node))
+        text = f"The deleted files of {claim} were purged before their time, because their disk is short of room"
+        self._events.record(node, "TrashPurged", text, type=WARNING)
 
     async def _adopt(self) -> None:
         """Legacy (0.1.0): protects the volumes that have no record yet, whether a pod uses them or not."""

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import os
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -72,6 +72,8 @@ class TrashKeeper:
         blocking: Blocking = run_in_thread,
     ) -> None:
         self._trash = trash.Trash(data_dir, clock)
+        # This is told the claim whose files go before their time, because their disk is short of room.
+        self.on_shortage: Callable[[str], None] = lambda _: None
         self._settings = settings
         self._eviction = eviction
         self._clock = clock
@@ -207,6 +209,7 @@ class TrashKeeper:
             if not self._is_held(entry):
                 with _logging_failure(entry.folder):
                     await self.purge(entry, "its disk is short of room")
+                    self.on_shortage(entry.record.claim.key if entry.record and entry.record.claim else entry.data.name)
                     size, inodes = size - freed_size, inodes - freed_inodes
 
     async def _spared(self, entries: Sequence[Entry], size: int, inodes: int) -> set[Path]:

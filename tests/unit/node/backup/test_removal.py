@@ -1,6 +1,7 @@
 """A node removes a transfer's directory only if it has the identity that the master names."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -50,7 +51,6 @@ async def test_a_target_that_was_filled_before_the_agents_upgrade_does_not_compl
         ("local", "a/b", 60, True),
         ("local", "a/b", 0, False),
         ("local", "", 60, False),
-        ("v_replicated/files", "a/b", 60, False),
     ],
 )
 async def test_overwritten_files_stay_in_the_trash_like_a_deleted_claim(tmp_path, folder, claim, ttl, kept):
@@ -65,3 +65,24 @@ async def test_overwritten_files_stay_in_the_trash_like_a_deleted_claim(tmp_path
     await VolumeSteps(tmp_path, FakeRuntime(clock), keeper=keeper).run(request)
     assert not path.exists()
     assert [entry.is_deleted for entry in entries_in(path.parent / FOLDER)] == [True] * kept
+
+
+@pytest.mark.parametrize(
+    ("spare", "fails", "place"), [(1 << 30, False, "."), (1 << 30, True, "v_replicated/files"), (-1, False, "")]
+)
+async def test_overwritten_files_of_a_replicated_volume_are_copied_out(tmp_path, monkeypatch, spare, fails, place):
+    monkeypatch.setattr("node.volumes.trash_keeper.spare_room", lambda *_: (spare, 0))
+    if fails:
+        monkeypatch.setattr("kybern.command.run_async", AsyncMock(side_effect=OSError))
+    path, clock = tmp_path / "v_replicated/files/data", SystemClock()
+    identity.write(path, "a")
+    (path / "rows").write_text("newest")
+    request = pb.VolumeRequest(
+        step=pb.VolumeRequest.REMOVE,
+        directory=pb.VolumeDirectory(path=str(path), identity="a"),
+        overwritten=pb.TrashEntry(claim="a/b"),
+    )
+    keeper = TrashKeeper(tmp_path, LiveSettings(Cluster()), {}, clock)
+    await VolumeSteps(tmp_path, FakeRuntime(clock), keeper=keeper).run(request)
+    assert [file.read_text() for file in tmp_path.rglob("rows")] == ["newest"] * bool(place)
+    assert [entry.is_deleted for entry in entries_in(tmp_path / place / FOLDER)] == [not fails] * bool(place)

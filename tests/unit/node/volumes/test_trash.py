@@ -29,7 +29,7 @@ _SINGLE = {"unlink", "os.remove", "truncate", "ftruncate", "rename", "os.replace
 # By module, each use of these that is not the trash's, and what it is for. None of them may remove a volume's data.
 ALLOWED = {
     "agent/images/volumes.py": ("tree.remove", "an unpacked image"),
-    "backup/directories.py": ("rename", "a restored directory gets its place"),
+    "backup/directories.py": ("rename rename", "a restored or copied directory gets its place"),
     "backup/freezing.py": ("unlink", "the note of a paused container"),
     "backup/hooks.py": ("unlink", "the note of a post-hook"),
     "backup/reading.py": ("unlink", "the note of mapped files"),

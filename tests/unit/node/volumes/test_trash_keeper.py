@@ -18,6 +18,7 @@ from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.resources import EVENTS
 from kybern.backups.errors import BackupError
 from kybern.clock import LoopClock
 from kybern.config.live import LiveSettings
@@ -312,3 +313,15 @@ async def test_an_entry_is_read_in_pieces_that_can_be_repeated_until_it_is_purge
         await read(PIECE_BYTES, "two")
     assert not disk.names()
     await steps.close()
+
+
+def test_a_purge_for_a_short_disk_leaves_an_event(tmp_path, monkeypatch):
+    monkeypatch.setattr("node.volumes.trash_keeper.spare_room", lambda *_: (-1, -1))
+
+    async def steps(node):
+        disk = Disk(tmp_path)
+        disk.discard("data")
+        node.start(disk.keeper())
+        await node.until(lambda: any("shop/data" in event["message"] for event in node.client.all(EVENTS)))
+
+    scenario(tmp_path / "node", steps)

@@ -14,7 +14,8 @@ def describe_claim(claim: StorageObject, now: datetime) -> str:
     size = claim.spec["resources"]["requests"]["storage"]
     backup = last_backup(claim.metadata.annotations)
     if backup is None or backup.succeeded is None:
-        return f"{claim.key} ({size}, no backup)"
+        # A claim that a restore has created has no note of the backup that it came from.
+        return f"{claim.key} ({size}, no backup since its creation)"
     return f"{claim.key} ({size}, last backup {format_age(max((now - backup.succeeded).total_seconds(), 0))} ago)"
 
 

@@ -469,7 +469,7 @@ class Transfers:
             if volume is None or latest.uid != claim.uid or latest.deleting or _volume_name(latest) != name:
                 raise BackupError(f"claim {claim.name} was deleted or bound to another volume meanwhile")
             obsolete[name] = old if old is not None and self._may_remove(volume, old, state) else None
-            if old is not None and old.identity and obsolete[name] is None:
+            if old is not None and old.identity and obsolete[name] is None and (state is None or state.has_files):
                 part.warnings.append(f"whatever is left of the old data stays in {old.path} on node {old.node}")
         await self._switching.commit({_volume_name(part.claim): part.transfer for part in parts}, obsolete)
 

@@ -173,3 +173,15 @@ async def test_a_helm_release_that_is_too_large_is_not_copied_and_stops_nothing_
     said = await cluster.restore(secret, stored("configmaps/shop/a", "ConfigMap"), target="copy")
     assert "error: secret/release: " in said
     assert ": 1 objects restored" in said
+
+
+async def test_newer_files_in_the_trash_are_named(cluster, monkeypatch):
+    entries = [("newer", "shop/data", 1), ("stale", "shop/data", -1), ("foreign", "blog/data", 1)]
+    items = [
+        {"name": name, "node": "n1", "path": "/v", "claim": claim, "time": NOW + timedelta(hours=hours)}
+        for name, claim, hours in entries
+    ]
+    monkeypatch.setattr(cluster.api, "get", AsyncMock(return_value={"items": items}))
+    said = await cluster.restore(*data(), backups=[backup("good", -1)])
+    assert "kybern volume import data --from-trash newer -n shop --overwrite" in said
+    assert said.count("--from-trash") == 1

@@ -19,6 +19,7 @@ from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Grant
+from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Listing
 from kybern.api.resources import Resource
 from kybern.api.types import Object, decode
 from kybern.backups import namespace_objects, saved_claims
@@ -27,10 +28,12 @@ from kybern.backups.helm_releases import ReleaseError
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
+from kybern.formatting import argument
 from kybern.key import Key
 
 # The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
 _RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
+_TRASH_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +87,8 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
         if claim.key in outcome.created:
             tell(saved_claims.undeleted_note(claim))
     _tell_outcome(outcome, choice, awaited, tell)
+    if claims:
+        await _tell_newer_files(api, choice, backup, tell)
     for reason, skipped in namespace_objects.left_out(objects, choice.namespace).items():
         tell(f"left out, because {reason}: {_listed(skipped)}")
     if bindings := namespace_objects.bindings_for(objects, choice.namespace):
@@ -108,6 +113,27 @@ def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited]
             own_backup = choice.target == choice.namespace and not choice.foreign
             how = f"`{line}` replaces them" if own_backup else "to replace them, delete it and its workload first"
             tell(f"claim {claim.name} keeps its files; {how}")
+
+
+async def _tell_newer_files(api: ObjectsClient, choice: Choice, backup: Backup, tell: Tell) -> None:
+    """Name the files of the namespace's claims that went to the trash after the backup."""
+    try:
+        listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TRASH_TIMEOUT), Listing)
+    except StatusError as error:
+        if error.code != 404:
+            tell(f"note: the trash may have newer files, and cannot be listed: {error.message}")
+        return
+    for warning in listing.warnings:
+        tell(f"note: {warning}")
+    for item in listing.items:
+        namespace, _, claim = item.claim.partition("/")
+        if namespace == choice.namespace and item.time is not None and item.time > backup.time:
+            command = f"kybern volume import {argument(claim)} --from-trash {argument(item.name)} -n {choice.target}"
+            tell(
+                f"warning: the trash has {'a secondary copy' if item.secondary else 'the files'} of claim {item.claim} "
+                f"from {item.time:%Y-%m-%d %H:%M} UTC, which is after the backup. "
+                f"To use that data instead, run this after the restore: {command} --overwrite"
+            )
 
 
 async def _find(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:

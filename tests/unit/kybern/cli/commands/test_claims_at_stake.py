@@ -23,4 +23,5 @@ def test_overwrite_names_the_size_and_the_last_backup(tmp_path, monkeypatch, cap
     monkeypatch.setattr("kybern.admin.volumes.archives.pieces", lambda *_: iter([b"tar"]))
     backup_volume.restore(["db"], source="other", overwrite=True)
     volume.import_("db", str(tmp_path), overwrite=True)
-    assert capsys.readouterr().err == "--overwrite replaces the files of shop/db (2Gi, no backup)\n" * 2
+    line = "--overwrite replaces the files of shop/db (2Gi, no backup since its creation)\n"
+    assert capsys.readouterr().err == line * 2

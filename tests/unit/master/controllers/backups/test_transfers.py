@@ -226,3 +226,11 @@ async def test_overwritten_files_are_sent_to_the_trash_and_the_source_of_a_move_
         await rig.run("restore", overwrite=True)
         entries = [request.overwritten for request in rig.steps(Step.REMOVE)]
         assert [(entry.claim, entry.storage) for entry in entries] == [("", ""), ("default/data-db-0", "1Gi")]
+
+
+@with_database
+async def test_a_directory_that_does_not_exist_is_not_said_to_stay(rig):
+    await rig.run("backup")
+    del rig.disks[rig.node()][rig.path()]
+    result = await rig.run("restore")
+    assert (result.phase, result.warnings) == ("Succeeded", ())

@@ -23,6 +23,7 @@ class Site:
         agent.context.config.eviction = {}
         config.cluster.volumes_dir = str(self.root)
         self.volumes = agent.context.volumes
+        self.volumes.persistent.replicator = None
         self.volumes.sources.client.list = self.listing
         self.volumes.placement = Placement("n1", folder, self.volumes.sources, SystemClock(), run_in_thread)
         checks = checks_of(config, SystemClock(), agent, Mock(), None)

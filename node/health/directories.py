@@ -84,7 +84,7 @@ def _finding(strays: Sequence[Path]) -> Finding:
         f"The node has directories that no volume names any more: {several([str(path) for path in strays])}. "
         "If the store or the cluster was restored, they may have a claim's newest data."
     )
-    text = "delete them if nobody needs their data, or rename them. To get the files back in a new claim"
+    text = "get the files back in a new claim. Delete or rename a directory once nobody needs its data"
     command = f"sudo kybern volume import NEW-CLAIM {argument(str(strays[0]))} -n NAMESPACE --kubeconfig KUBECONFIG"
     finding = warning(reasons.VOLUME_DIRECTORY_LEFT, cause, on_node(text, command))
     return replace(finding, lines=tuple(map(str, strays)))

@@ -37,6 +37,9 @@ _MAX_LINE_LENGTH = 16 << 20
 _ERROR_LINES = 8
 _ARCHIVE_FOLLOWS = "kybern-archive"
 # It skips a password that sudo has not asked for. gzip notices an archive that is cut short, so that none of it runs.
+# It is read now, because `kybern upgrade` replaces the files of its own installation before it goes to other machines.
+# Legacy (0.2.0): its `kybern upgrade` reads the new version's script, which must therefore keep its path and options.
+_RUNNER = (Path(__file__).parents[2] / "fleet" / "run.sh").read_bytes()
 # /tmp may be too small for pip, and /var/tmp on a disk that is full.
 _UNPACK = (
     f'l=; until [ "$l" = {_ARCHIVE_FOLLOWS} ]; do read -r l || exit; done; '
@@ -97,7 +100,7 @@ class Shell:
         """
         mark = f"kybern-{secrets.token_hex(8)}"
         options = f"MARK={mark} MODE={'change' if changes else 'ask'} PATIENCE={patience}\n"
-        own = {"run.sh": resource("run.sh"), "options": options.encode(), "script.sh": script.encode()}
+        own = {"run.sh": _RUNNER, "options": options.encode(), "script.sh": script.encode()}
         data = f"{self.password}\n{_ARCHIVE_FOLLOWS}\n".encode() + _archive({**(files or {}), **own})
         begun, last = False, list[str]()
         async with self._started(self._as_root(["sh", "-c", _UNPACK]), data) as output:

@@ -33,7 +33,13 @@ from tests.integration.store import members
 from tests.ports import free_port
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    # aiohttp does not wait for the TLS shutdown of a connection that it cannot reuse, so a command's event loop may
+    # end first. A real command's process ends with its loop.
+    pytest.mark.filterwarnings("ignore:unclosed (transport|<socket):ResourceWarning"),
+]
 HOST = "127.0.0.1"
 TIMEOUT = 240
 PODS = "/api/v1/namespaces/default/pods"

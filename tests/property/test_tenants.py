@@ -45,6 +45,7 @@ SHORT_TEXTS = ("../../outside", "--namespace=kube-system", "a\n\x03'; b", f"{OTH
 LONG_TEXTS = {"words": "word " * (LARGEST // 5), "digits": "9" * LARGEST, "nesting": '{"a":' * (LARGEST // 5)}
 # The API server refuses a long text in these keys.
 VALIDATED = {
+    "kybern.io/like-docker",
     "container.apparmor.security.beta.kubernetes.io/main",
     "controller.kubernetes.io/pod-deletion-cost",
     "kubernetes.io/config.mirror",

@@ -95,13 +95,13 @@ async def grown(member: Member, operation: Callable[[], Awaitable[None]]) -> int
 
 
 @pytest.mark.parametrize("operation", [Member.put, Member.range, Member.txn])
-@pytest.mark.slow
+@pytest.mark.long
 async def test_calls_leak_no_memory(member: Member, operation: Callable[[Member], Awaitable[None]]) -> None:
     await member.put()
     assert await grown(member, lambda: operation(member)) < BOUND
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_pipe_leaks_no_memory(member: Member) -> None:
     client = EtcdClient([member.address], member.master)
 
@@ -113,7 +113,7 @@ async def test_pipe_leaks_no_memory(member: Member) -> None:
     await client.close()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 async def test_watches_leak_no_memory(member: Member) -> None:
     seen = asyncio.Semaphore(0)
     call = WatchStub(member.channel).Watch()

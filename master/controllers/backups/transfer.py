@@ -469,8 +469,8 @@ class Transfers:
             if volume is None or latest.uid != claim.uid or latest.deleting or _volume_name(latest) != name:
                 raise BackupError(f"claim {claim.name} was deleted or bound to another volume meanwhile")
             obsolete[name] = old if old is not None and self._may_remove(volume, old, state) else None
-            if old is not None and old.identity and obsolete[name] is None and (state is None or state.has_files):
-                part.warnings.append(f"whatever is left of the old data stays in {old.path} on node {old.node}")
+            if old is not None and old.identity and obsolete[name] is None:
+                part.warnings.append(_left_behind(old.path, old.node, state.missing if state is not None else ""))
         await self._switching.commit({_volume_name(part.claim): part.transfer for part in parts}, obsolete)
 
     def _may_remove(self, volume: Item, old: Directory, state: pb.VolumeResponse | None) -> bool:
@@ -483,6 +483,13 @@ class Transfers:
         pods = (pod for pod in self._caches.pods.all() if pod.spec.node_name == old.node)
         paths += [v.host_path.path for pod in pods for v in pod.spec.volumes if v.host_path is not None]
         return not any(PurePosixPath(path).is_relative_to(old.path) for path in paths)
+
+
+def _left_behind(path: str, node: str, missing: str) -> str:
+    """The warning about a directory that is not removed. A missing directory may be on a disk that is not mounted."""
+    if missing:
+        return f"nothing was removed on node {node}, where the old directory {path} {missing}"
+    return f"whatever is left of the old data stays in {path} on node {node}"
 
 
 def _volume_name(claim: Item) -> str:

@@ -233,4 +233,5 @@ async def test_a_directory_that_does_not_exist_is_not_said_to_stay(rig):
     await rig.run("backup")
     del rig.disks[rig.node()][rig.path()]
     result = await rig.run("restore")
-    assert (result.phase, result.warnings) == ("Succeeded", ())
+    (warning,) = result.warnings
+    assert result.phase == "Succeeded" and warning.startswith("nothing was removed on node")

@@ -18,7 +18,7 @@ from kybern.admin.fleet import record
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.kubeconfig import Credentials
 from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell, on_all
-from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config import paths
 from kybern.errors import UserError

@@ -21,7 +21,7 @@ import msgspec
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Host, Inventory, Provisional
 from kybern.admin.fleet.network import Dial, Reach, Survey
-from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap import cluster_file
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
 from kybern.config.validation import MAX_MASTER_NAME_LENGTH, MAX_NODE_NAME_LENGTH

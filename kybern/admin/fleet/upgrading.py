@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from kybern import reasons
 from kybern.admin.fleet.package import Wheel
 from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
-from kybern.admin.host.cluster_status import ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.errors import UserError
 from kybern.findings import Severity
 

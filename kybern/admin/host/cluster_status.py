@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.host.masters import current_cluster
+from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus, DaemonRow
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.bundles import read_cluster
@@ -24,45 +25,8 @@ from kybern.rpc.tunnels import TunnelClient
 
 # Fewer than a master allows one node, on which this may run.
 _MAX_PARALLEL_TUNNELS = 32
-NODES_UNKNOWN = "no master answers: the nodes are not known"
 _TUNNELLED = "through a tunnel"
 VIRTUAL_ADDRESS_EVENTS = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
-
-
-class DaemonRow(msgspec.Struct, frozen=True):
-    """One daemon. `kind` is store, master, node or address; `state` Serving, NotServing, NotReady or Down."""
-
-    kind: str
-    name: str
-    address: str
-    state: str
-    leader: bool = False
-    detail: str = ""
-    version: str = ""
-    # The cluster settings in which it differs from most masters.
-    differing_settings: tuple[str, ...] = ()
-    # Of a node: whether its Node is ready.
-    ready: bool = False
-
-    @property
-    def problem(self) -> str:
-        """Its entry among the cluster's problems, while it does not serve."""
-        return f"{self.kind} {self.name}: {self.detail}"
-
-
-class ClusterStatus(msgspec.Struct, frozen=True):
-    """The state of the whole cluster. `problems` is empty when all daemons serve."""
-
-    cluster: str
-    daemons: list[DaemonRow]
-    problems: list[str]
-    # The setting, as most masters have it; empty if they do not tell.
-    trusted_networks: tuple[str, ...] = ()
-    findings: list[Finding] = []
-    # Whether these are all findings of the cluster.
-    complete: bool = False
-    # Whether `kybern cluster reboot`, or its time window, is at work. Only a master tells.
-    rebooting: bool = False
 
 
 def credentials(folder: Path) -> tuple[Tls, Tls | None]:

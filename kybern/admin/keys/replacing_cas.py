@@ -16,7 +16,7 @@ from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
 from kybern.admin.fleet.shell import Report, on_all
 from kybern.admin.fleet.ssh import Connections
-from kybern.admin.host.cluster_status import NODES_UNKNOWN, ClusterStatus
+from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus
 from kybern.admin.keys import remote
 from kybern.bootstrap.bundles import CA_FILE
 from kybern.bootstrap.ca_replacement import COMMAND, Replacement, Stage

@@ -9,12 +9,13 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.admin.host.cluster_status import ClusterStatus
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.host.status_findings import status_of_host
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.cli.util import compose_services
 from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.console import run_with_spinner
-from kybern.cli.util.findings import format_findings, is_healthy, report_for, status_of_host, table
+from kybern.cli.util.findings import format_findings, is_healthy, report_for, table
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption

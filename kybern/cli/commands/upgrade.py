@@ -15,11 +15,11 @@ from kybern.admin.fleet.ssh import Destination, Login
 from kybern.admin.host.cluster_status import credentials
 from kybern.admin.host.masters import grpc_addresses
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.host.status_findings import status_of_host
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks, membership
 from kybern.bootstrap.bundles import load_config, read_cluster
 from kybern.bootstrap.cluster_file import Layout
-from kybern.cli.util.findings import status_of_host
 from kybern.client.grpc import GrpcClient
 from kybern.config.models import NodeConfig
 from kybern.daemon import require_root

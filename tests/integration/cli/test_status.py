@@ -14,7 +14,8 @@ import pytest
 
 from kybern import findings, reasons
 from kybern.admin.fleet.upgrading import obstacles
-from kybern.admin.host.cluster_status import ClusterStatus, gather_status
+from kybern.admin.host.cluster_status import gather_status
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap.bundles import encode_config, read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
 from kybern.bootstrap.health_checks import health

@@ -12,7 +12,7 @@ from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import Host, Inventory, with_hosts
 from kybern.admin.fleet.masters import Invitation
 from kybern.admin.fleet.plan import Action, RefusedError
-from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.errors import UserError
 from kybern.findings import Finding, Next, Ref
 from kybern.reasons import FindingReason

@@ -10,7 +10,7 @@ from kybern.admin.fleet import facts, maintenance, masters, up
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Connections
-from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, LastBackup, encode
 from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer

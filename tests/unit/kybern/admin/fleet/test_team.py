@@ -11,7 +11,7 @@ from kybern.admin.fleet import configuring, facts, inventory, lock, maintenance,
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import Shell
-from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.cli.commands import cluster
 from kybern.config.loading import to_builtins

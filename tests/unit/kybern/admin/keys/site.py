@@ -20,7 +20,7 @@ from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
 from kybern.admin.fleet.shell import Shell
 from kybern.admin.fleet.ssh import Connections
-from kybern.admin.host.cluster_status import ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.admin.keys import encrypting, on_master, remote, replacing_cas
 from kybern.bootstrap import bundles, membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions

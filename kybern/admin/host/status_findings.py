@@ -1,0 +1,94 @@
+"""Combines the masters' findings with what this host sees of the daemons."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from kybern import reasons
+from kybern.admin.host import cluster_status
+from kybern.admin.host.status_report import MASTERS_TOO_OLD, ClusterStatus, DaemonRow
+from kybern.explain import control_plane
+from kybern.explain.control_plane import ControlPlane, MasterReport
+from kybern.findings import (
+    CLUSTER,
+    MASTER,
+    STORE_MEMBER,
+    Finding,
+    HealthReport,
+    Next,
+    Ref,
+    Severity,
+    merged,
+    not_checked,
+)
+from kybern.pki import utc_now
+from kybern.struct import replace
+
+_KINDS = {"master": MASTER, "store": STORE_MEMBER, "node": "Node", "address": "Address"}
+
+
+async def status_of_host(folder: Path) -> ClusterStatus:
+    """The daemons as this host sees them, with the masters' findings; without those, with what it can tell itself."""
+    status = await cluster_status.gather_status(folder)
+    status, report = await asyncio.gather(
+        cluster_status.compare_settings(folder, status), cluster_status.health_report(folder, status)
+    )
+    complete = isinstance(report, HealthReport) and report.complete
+    found = list(report.findings) if isinstance(report, HealthReport) else [_without_report(report)]
+    if not complete:
+        plane = ControlPlane(_masters(status), await cluster_status.store_members(folder))
+        found += [*control_plane.findings(plane, utc_now()), *status.findings]
+    pending = {finding.object for finding in found if finding.reason == reasons.SETTINGS_PENDING}
+    for row in status.daemons:
+        if _ref(row) not in pending:
+            found += control_plane.settings_differ(_ref(row), row.differing_settings)
+    found += control_plane.version_skew(row.version for row in status.daemons)
+    return msgspec.structs.replace(status, findings=merged([*found, *_unexplained(status, found)]), complete=complete)
+
+
+def _without_report(code: int | None) -> Finding:
+    if code == 404:
+        # No fault of a cluster that is being upgraded.
+        finding = not_checked(
+            CLUSTER,
+            MASTERS_TOO_OLD,
+            Next("Upgrade them with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE"),
+        )
+        return replace(finding, severity=Severity.WARNING)
+    why = "no master answers" if code is None else f"the masters answer with the status {code}"
+    step = Next("On a master, see why it does not serve", "journalctl -u kybern-master")
+    return not_checked(CLUSTER, f"Nodes and workloads are not checked: {why}.", step)
+
+
+def _masters(status: ClusterStatus) -> dict[str, MasterReport | None]:
+    settings = {"trusted_networks": status.trusted_networks}
+    return {
+        row.name: None if row.state == "Down" else MasterReport(row.name, row.state == "Serving", settings=settings)
+        for row in status.daemons
+        if row.kind == "master"
+    }
+
+
+def _ref(row: DaemonRow) -> Ref:
+    return Ref(_KINDS[row.kind], row.name)
+
+
+def _unexplained(status: ClusterStatus, found: Sequence[Finding]) -> Iterator[Finding]:
+    """What does not serve from here, although no finding says so."""
+    faults = [
+        finding for finding in found if finding.severity is Severity.CRITICAL or finding.reason == reasons.NODE_LOST
+    ]
+    explained = {ref for finding in faults for ref in (finding.object, *finding.affected)}
+    no_quorum = any(finding.reason == reasons.NO_QUORUM for finding in faults)
+    for row in status.daemons:
+        if row.state == "Serving" or _ref(row) in explained or (no_quorum and row.state == "NotServing"):
+            continue
+        step = Next(f"Check it on {row.name}, and the way there", f"systemctl status kybern-{row.kind}")
+        if row.kind == "address":
+            step = Next("See why", cluster_status.VIRTUAL_ADDRESS_EVENTS)
+        cause = f"Seen from this host, {row.kind} {row.name} at {row.address} does not serve: {row.detail}."
+        yield Finding(reasons.DAEMON_DOWN, cause, step, _ref(row))

@@ -30,6 +30,9 @@ class Replaced(Frozen):
     path: KeyPath
     value: Any
     revision: int
+    # Whether the next value came from a file without a revision. A script that writes the file anew for every run
+    # makes such files. They have no order among themselves, so the one that is applied last wins.
+    by_unnumbered_file: bool = False
 
 
 class Record(Frozen):
@@ -111,7 +114,8 @@ def after_up(
     for at, value in (*record.values, *unrecorded):
         if at in values and not _same(value, values[at]):
             replaced = [old for old in replaced if (old.path, old.value) != (at, value)]
-            replaced.append(Replaced(at, value, revision))
+            is_from_file = at in _values(loaded) and _same(_values(loaded)[at], values[at])
+            replaced.append(Replaced(at, value, revision, is_from_file and not loaded.revision))
     # Colleagues may each have their own way to a machine, and that is no change.
     hosts = record.hosts | {
         name: host
@@ -133,7 +137,9 @@ def after_removal(record: Record, wanted: Inventory, name: str) -> Record:
 
 def _is_stale(path: KeyPath, value: object, revision: int, record: Record) -> bool:
     was_dropped = any(
-        old.path == path and old.revision > revision and _same(old.value, value) for old in record.replaced
+        old.path == path and old.revision > revision and _same(old.value, value)
+        for old in record.replaced
+        if revision or not old.by_unnumbered_file
     )
     return was_dropped and not _same(value, dict(record.values).get(path, value))
 

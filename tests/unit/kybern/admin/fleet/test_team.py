@@ -173,3 +173,12 @@ def test_a_run_that_changes_nothing_keeps_the_revision(team):
     team.bob.write_text(team.bob.read_text().replace("root@", "bob@"))
     cluster.up(file=team.bob)
     assert team.record == before
+
+
+def test_a_script_that_writes_the_file_anew_can_change_a_setting_back(team):
+    hosts = inventory.parse(team.ada.read_bytes()).hosts
+    for seconds in (7200, 100, 7200):
+        team.ada.unlink()
+        inventory.save(team.ada, Inventory(hosts=hosts, settings={"event_ttl": seconds}))
+        cluster.up(file=team.ada)
+        assert team.settings.event_ttl == seconds

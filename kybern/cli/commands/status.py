@@ -10,7 +10,6 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.host.status_findings import status_of_host
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.cli.util import compose_services
 from kybern.cli.util.compose_services import ComposeOption, ProjectOption
@@ -51,6 +50,8 @@ def status(
         report = report_for(load_access(kubeconfig, context, folder))
         result = ClusterStatus("", [], [], findings=list(report.findings), complete=report.complete)
     else:
+        from kybern.admin.host.status_findings import status_of_host  # noqa: PLC0415 - a laptop does without gRPC
+
         result = run_with_spinner("asking every daemon", status_of_host(folder.absolute()))
     if output == "json":
         typer.echo(msgspec.json.encode(result).decode())

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import os
 from collections.abc import Coroutine, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 import typer
-from yarl import URL
 
-from kybern.admin.host.masters import current_cluster
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
@@ -49,11 +47,19 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
     except KubeconfigError as error:
         raise UserError(str(error)) from error
     # A host of the cluster reaches its masters directly, as its daemons do.
-    with contextlib.suppress(UserError, OSError):
-        file = current_cluster(folder)
-        if URL(access.server).host in (*file.members.values(), file.virtual_address):
-            return dataclasses.replace(access, direct=True)
+    if os.path.isdir(folder) and _is_own_master(access.server, folder):  # noqa: PTH112 - also False without permission
+        return dataclasses.replace(access, direct=True)
     return access
+
+
+def _is_own_master(server: str, folder: Path) -> bool:
+    from kybern.admin.host.masters import current_cluster  # noqa: PLC0415 - a laptop does without the hosts' formats
+
+    try:
+        file = current_cluster(folder)
+    except (UserError, OSError):
+        return False
+    return urlsplit(server).hostname in (*file.members.values(), file.virtual_address)
 
 
 def access_unless_on_master(kubeconfig: Path | None, context: str, folder: Path) -> Access | None:

@@ -179,6 +179,8 @@ NODE_CONTESTED = _reason("NodeContested")
 NETWORK_DEGRADED = _reason("NetworkDegraded")
 # The node's Ingress proxy does not listen.
 INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
+# The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy.
+INGRESS_PORT_CLOSED = _reason("IngressPortClosed")
 # The power-off hook has failed for a lost node.
 POWER_OFF_FAILED = _reason("PowerOffFailed")
 # The node cannot keep the logs of deleted pods.
@@ -259,6 +261,8 @@ PROXY_NOT_STOPPED = _reason("ProxyNotStopped")
 MEMORY_LIMITS_IGNORED = _reason("MemoryLimitsIgnored")
 # Pods are not kept out of the reserved memory.
 RESERVED_NOT_ENFORCED = _reason("ReservedNotEnforced")
+# systemd or the kernel refuses a setting of the pods' cgroups.
+CGROUP_SETTING_REFUSED = _reason("CgroupSettingRefused")
 RESERVED_TOO_LARGE = _reason("ReservedTooLarge", FOUND_AT_START)
 # Pods from before an upgrade use more than is allocatable.
 PODS_OVER_ALLOCATABLE = _reason("PodsOverAllocatable")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import logging
 import os
 import sys
@@ -20,6 +21,7 @@ from typing_extensions import override
 from kybern import pki
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.reboots import CLUSTER_LOCK_FILE
 from kybern.pb.v1 import machine_pb2 as pb
 from kybern.pb.v1 import machine_pb2_grpc
 from kybern.rpc.credentials import peer_identity
@@ -41,6 +43,7 @@ class MachineService(machine_pb2_grpc.MachineServicer):
         self._boot_id = root / "proc/sys/kernel/random/boot_id"
         self._required = root / "run/reboot-required"
         self._socket = root / "run/kybern-reboot.sock"
+        self._lock = root / CLUSTER_LOCK_FILE.removeprefix("/")
         # An upgrade keeps the old version there until the new one serves.
         self._previous = Path(f"{prefix}.previous/settings")
 
@@ -73,7 +76,17 @@ class MachineService(machine_pb2_grpc.MachineServicer):
             reboot_required=self._required.exists(),
             can_reboot=self._socket.is_socket(),
             upgrading=self._previous.exists(),
+            lock_holder=self._lock_holder(),
         )
+
+    def _lock_holder(self) -> str:
+        """Who has the cluster's lock. The file alone proves nothing, since a killed holder leaves it behind."""
+        with contextlib.suppress(FileNotFoundError), self._lock.open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return file.read(_MAX_OUTPUT_BYTES).decode(errors="replace") or "a command has just begun"
+        return ""
 
     async def _reboot(self) -> str:
         reader, writer = await asyncio.open_unix_connection(self._socket)

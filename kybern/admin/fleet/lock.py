@@ -15,8 +15,8 @@ from collections.abc import AsyncIterator, Iterable
 from datetime import UTC, datetime
 
 from kybern.admin.fleet.shell import BusyError, HostError, Shell, on_all, resource
+from kybern.api.helpers.reboots import CLUSTER_LOCK_FILE
 
-FILE = "/run/kybern-cluster.lock"
 # Seconds. The lock of a command that has just ended is free in a moment.
 WAIT_TIMEOUT = 10
 
@@ -56,7 +56,7 @@ class Lock:
             await task
 
     async def _hold(self, shell: Shell, locked: asyncio.Future[None]) -> None:
-        script = f"LOCK={shlex.quote(FILE)} WAIT={WAIT_TIMEOUT}\n{resource('lock.sh').decode()}"
+        script = f"LOCK={shlex.quote(CLUSTER_LOCK_FILE)} WAIT={WAIT_TIMEOUT}\n{resource('lock.sh').decode()}"
         holder = ""
         try:
             async for line in shell.lines(script, {"holder": self._holder.encode()}):

@@ -141,6 +141,8 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         state = await masters.status(shells[guide.name])
         upgrading.require_no_reboots(state)
         plan.check_against(state, machines, recorded.hosts.keys() - named)
+    elif guide.member and any(m.member and configuring.change_for(m, wishes).restarts for m in machines):
+        upgrading.require_no_reboots(await masters.status(shells[guide.name]))
     # In the file, a setting that the cluster refuses would fail every later run too.
     if (
         guide.member

@@ -17,6 +17,8 @@ REQUEST, STATE = "request", "state"
 # On a Node: what was changed there for its reboot and is to be undone, with commas between the words.
 CHANGES = "kybern.io/reboot-changes"
 REBOOTED = "rebooted"
+# A command that changes machines over ssh locks this file on the masters. No machine is rebooted meanwhile.
+CLUSTER_LOCK_FILE = "/run/kybern-cluster.lock"
 
 
 class Request(Record, frozen=True, forbid_unknown_fields=True):

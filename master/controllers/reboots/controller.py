@@ -256,11 +256,13 @@ class RebootController(Controller):
         machine = machines.get(target.name)
         asked = (one for name, one in machines.items() if name == target.name or name in masters.serving)
         described = await self._describe(access, asked)
-        upgrading = [name for name, one in described.items() if not isinstance(one, str) and one.upgrading]
+        answers = {name: answer for name, answer in described.items() if not isinstance(answer, str)}
+        upgrading = [name for name, answer in answers.items() if answer.upgrading]
+        lock_holder = next((answer.lock_holder for answer in answers.values() if answer.lock_holder), "")
         description = described.get(target.name, "it is not in the cluster")
         restores = [*self._transfers(target, masters), *await self._recovery()]
         nodes, degraded = self._nodes_by_name(), self._degraded(target.node)
-        now = Situation(run, target, masters, nodes, description, revision, restores, upgrading, degraded)
+        now = Situation(run, target, masters, nodes, description, revision, restores, upgrading, degraded, lock_holder)
         pods = tuple(pod.uid for pod in self._drains.pods_on(target.node))
         workloads = self._drains.workloads_on(target.node)
         note = await self._tend_pods(now)

@@ -36,6 +36,8 @@ class Situation:
     upgrading: Sequence[str] = ()
     # The claims of the replicated volumes that have a copy on this machine, and are not whole.
     degraded: Sequence[str] = ()
+    # Who is changing machines with `kybern cluster`, if anybody is.
+    lock_holder: str = ""
 
     @property
     def node(self) -> Node | None:
@@ -78,6 +80,11 @@ def _nodes_are_healthy(now: Situation) -> str:
     return f"not all other nodes are ready: {several(sorted(down))}" if down and not now.run.force else ""
 
 
+def _not_locked(now: Situation) -> str:
+    """Even a forced reboot waits, because the lock's holder may be about to restart a member of the store."""
+    return f"the cluster is locked: {now.lock_holder}" if now.lock_holder else ""
+
+
 def _no_upgrade(now: Situation) -> str:
     if now.upgrading and not now.run.force:
         return f"an upgrade has begun on {several(now.upgrading)}; `kybern upgrade` finishes it"
@@ -103,8 +110,15 @@ def _machine_is_able(now: Situation) -> str:
 
 # Each says what is in the way, or nothing.
 CONDITIONS: Sequence[Callable[[Situation], str]] = (
-    _machine_is_able, _quorum, _masters_are_healthy, _nodes_are_healthy, _no_upgrade, _no_restore, _volumes_are_whole,
-)  # fmt: skip
+    _not_locked,
+    _machine_is_able,
+    _quorum,
+    _masters_are_healthy,
+    _nodes_are_healthy,
+    _no_upgrade,
+    _no_restore,
+    _volumes_are_whole,
+)
 
 
 def obstacle(now: Situation) -> str:

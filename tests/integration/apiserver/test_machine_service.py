@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import uuid
 
 import pytest
@@ -56,6 +57,12 @@ async def test_only_a_master_reboots_a_machine_and_only_the_boot_that_it_names(t
     try:
         before = await master.describe(machine)
         assert (before.boot_id, before.can_reboot, before.reboot_required, before.upgrading) == (FIRST, 0, 0, 0)
+        (lock := root / "run/kybern-cluster.lock").write_text("ada")
+        with lock.open() as held:
+            fcntl.flock(held, fcntl.LOCK_EX)
+            assert (await master.describe(machine)).lock_holder == "ada"
+        # A holder that was killed leaves the file behind.
+        assert (await master.describe(machine)).lock_holder == before.lock_holder == ""
         (root / "run/reboot-required").touch()
         (root / "opt.previous/settings").mkdir(parents=True)
         async with await asyncio.start_unix_server(systemd, root / "run/kybern-reboot.sock"):

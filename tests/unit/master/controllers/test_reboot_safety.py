@@ -75,6 +75,7 @@ def situation(**changes: Any) -> safety.Situation:
         ({"masters": masters({"m1": report("m1", certificates=(Certificate("a.crt", NOW, NOW),))})}, "expired"),
         ({"nodes": {"n1": node("n1", version="0.2.0.gb")}}, "an upgrade has not reached every machine"),
         ({"upgrading": ["m2"]}, "an upgrade has begun on m2"),
+        ({"lock_holder": "ada has been upgrading"}, "the cluster is locked: ada has been upgrading"),
         ({"description": MachineDescription()}, "kybern-reboot.socket is not active"),
         ({"restores": ["the restore of volume a"]}, "the restore of volume a must end first"),
         ({"degraded": ["shop/data"]}, "the replicated volume of shop/data needs its second copy first"),

@@ -10,7 +10,7 @@ from tests.waiting import eventually_async
 
 
 async def test_a_second_command_is_told_who_has_the_lock_and_gets_it_afterwards(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock, "FILE", str(file := tmp_path / "lock"))
+    monkeypatch.setattr(lock, "CLUSTER_LOCK_FILE", str(file := tmp_path / "lock"))
     monkeypatch.setattr(lock, "WAIT_TIMEOUT", 0)
     monkeypatch.setenv("USER", "ada")
     # As with ssh, the script does not get the signal that ends the command.

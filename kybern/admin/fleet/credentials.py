@@ -77,15 +77,16 @@ def new_name(login: str, host: str) -> str:
 
 async def revoke_machine(master: Shell, cluster: str, name: str, report: Report) -> None:
     """Revoke a removed machine's certificates. A failure is reported, and does not stop the removal."""
+    command = _command(master, cluster, "remove", "--machine", "--gone", "--yes", name)
     try:
-        output = await master.ask(f"{_IF_SUPPORTED}{_command(master, cluster, 'remove', '--machine', '--yes', name)}")
+        output = await master.ask(_IF_SUPPORTED + command)
         problem = "" if output.strip() else f"The version on {master.name} cannot revoke certificates."
     except HostError as error:
         output, problem = "", str(error)
     for line in (problem or output).splitlines():
         report(line)
     if problem:
-        report(f"The certificates of {name} may still work. Later, run: kybern user remove --machine {name}")
+        report(f"The certificates of {name} may still work. Later, run: kybern user remove --machine {name} --gone")
 
 
 async def _issue(master: Shell, cluster: str, *arguments: str) -> str:

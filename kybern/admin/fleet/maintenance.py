@@ -31,7 +31,7 @@ from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
 from kybern.admin.fleet.plan import Machine, Refusal, RefusedError
 from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
-from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.bootstrap.cluster_file import check_name
@@ -258,7 +258,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     if (
         name not in wanted.hosts
         and not is_master
-        and not state.problems
+        and NODES_UNKNOWN not in state.problems
         and all(row.name != name for row in state.daemons)
     ):
         raise UserError(f"neither {request.file} nor the cluster has a machine {name}", "see `kybern cluster status`")

@@ -23,7 +23,7 @@ from kybern.api.helpers.credentials import (
     key_of,
 )
 from kybern.api.resources import CONFIG_MAPS, NODES, SERVICE_ACCOUNTS
-from kybern.api.types import ConfigMap, decode
+from kybern.api.types import ConfigMap, Object, decode
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.client.objects import ObjectsClient
 from kybern.clock import rfc3339
@@ -55,6 +55,21 @@ async def revoke_shared_key(connect: Connect) -> list[str]:
     warnings = await _revoke(connect, [ADMIN_USER], await _status_of_capable(api))
     await accounts.delete_at_once(connect(), SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE)
     return warnings
+
+
+async def require_known_machine(api: ObjectsClient, name: str) -> None:
+    """Go on only for a Node, a master or a name that was revoked before. After a typo, a machine would keep its access.
+
+    Raises:
+        UserError: when the cluster knows no such machine.
+    """
+    status = await _status_of_capable(api)
+    known = {*status.members, *(decode(item, Object).name for item in (await api.list(NODES)).items)}
+    if name not in known and key_of(pki.NODE_USER_PREFIX + name) not in await _stored(api):
+        raise UserError(
+            f"the cluster has no machine {name}, so nothing was revoked; it has {several(sorted(known))}",
+            "check the name; if the machine's Node has been deleted, add --gone",
+        )
 
 
 async def revoke_machine(connect: Connect, name: str) -> list[str]:

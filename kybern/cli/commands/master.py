@@ -202,7 +202,7 @@ def format_removal(removal: Removal, plan: RemovalPlan, folder: Path) -> str:
         "Next:",
         f"  on every other master: kybern master remove {name}",
         f"  on {name}, if it is still there: systemctl disable --now kybern-master kybern-store",
-        f"  unless it stays as a node: kybern user remove --machine {name}",
+        f"  unless it stays as a node: kybern user remove --machine {name} --gone",
         "  It still has the keys of the CAs: delete its /etc/kybern/pki.",
     ]
     return "\n".join(lines)

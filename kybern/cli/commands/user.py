@@ -122,6 +122,9 @@ def remove(
     machine: Annotated[
         bool, typer.Option("--machine", help="NAME is a machine that has left. Revoke its certificates.")
     ] = False,
+    gone: Annotated[
+        bool, typer.Option("--gone", help="With --machine: accept a name that the cluster no longer knows.")
+    ] = False,
     yes: YesOption = False,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
@@ -135,9 +138,13 @@ def remove(
     def connect() -> ObjectsClient:
         return rest_client(load_access(kubeconfig, context, folder))
 
+    if gone and not machine:
+        raise UserError("--gone needs --machine")
     access = load_access(kubeconfig, context, folder)
     if machine:
         check_name("NAME", name, MAX_NODE_NAME_LENGTH)
+        if not gone:
+            call_api(revoking.require_known_machine(connect(), name))
         _ask(f"The machine {name} will be refused until it joins again.", name, yes=yes)
         warnings = call_api(revoking.revoke_machine(connect, name))
         typer.echo(f"Revoked the certificates of {name}.")

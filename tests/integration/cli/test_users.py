@@ -231,11 +231,13 @@ async def test_a_removed_machine_is_refused_and_a_new_one_of_its_name_is_not(mac
     old = machine.node_certificate(tmp_path / "old", "n2")
     await until(old, [True, True])
     assert await machine.as_root("user remove --machine m1 -y") == 1
+    # The cluster has no such Node, so the name may be mistyped.
+    assert await machine.as_root("user remove --machine n2 -y") == 1
     async with open_channel(machine.master.grpc_address, old) as channel:
         stream = nodes_pb2_grpc.NodesStub(channel).Connect()
         await stream.write(nodes_pb2.NodeMessage(heartbeat=nodes_pb2.Heartbeat()))
         await stream.read()
-        assert await machine.as_root("user remove --machine n2 -y") == 0
+        assert await machine.as_root("user remove --machine n2 --gone -y") == 0
         assert "revoked" in await asyncio.wait_for(stream.details(), 60)
     assert "Traceback" not in (machine.folder / "master.log").read_text()
     new = machine.node_certificate(tmp_path / "new", "n2")

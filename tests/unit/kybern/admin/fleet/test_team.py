@@ -15,6 +15,7 @@ from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.cli.commands import cluster
 from kybern.config.loading import to_builtins
+from kybern.errors import UserError
 from tests.unit.kybern.admin.fleet.test_plan import MASTERS, VERSION, bare, member
 
 
@@ -107,6 +108,21 @@ def test_a_stale_file_does_not_bring_a_removed_machine_back(team, name, capsys):
     cluster.up(file=team.bob)
     assert f"{name} has left the cluster" in capsys.readouterr().err
     assert (team.joined, f"{name}:" in team.bob.read_text()) == ([], False)
+
+
+def test_a_mistyped_name_is_not_removed_while_a_machine_is_down(team, monkeypatch):
+    down = DaemonRow("node", "m4", "", "Down")
+    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [down], [down.problem])))
+    with pytest.raises(UserError, match="nor the cluster has a machine n4"):
+        team.remove("n4")
+
+
+def test_no_daemon_is_restarted_for_its_configuration_during_reboots(team, monkeypatch):
+    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [], [], rebooting=True)))
+    cluster.up(file=team.ada)
+    monkeypatch.setattr(configuring, "change_for", lambda *_: configuring.Change({"master.yaml": b""}, (), ("master",)))
+    with pytest.raises(UserError, match="being rebooted"):
+        cluster.up(file=team.ada)
 
 
 def test_a_removed_machine_comes_back_when_it_is_named(team):

@@ -130,7 +130,7 @@ async def test_a_removal_says_when_the_certificates_still_work(answer):
     master, lines = AsyncMock(), list[str]()
     master.ask.side_effect = [answer]
     await credentials.revoke_machine(master, "shop", "n1", lines.append)
-    assert lines[-1].endswith("kybern user remove --machine n1")
+    assert lines[-1].endswith("kybern user remove --machine n1 --gone")
 
 
 @pytest.mark.parametrize(("login", "host"), [("Ada L.", "Ada's_Mac.local"), ("", "李"), ("a" * 99, "b")])

@@ -165,7 +165,7 @@ def test_a_stale_file_does_not_undo_a_setting_but_an_edit_does(team):
 
 
 def test_only_the_command_line_undoes_kybern_config_set(team):
-    cluster.up(set_=["acme={email: a@example.org}"], file=team.ada)
+    cluster.up(set_=["acme={email: a@shop.example}"], file=team.ada)
     team.config_set("event_ttl=100", "acme.email=")
     for file in (team.ada, team.ada, team.bob):
         cluster.up(file=file)

@@ -4,7 +4,7 @@
 #
 #   sudo deploy/install.sh [--node] [--runtime RUNTIME] [--dry-run] [SOURCE]
 #
-#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack, haproxy, wireguard-tools, drbd-utils)
+#   --node     also what a node needs (a container runtime, iptables, nftables, conntrack, haproxy, wireguard-tools, drbd-utils, dmsetup)
 #   --runtime  what runs its containers: docker (the default), containerd, or cri for another one that you install
 #   --dry-run  show what would be done, and any problems
 #   SOURCE     what to install: a folder, a wheel, or git+https://HOST/kybern.git; by default the checkout of this script

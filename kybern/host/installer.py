@@ -53,7 +53,7 @@ _NODE_PROGRAMS = {
     "wg": "wireguard-tools",
 }
 # A node works without them, so they are asked for only where they can be installed.
-_OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils"}
+_OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils", "dmsetup": "dmsetup"}
 # Copied from kybern.config.validation, which needs more than the standard library.
 MAX_NODE_NAME_LENGTH, MAX_MASTER_NAME_LENGTH = 52, 43
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")

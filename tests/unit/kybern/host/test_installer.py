@@ -16,7 +16,7 @@ from kybern.host.installer import HostFacts, InstallPaths, missing_packages, pla
 
 READY = HostFacts(
     programs=frozenset(
-        {"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft", "haproxy", "wg", "drbdsetup"}
+        {"dockerd", "iptables-restore", "conntrack", "busybox", "ip", "nft", "haproxy", "wg", "drbdsetup", "dmsetup"}
     )
 )
 
@@ -48,6 +48,7 @@ def test_a_node_gets_what_its_pods_need() -> None:
         "haproxy",
         "wireguard-tools",
         "drbd-utils",
+        "dmsetup",
         "apparmor",
     ]
     assert missing_packages(bare, node=True) == packages

@@ -70,6 +70,8 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
         return _object("apps/v1", "StatefulSet", pod, {**spec, **other_fields, "serviceName": pod.label})
     if pod.writes_to_host:
         strategy = {**strategy, "strategy": {"type": "Recreate"}}
+    elif _is_one_per_node(pod):
+        strategy = {**strategy, "strategy": _stopping_first(strategy.get("strategy"), count)}
     return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
 
 
@@ -99,6 +101,19 @@ def _anonymous_volumes(pod: PodBuilder, replicas: int, *, has_names: bool) -> li
         return anonymous.add_claims(pod, replicas)
     anonymous.keep_with_pod(pod)
     return []
+
+
+def _is_one_per_node(pod: PodBuilder) -> bool:
+    """Whether a new pod cannot start on the node of an old pod, because of their ports or their placement."""
+    has_host_port = any("hostPort" in port for port in pod.container.get("ports", ()))
+    return has_host_port or "hostNetwork" in pod.spec or "podAntiAffinity" in pod.spec.get("affinity", {})
+
+
+def _stopping_first(written: Document | None, replicas: int) -> Document:
+    """A strategy that stops an old pod before it starts a new pod, unless the file asks for `start-first`."""
+    rolling: Document = written or {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
+    # Only Recreate waits until the old pod has ended, but it would stop all replicas at once.
+    return rolling if replicas > 1 or rolling["rollingUpdate"]["maxSurge"] else {"type": "Recreate"}
 
 
 def _note_strategy(pod: PodBuilder, strategy: Document, *, replicated: bool) -> None:

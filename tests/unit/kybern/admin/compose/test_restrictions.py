@@ -142,3 +142,26 @@ def test_the_last_attempt_of_a_job_runs_to_its_end(tmp_path: Path) -> None:
     jobs = specs(converted(tmp_path, text, ConvertOptions()), "Job")
     assert (jobs["limited"]["backoffLimit"], jobs["limited"]["template"]["spec"]["restartPolicy"]) == (1, "Never")
     assert jobs["endless"]["template"]["spec"]["restartPolicy"] == "OnFailure"
+
+
+@pytest.mark.parametrize("text", ["network_mode: host", "ports: [{target: 80, published: 8080, mode: host}]"])
+@pytest.mark.parametrize(
+    ("deploy", "strategy"),
+    [
+        ("{}", {"type": "Recreate"}),
+        ("{update_config: {order: stop-first}}", {"type": "Recreate"}),
+        ("{replicas: 3}", {"maxSurge": 0, "maxUnavailable": 1}),
+        ("{update_config: {order: start-first}}", {"maxSurge": 1, "maxUnavailable": 0}),
+    ],
+)
+def test_old_pod_frees_its_host_ports_for_the_new_pod(
+    tmp_path: Path, text: str, deploy: str, strategy: dict[str, Any]
+) -> None:
+    project = converted(tmp_path, f"services: {{web: {{image: a, {text}, deploy: {deploy}}}}}")
+    actual = specs(project, "Deployment")["web"]["strategy"]
+    assert actual.get("rollingUpdate", actual) == strategy
+
+
+def test_old_pod_frees_its_node_with_max_replicas_per_node(tmp_path: Path) -> None:
+    text = "services: {web: {image: a, deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}}}"
+    assert specs(converted(tmp_path, text), "Deployment")["web"]["strategy"]["rollingUpdate"]["maxSurge"] == 0

@@ -28,7 +28,7 @@ from kybern.admin.compose.applying.objects import (
 )
 from kybern.admin.compose.applying.planning import Action, Plan, make_plan
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
-from kybern.admin.compose.applying.state import State, read_state, record_object
+from kybern.admin.compose.applying.state import State, being_deleted, read_state, record_object
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
 from kybern.admin.compose.https.routes import is_restricted
 from kybern.admin.compose.mounted import Record
@@ -150,9 +150,14 @@ class Applier:
     # --- before anything changes
 
     async def _settled_state(self, project: Project, settings: ConvertOptions) -> State:
-        """The state, once each of the project's claims that was being filled has its data or is gone."""
+        """The state, once an earlier delete has ended, and each claim that was being filled has its data or is gone."""
         client = self._client
         state = await read_state(client)
+        if not self._options.dry_run and not state.workloads and (leaving := await being_deleted(client, state)):
+            # `kybern delete` returns before the pods have stopped, and their claims and namespace go after them.
+            for name in leaving:
+                await self._rollout.wait_until_gone(name)
+            state = await read_state(client)
         if self._options.dry_run or not state.unfinished:
             return state
         converted = convert(project, replace(settings, mounted=state.mounted()))

@@ -28,6 +28,17 @@ async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         yield opened
 
 
+async def test_apply_right_after_delete_waits_until_the_project_is_gone(shop: Shop) -> None:
+    await shop.apply("volumes: ['data:/data']", "volumes: {data: }")
+    await shop.world.client.patch(CLAIMS, "data", {"metadata": {"finalizers": ["example.org/slow"]}}, "shop")
+    await shop.delete()
+    with pytest.raises(UserError, match="is still being removed"):
+        await shop.apply("scale: 1", options=ApplyOptions(timeout=0))
+    await shop.world.client.patch(CLAIMS, "data", {"metadata": {"finalizers": None}}, "shop")
+    await shop.apply("volumes: ['data:/data']", "volumes: {data: }")
+    assert shop.has(CLAIMS, "data")
+
+
 async def test_delete_keeps_what_apply_did_not_create(shop: Shop) -> None:
     await shop.apply("ports: ['81:80']")
     await shop.world.client.create(CLAIMS, {"metadata": {"name": "data"}, "spec": CLAIM}, "shop")

@@ -13,6 +13,7 @@ from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, 
 from kybern.admin.compose.mounted import Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object
+from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_transfers import PROVISIONAL
 from kybern.errors import UserError
 
@@ -57,6 +58,19 @@ async def read_state(client: ProjectClient) -> State:
     """Ask the cluster. Raises StatusError."""
     owned, claims = await asyncio.gather(client.owned(), client.all(CLAIM))
     return State(client.project, owned, {claim["metadata"]["name"]: claim for claim in claims})
+
+
+async def being_deleted(client: ProjectClient, state: State) -> list[ObjectName]:
+    """The project's objects, and its namespace, whose deletion has begun. Raises StatusError."""
+    documents, name = dict(state.owned), ("Namespace", client.namespace)
+    try:
+        if (namespace := await client.find(name)) is not None:
+            documents[name] = namespace
+    except StatusError as error:
+        # A role within the namespace need not cover the namespace itself.
+        if error.reason != Reason.FORBIDDEN:
+            raise
+    return [name for name, document in documents.items() if document["metadata"].get("deletionTimestamp")]
 
 
 def record_name(project: str) -> ObjectName:

@@ -24,6 +24,7 @@ from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.document import Document
 
 _SECRETS = "/run/secrets"
+_INLINE_MODE = 0o444
 _PROPAGATION = {"rslave": "HostToContainer", "slave": "HostToContainer", "rshared": "Bidirectional",
                 "shared": "Bidirectional"}  # fmt: skip
 _UNLABELLED = Remark("the cluster's object has the project's labels only")
@@ -190,6 +191,8 @@ class _Source:
     name: str
     key: str
     contents: bytes | None
+    # Whether it comes from `content:` or `environment:`.
+    is_inline: bool = False
 
 
 def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str) -> None:
@@ -207,6 +210,8 @@ def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str
     volume: Document = {"secretName" if kind == "Secret" else "name": source.name}
     if mode is not None:
         volume["defaultMode"] = _mode(mode, entry)
+    elif source.is_inline:
+        volume["defaultMode"] = _INLINE_MODE
     field = "secret" if kind == "Secret" else "configMap"
     where = str(PurePosixPath(path))
     pod.mount(f"{part[:-1]}-{source.name}", {field: volume}, where, subPath=source.key, readOnly=True)
@@ -249,7 +254,7 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
         building.notes.add("", f"{part}.{name}", text)
         return _Source(label, key, None)
     building.keep(content_object(kind, label, {key: contents}))
-    return _Source(label, key, contents)
+    return _Source(label, key, contents, is_inline=file is None)
 
 
 def _small_file(path: Path) -> tuple[bytes | None, str]:

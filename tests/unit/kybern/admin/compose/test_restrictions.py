@@ -79,6 +79,11 @@ def test_port_bound_to_one_address_is_not_opened_to_others(tmp_path: Path, port:
     assert list(specs(project, "NetworkPolicy")) == ["network-default"]
 
 
+def test_a_config_without_a_file_has_composes_default_mode(tmp_path: Path) -> None:
+    project = converted(tmp_path, "services: {web: {image: a, configs: [c]}}\nconfigs: {c: {content: text}}")
+    assert specs(project, "Deployment")["web"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"] == 0o444
+
+
 def test_writers_of_host_folders_and_nfs_never_overlap(tmp_path: Path) -> None:
     text = """
     services:

@@ -22,6 +22,7 @@ from pathlib import Path
 from kybern import atomic_file
 from kybern.backups import restic_program
 from kybern.errors import UserError
+from kybern.host import firewalls
 
 DAEMONS = ("kybern-store", "kybern-master", "kybern-node")
 COMMANDS = ("kybern", *DAEMONS)
@@ -95,7 +96,8 @@ class HostFacts:
     # Whether the kernel has it.
     wireguard: bool = True
     needrestart: bool = False
-    ufw: bool = False
+    # One of `firewalls.NAMES`, or empty.
+    firewall: str = ""
     docker_snap: bool = False
     python_prerelease: bool = False
     # Whether this host is already in a cluster, in which case its own daemons hold the ports.
@@ -107,6 +109,7 @@ class HostFacts:
     kernel_lacks: Sequence[str] = ()
     # None if unknown.
     clock_in_step: bool | None = True
+    # Whether pods could swap. With cgroup v2, the agent keeps them from it.
     swap: bool = False
     memory: int = 4 << 30
     docker_settings: Mapping[str, object] | None = field(default_factory=dict)
@@ -152,7 +155,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         apparmor=_read("/sys/module/apparmor/parameters/enabled").strip() == "Y",
         wireguard=_has_wireguard(),
         needrestart=NEEDRESTART_SETTINGS.parent.is_dir(),
-        ufw="ENABLED=yes" in _read("/etc/ufw/ufw.conf").splitlines(),
+        firewall=firewalls.active(),
         docker_snap=Path("/snap/docker/current").exists(),
         python_prerelease=sys.version_info.releaselevel != "final",
         memory_accounted=Path("/sys/fs/cgroup/memory").is_dir() or "memory" in _unified_controllers(),
@@ -161,7 +164,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         controllers=_controllers(),
         kernel_lacks=missing_kernel_options(_read(f"/boot/config-{os.uname().release}")),
         clock_in_step=_is_clock_synchronized() if systemd else None,
-        swap=len(_read("/proc/swaps").splitlines()) > 1,
+        swap=len(_read("/proc/swaps").splitlines()) > 1 and "memory" not in _unified_controllers(),
         memory=memory,
         docker_settings=_docker_settings(),
         disabled_runtimes=frozenset(
@@ -198,13 +201,19 @@ def preflight_checks(host: HostFacts, *, node: bool) -> list[PreflightProblem]:
         failures.append(
             PreflightProblem(f"there are only {host.memory >> 20} MiB of memory", "give this host 1 GiB or more")
         )
-    if host.ufw and not host.member:
-        remedy = "`ufw allow from NETWORK`, for the machines' network and for the pods' (10.244.0.0/16 by default)"
-        failures.append(PreflightProblem("ufw is enabled, and blocks other machines and pods by default", remedy))
+    if host.firewall and not host.member:
+        failures.append(_firewall_problem(host.firewall, node=node))
     if host.python_prerelease:
         remedy = "set PYTHON to a final release for deploy/install.sh"
         failures.append(PreflightProblem("this Python is a pre-release, which lacks later security fixes", remedy))
     return failures + (_node_preflight_checks(host) if node else [])
+
+
+def _firewall_problem(firewall: str, *, node: bool) -> PreflightProblem:
+    own = firewalls.allow_command(firewall, sources=["10.244.0.0/16"], ports=[80, 443, 6443] if node else [6443])
+    others = firewalls.allow_command(firewall, sources=["ADDRESS"])
+    remedy = f"with the default ports and pod range, run `{own}`, and for each other machine `{others}`"
+    return PreflightProblem(f"{firewall} is on, and by default blocks pods, visitors and other machines", remedy)
 
 
 def _node_preflight_checks(host: HostFacts) -> list[PreflightProblem]:

@@ -17,6 +17,7 @@ flag apt has apt-get
 flag dockerd has dockerd
 flag docker_snap test -e /snap/docker/current
 flag ufw grep -x ENABLED=yes /etc/ufw/ufw.conf
+flag firewalld systemctl is-active firewalld
 for unit in k3s k3s-agent kubelet rke2-server rke2-agent k0scontroller k0sworker snap.microk8s.daemon-kubelite; do
   if compgen -G "/etc/systemd/system/*.wants/$unit.service" >/dev/null; then echo "rival $unit"; fi
 done

@@ -26,7 +26,7 @@ from kybern.bootstrap import cluster_file
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
 from kybern.config.validation import MAX_MASTER_NAME_LENGTH, MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
-from kybern.host import installer
+from kybern.host import firewalls, installer
 from kybern.struct import replace
 from kybern.version import may_be_older
 
@@ -465,7 +465,7 @@ def plan(
         addresses[master.name] = _master_address(master, inventory, machines, reach)
         failed = [dial for dial in _dials(master, addresses[master.name], machines) if dial not in reach]
         outsiders |= have_detour & {dial.caller for dial in failed}
-        refusals += _closed(master, [dial for dial in failed if dial.caller not in have_detour])
+        refusals += _closed(master, [dial for dial in failed if dial.caller not in have_detour], machines)
     for node in (machine for machine in machines if not machine.is_master):
         # The address from which it reaches a master is also the one that NAT leaves it.
         sources = [
@@ -487,6 +487,7 @@ def plan(
     endpoint = _endpoint(inventory, machines) if outsiders else inventory.endpoint
     notes += [f"{name} reaches the masters only through {urlsplit(endpoint).hostname}." for name in sorted(outsiders)]
     notes += _outside_network(inventory, machines, addresses)
+    notes += _firewall_notes([machine for machine in machines if machine.name not in outsiders], addresses)
     steps = [
         dataclasses.replace(step, endpoint=endpoint)
         if step.action is Action.INIT or step.machine.name in outsiders
@@ -528,7 +529,7 @@ def front_address(facts: Facts) -> str:
     return facts.arrives_at if facts.arrives_at in facts.addresses else facts.addresses[0]
 
 
-def _closed(master: Machine, failed: Sequence[Dial]) -> Iterator[Refusal]:
+def _closed(master: Machine, failed: Sequence[Dial], machines: Sequence[Machine]) -> Iterator[Refusal]:
     callers: dict[tuple[int, ...], list[str]] = {}
     for caller in dict.fromkeys(dial.caller for dial in failed):
         callers.setdefault(tuple(sorted(d.port for d in failed if d.caller == caller)), []).append(caller)
@@ -539,11 +540,32 @@ def _closed(master: Machine, failed: Sequence[Dial]) -> Iterator[Refusal]:
         remedy = "open the ports in the firewall; machines outside a private network of the masters need a VPN into it"
     elif all(len(ports) >= len(_master_ports(Ports(), for_node=True)) for ports in callers):
         remedy += ". One behind NAT can only be a node: list it last, and give fewer --masters"
-    if "ufw" in master.facts.flags:
-        remedy = "ufw is enabled there: sudo ufw allow from ADDRESS, for each machine and for the pods' 10.244.0.0/16"
     for ports, names in callers.items():
+        if firewall := _firewall_of(master):
+            sources = [_nearest_address(m.facts, failed[0].address) for m in machines if m.name in names]
+            remedy = f"{firewall} is on there: {firewalls.allow_command(firewall, sources=sources)}"
         problem = f"{', '.join(names)} cannot connect to {failed[0].address} on TCP {_numbers('port', ports)}"
         yield Refusal(master.host.ssh, problem, remedy)
+
+
+def _firewall_of(machine: Machine) -> str:
+    return next((name for name in firewalls.NAMES if name in machine.facts.flags), "")
+
+
+def _nearest_address(facts: Facts, target: str) -> str:
+    """The address from which a machine most likely connects to `target`: that with the longest common prefix."""
+    return min(
+        facts.addresses, key=lambda a: (_rank(a) != _rank(target), int(IPv4Address(a)) ^ int(IPv4Address(target)))
+    )
+
+
+def _firewall_notes(machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[str]:
+    """The rules that new machines need for all others, and the others for them. Only masters' ports were tried."""
+    for machine in machines:
+        sources = [addresses[m.name] for m in machines if m is not machine and (m.joins or machine.joins)]
+        if sources and (firewall := _firewall_of(machine)):
+            allow = firewalls.allow_command(firewall, sources=sources)
+            yield f"{firewall} is on at {machine.name}. Unless it allows the other machines already, run there: {allow}"
 
 
 def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[Refusal]:

@@ -125,6 +125,14 @@ def test_closed_ports_are_named_with_both_machines() -> None:
     assert found == [("root@h2", "m1, m3 cannot connect to 10.0.0.2 on TCP ports 2379, 2380")]
 
 
+def test_a_machine_with_a_firewall_gets_its_exact_rules() -> None:
+    with pytest.raises(RefusedError) as refused:
+        planned(bare(1), bare(2, flags=bare(2).flags | {"ufw"}), bare(3), works=lambda dial: dial.master != "m2")
+    assert refused.value.refusals[0].remedy.endswith(": sudo ufw allow from 10.0.0.1 && sudo ufw allow from 10.0.0.3")
+    note = planned(bare(1), bare(2, flags=bare(2).flags | {"firewalld"})).notes[-1]
+    assert note.endswith("--permanent --zone=trusted --add-source=10.0.0.1 && sudo firewall-cmd --reload")
+
+
 def test_a_cluster_that_matches_needs_no_step_and_no_probe() -> None:
     result = planned(*map(member, range(1, 5)), works=lambda dial: pytest.fail("dialed"))
     assert (result.steps, result.notes) == ([], [])

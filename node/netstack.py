@@ -246,6 +246,10 @@ class NetworkStack:
         """Why the Ingress proxy does not listen; empty when it does, None without one."""
         return self._ingress.problem
 
+    def proxy_ports(self) -> tuple[int, ...]:
+        """The ports on which the Ingress proxy listens now."""
+        return self._ingress.ports if self._ingress.problem == "" else ()
+
     @property
     def degraded(self) -> str:
         """Which rules and routes are not as they should be; empty when all are."""

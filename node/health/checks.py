@@ -17,7 +17,7 @@ from kybern.problems import FindingSet
 from kybern.tasks import supervise
 from node.agent.agent import Agent
 from node.connection.failover import Failover
-from node.health import certificate, devices, pods
+from node.health import certificate, devices, firewall, pods
 from node.health.claims import ClaimSizeCheck
 from node.health.copies import StrayCopyCheck, write_caches
 from node.health.directories import StrayDirectoryCheck
@@ -85,6 +85,7 @@ def checks_of(
             Check("network", stack.findings, 10, after=15),
             Check("name servers", stack.silent_name_servers, 10, after=25),
             Check("pod network", network.look, 10, after=25),
+            Check("firewall", partial(firewall.look, stack.proxy_ports), 30),
         ]
     return checks
 

@@ -21,6 +21,7 @@ from kybern.config.rules.dns import labels_of
 from kybern.config.rules.dualstack import Ipv6Ranges
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import several
+from kybern.host import firewalls
 from kybern.key import Key
 from kybern.struct import replace
 from node.findings import on_node
@@ -129,6 +130,15 @@ def _of_ipv6(finding: Finding, ipv6: Ipv6Ranges) -> Finding:
     return replace(finding, cause=f"{finding.cause} This concerns only IPv6.", next=step)
 
 
+def with_firewalld_step(finding: Finding, settings: NetworkSettings) -> Finding:
+    """The finding on a node with firewalld, which filters the packets of pods whatever our own rules accept. Pure."""
+    if finding.reason not in (reasons.POD_TRAFFIC_BLOCKED, reasons.CLUSTER_DNS_UNREACHABLE):
+        return finding
+    ranges = [str(settings.pods), *([str(settings.ipv6.pods)] if settings.ipv6 is not None else [])]
+    allow = firewalls.allow_command(firewalls.FIREWALLD, sources=ranges)
+    return replace(finding, next=on_node("make firewalld trust the pods", allow))
+
+
 class PodNetworkCheck:
     """`namespaces` lists the pods to send from. Unless `connected`, the node cannot know which peers are up."""
 
@@ -158,9 +168,11 @@ class PodNetworkCheck:
 
     def _try_all(self, peers: Sequence[Peer], pods: Sequence[tuple[Key, Path]], gateway: IPv4Address) -> list[Finding]:
         found, ipv6 = self._try_family(peers, pods, gateway, None), self._settings.ipv6
-        if found or ipv6 is None:
-            return found
-        return [_of_ipv6(finding, ipv6) for finding in self._try_family(peers, pods, gateway, ipv6)]
+        if not found and ipv6 is not None:
+            found = [_of_ipv6(finding, ipv6) for finding in self._try_family(peers, pods, gateway, ipv6)]
+        if found and firewalls.active() == firewalls.FIREWALLD:
+            return [with_firewalld_step(finding, self._settings) for finding in found]
+        return found
 
     def _try_family(
         self, peers: Sequence[Peer], pods: Sequence[tuple[Key, Path]], gateway: IPv4Address, ipv6: Ipv6Ranges | None

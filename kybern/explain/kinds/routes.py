@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import timedelta
 
 from kybern import reasons
-from kybern.api.types import Event
+from kybern.api.helpers import node_findings
+from kybern.api.resources import NODES
+from kybern.api.types import Event, Node
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import NO_PROXY, PROBLEM_REASONS, REPORT_INTERVAL, SERVED, SERVING, Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import certificate_hosts, certificates
 from kybern.explain.kinds.generic import explain_any
-from kybern.explain.model import Diagnosis, also, broken
+from kybern.explain.model import Diagnosis, State, also, broken
 from kybern.findings import Finding, Next
 from kybern.formatting import kubectl, ref, sentence
 from kybern.reasons import FindingReason
@@ -37,6 +40,22 @@ def no_proxy_finding(world: ClusterState, ingress: Ingress) -> Finding | None:
     return Finding(NO_PROXY, f"The masters report: {sentence(last.message)}.", step)
 
 
+def behind_firewalls(world: ClusterState, verdict: Diagnosis, addresses: Collection[object]) -> Diagnosis:
+    """The verdict on what is served at `addresses`, given what those nodes report about their firewalls."""
+    if verdict.state is not State.FINE or not addresses:
+        return verdict
+    closed = [
+        finding
+        for node in world.find(NODES, Node, labels=SERVING)
+        if node.internal_ip in addresses
+        for finding in node_findings.findings_of(node.name, node.metadata.annotations)
+        if finding.reason == reasons.INGRESS_PORT_CLOSED
+    ]
+    if len(closed) < len(addresses):
+        return also(verdict, closed)
+    return broken(verdict.chain[0].object, "is closed to visitors by a firewall", *closed, *verdict.findings)
+
+
 def _is_stale(world: ClusterState, event: Event) -> bool:
     return world.now - world.time_of(event) > timedelta(seconds=3 * REPORT_INTERVAL)
 
@@ -46,6 +65,8 @@ def explain_route(world: ClusterState, about: AnyObject) -> Diagnosis:
     verdict = _explain_route(world, about)
     if about.kind != "Gateway":
         return verdict
+    if isinstance(addresses := about.found.get("addresses"), list):
+        verdict = behind_firewalls(world, verdict, [a.get("value") for a in addresses if isinstance(a, dict)])
     return also(verdict, (*certificates.of_gateway(world, about), *certificate_hosts.of_gateway(world, about)))
 
 

@@ -18,7 +18,7 @@ from kybern.api.types.pods import ContainerPort
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import certificate_hosts, certificates
 from kybern.explain.kinds.pods import explain_pods
-from kybern.explain.kinds.routes import no_proxy_finding, proxy_finding
+from kybern.explain.kinds.routes import behind_firewalls, no_proxy_finding, proxy_finding
 from kybern.explain.kinds.scheduling import label_missing
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref, Severity
@@ -207,7 +207,8 @@ def _explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
     if not addresses:
         return waiting(about, "its Services answer; no node reports serving it yet")
     ignored = [replace(reported, severity=Severity.WARNING)] if reported is not None else []
-    return also(fine(about, f"answers at {several(addresses)}"), ignored)
+    verdict = also(fine(about, f"answers at {several(addresses)}"), ignored)
+    return behind_firewalls(world, verdict, addresses) if is_ours(ingress, classes) else verdict
 
 
 def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Finding:

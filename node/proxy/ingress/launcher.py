@@ -63,11 +63,18 @@ class ProxyLauncher:
         """Why the proxy does not listen; empty when it does, None while this node is not meant to run one."""
         return self._problem if self._server is None else self._server.problem
 
+    @property
+    def ports(self) -> tuple[int, int]:
+        """The proxy's ports for HTTP and HTTPS."""
+        if (proxy := self._config.ingress) is not None:
+            return proxy.http_port, proxy.https_port
+        return DEFAULT_PORTS["HTTP"], DEFAULT_PORTS["HTTPS"]
+
     async def run(self) -> None:
         """Start and stop the proxy until cancelled; HAProxy then keeps running."""
-        if (proxy := self._config.ingress) is not None:
+        if self._config.ingress is not None:
             await asyncio.to_thread((self._folder / _AUTOSTARTED).unlink, missing_ok=True)
-            await self._serve((proxy.http_port, proxy.https_port))
+            await self._serve(self.ports)
             return
         # After a reboot, the last configuration is served before any master answers.
         if not (self._folder / _AUTOSTARTED).exists():
@@ -90,12 +97,11 @@ class ProxyLauncher:
             await self._wake.wait()
 
     async def _autostart(self) -> None:
-        ports = (DEFAULT_PORTS["HTTP"], DEFAULT_PORTS["HTTPS"])
         self._problem = STARTING
         due = 0.0
         while not Haproxy(self._folder).running():
             try:
-                require_free(ports)
+                require_free(self.ports)
             except RoutingError as error:
                 self._report(f"{error}; it starts once the port has been free for {PORT_GRACE:.0f} s")
                 due = self._clock.monotonic() + PORT_GRACE
@@ -106,7 +112,7 @@ class ProxyLauncher:
             await asyncio.sleep(CHECK_INTERVAL)
         await asyncio.to_thread(atomic_file.make_directories, self._folder, mode=0o700)
         await asyncio.to_thread(atomic_file.write, self._folder / _AUTOSTARTED, b"")
-        await self._serve(ports)
+        await self._serve(self.ports)
 
     async def _serve(self, ports: tuple[int, int]) -> None:
         problems().resolve(reasons.PROXY_NOT_STOPPED)

@@ -6,7 +6,11 @@ from datetime import timedelta
 
 import pytest
 
+from kybern.api.helpers import node_findings
+from kybern.api.types.ingresses import OWN_CONTROLLER, SERVING
 from kybern.clock import rfc3339
+from kybern.findings import Finding, Next, Severity
+from kybern.reasons import INGRESS_PORT_CLOSED
 from tests.unit.kybern.explain.clusters import THEN, Cluster
 
 
@@ -29,3 +33,24 @@ async def test_only_a_current_report_is_the_cause(
         cluster.add({**event, "involvedObject": metadata, "reason": reason, "message": "taken", "lastTimestamp": at})
     finding = (await cluster.why("ingress", "shop")).finding
     assert (finding.reason if finding else None) == expected
+
+
+@pytest.mark.parametrize(("closed_nodes", "state"), [(0, "Fine"), (1, "Fine"), (2, "Broken")])
+async def test_an_ingress_is_not_healthy_if_firewalls_close_all_of_its_nodes(closed_nodes: int, state: str) -> None:
+    cluster, version = Cluster(), {"apiVersion": "networking.k8s.io/v1"}
+    own_class = {"metadata": {"name": "kybern"}, "spec": {"controller": OWN_CONTROLLER}}
+    cluster.add({**version, "kind": "IngressClass", **own_class})
+    addresses = ["192.0.2.1", "192.0.2.2"]
+    ingress = {
+        "metadata": {"name": "shop", "namespace": "default", "uid": "u"},
+        "spec": {"ingressClassName": "kybern"},
+        "status": {"loadBalancer": {"ingress": [{"ip": address} for address in addresses]}},
+    }
+    cluster.add({**version, "kind": "Ingress", **ingress})
+    report = node_findings.encode([Finding(INGRESS_PORT_CLOSED, "Closed.", Next("Open it"), severity=Severity.WARNING)])
+    for number, address in enumerate(addresses):
+        annotations = {node_findings.ANNOTATION: report} if number < closed_nodes else {}
+        metadata = {"name": f"edge{number}", "labels": {SERVING: "true"}, "annotations": annotations}
+        status = {"addresses": [{"type": "InternalIP", "address": address}]}
+        cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status})
+    assert (await cluster.why("ingress", "shop")).state == state

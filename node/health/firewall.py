@@ -1,0 +1,74 @@
+"""Checks that the host's firewall lets visitors reach the Ingress proxy. Reads the rules, and changes none."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from kybern import command, reasons
+from kybern.findings import Finding
+from kybern.host import firewalls
+from node.findings import on_node, warning
+from node.network.linux.input_rules import Visit, iptables_blocks, nftables_blocks
+from node.proxy.nftables import SERVICE_TABLE
+from node.proxy.rules import PREFIX
+
+log = logging.getLogger(__name__)
+
+
+async def look(proxy_ports: Callable[[], Sequence[int]]) -> list[Finding]:
+    """A finding if the firewall closes one of the ports on which the proxy listens."""
+    if not (ports := proxy_ports()) or not (closed := await asyncio.to_thread(closed_ports, ports)):
+        return []
+    firewall = await asyncio.to_thread(firewalls.active)
+    numbers = " and ".join(f"port {port}" for port in closed)
+    cause = f"Visitors cannot reach the node's Ingress proxy, because {firewall or 'its firewall'} closes {numbers}."
+    step = on_node(f"add a rule that accepts TCP {numbers}. This shows the rules", "sudo nft list ruleset")
+    if firewall:
+        step = on_node("let visitors in", firewalls.allow_command(firewall, ports=closed))
+    return [warning(reasons.INGRESS_PORT_CLOSED, cause, step)]
+
+
+def closed_ports(ports: Sequence[int]) -> list[int]:
+    """The TCP ports that are known to be closed to visitors, in the calling thread's network namespace. Blocks."""
+    routes = (line.split() for line in Path("/proc/thread-self/net/route").read_text().splitlines())
+    uplinks = {words[0] for words in routes if words[1] == words[7] == "00000000"}
+    saved, tables = _output_of("iptables-save", "-t", "filter"), _input_tables()
+    return [
+        visit.port
+        for visit in (Visit(port, uplinks) for port in ports)
+        if iptables_blocks(saved, visit, PREFIX) or any(nftables_blocks(table, visit) for table in tables)
+    ]
+
+
+def _input_tables() -> list[list[Any]]:
+    """The tables of other programs that filter incoming IPv4 packets, except the table of iptables."""
+    chains = (entry["chain"] for entry in _nft_list("chains") if entry.get("chain", {}).get("hook") == "input")
+    tables = {
+        (chain["family"], chain["table"])
+        for chain in chains
+        if chain["family"] == "inet" or (chain["family"] == "ip" and chain["name"] != "INPUT")
+    }
+    return [_nft_list("table", family, name) for family, name in sorted(tables) if not name.startswith(SERVICE_TABLE)]
+
+
+def _nft_list(*subject: str) -> list[Any]:
+    # --terse leaves out the elements of named sets, of which a block list has many thousands.
+    output = _output_of("nft", "--json", "--terse", "list", *subject)
+    try:
+        return list(json.loads(output)["nftables"])
+    except ValueError:
+        return []
+
+
+def _output_of(*words: str) -> str:
+    """Empty if the program fails. A host may lack either program, and a broken one has a finding of its own."""
+    try:
+        return command.run(words).stdout
+    except command.CommandError as error:
+        log.debug("the firewall's rules cannot be read: %s", error)
+        return ""

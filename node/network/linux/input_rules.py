@@ -1,0 +1,209 @@
+"""Decides from the rules of a host's firewall whether visitors can connect to a TCP port over IPv4. Pure.
+
+A connection from the host itself would not tell, because firewalls accept all that arrives on loopback. The rules are
+those that `iptables-save` and `nft --json` print, whichever program wrote them. A port counts as closed only if it is
+closed whatever the matches mean that this module does not know.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Any
+
+
+class Match(enum.Enum):
+    """Whether a condition of a rule holds for a visitor's first packet."""
+
+    YES = enum.auto()
+    NO = enum.auto()
+    UNKNOWN = enum.auto()
+    # It holds, and names the port.
+    PORT = enum.auto()
+    # It holds only for some sources, or for an interface without the default route.
+    SOME_CLIENTS = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Visit:
+    """A new connection to `port`. `uplinks` are the interfaces that have a default route."""
+
+    port: int
+    uplinks: Collection[str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Rule:
+    """`verdict` is accept, drop, return, jump or goto. The last two lead to `chain`."""
+
+    matches: frozenset[Match]
+    verdict: str
+    chain: str = ""
+
+
+_Chains = Mapping[str, Sequence[_Rule]]
+_OPPOSITE = {Match.YES: Match.NO, Match.PORT: Match.NO, Match.NO: Match.YES}
+# The program behind a queue may accept the packet.
+_VERDICTS = {"accept": "accept", "queue": "accept", "drop": "drop", "reject": "drop", "return": "return"}
+_IPTABLES_OPTION = re.compile(r'(! )?(--?[a-z][\w-]*)((?: (?:"(?:\\.|[^"\\])*"|[^-!\s]\S*))*)')
+# The names that nft has for what these options of iptables compare.
+_IPTABLES_FIELDS = {
+    "-p": "l4proto",
+    "-s": "saddr",
+    "-i": "iifname",
+    "--dport": "dport",
+    "--dports": "dport",
+    "--ctstate": "state",
+    "--state": "state",
+    "--dst-type": "type",
+}
+_IPTABLES_NO_CONDITION = frozenset({"-A", "-m", "--comment"})
+_NFT_NO_CONDITION = frozenset({"counter", "log"})
+_NFT_OTHER_PROTOCOLS = frozenset({"udp", "udplite", "sctp", "dccp", "icmp", "icmpv6", "igmp", "esp", "ah", "ip6"})
+# The values that a visitor's first packet has.
+_VALUES = {
+    "l4proto": {"tcp", "6"},
+    "protocol": {"tcp", "6", "ip"},
+    "nfproto": {"ipv4"},
+    "state": {"new"},
+    "type": {"local"},
+}
+
+
+def iptables_blocks(saved: str, visit: Visit, ignored_prefix: str) -> bool:
+    """Whether the output of `iptables-save -t filter` keeps visitors out. Chains with the prefix are passed over."""
+    policies = dict(re.findall(r"^:(\S+) (\S+)", saved, re.MULTILINE))
+    chains: dict[str, list[_Rule]] = {name: [] for name in policies}
+    for line in saved.splitlines():
+        if line.startswith("-A ") and not (name := line.split()[1]).startswith(ignored_prefix):
+            chains[name] += _iptables_rule(line, visit)
+    return _blocks(chains, "INPUT", policies.get("INPUT", "ACCEPT").lower())
+
+
+def nftables_blocks(table: Iterable[Mapping[str, Any]], visit: Visit) -> bool:
+    """Whether a table keeps visitors out. `table` is the list in the output of `nft --json list table`."""
+    chains: dict[str, list[_Rule]] = {}
+    policies = {}
+    for entry in table:
+        if rule := entry.get("rule"):
+            chains.setdefault(rule["chain"], []).extend(_nft_rules(rule["expr"], visit))
+        elif (chain := entry.get("chain")) and chain.get("hook") == "input":
+            policies[chain["name"]] = chain.get("policy", "accept")
+    return any(_blocks(chains, name, policy) for name, policy in policies.items())
+
+
+def _blocks(chains: _Chains, name: str, policy: str) -> bool:
+    verdicts = _possible_verdicts(chains, name, frozenset())
+    return {policy if verdict == "return" else verdict for verdict in verdicts} == {"drop"}
+
+
+def _possible_verdicts(chains: _Chains, name: str, on_the_way: frozenset[Match]) -> set[str]:
+    """How a chain may end. `on_the_way` are the matches of the rules that have led to it."""
+    possible: set[str] = set()
+    for rule in chains.get(name, ()):
+        if Match.NO in rule.matches:
+            continue
+        matches = on_the_way | rule.matches
+        verdicts = _possible_verdicts(chains, rule.chain, matches) if rule.chain else {rule.verdict}
+        comes_back = rule.verdict == "jump" and "return" in verdicts
+        if Match.SOME_CLIENTS in matches and Match.PORT not in matches:
+            # Whoever opens this very port to some clients has chosen the visitors. A rule for all ports is for the
+            # cluster's machines and pods.
+            verdicts &= {"accept"} if rule.chain else {"return"}
+        possible |= verdicts - {"return"} if comes_back else verdicts
+        if not comes_back and rule.matches <= {Match.YES, Match.PORT}:
+            return possible
+    return possible | {"return"}
+
+
+def _match(field: str, values: Sequence[str], visit: Visit, *, negated: bool) -> Match:
+    """Whether a field of the packet has one of the values."""
+    match = Match.UNKNOWN
+    if field == "saddr":
+        match = Match.YES if "0.0.0.0/0" in values else Match.SOME_CLIENTS
+    elif any(value.startswith("@") for value in values):
+        # The elements of named sets are not read.
+        match = Match.UNKNOWN
+    elif field in _VALUES:
+        match = Match.NO if _VALUES[field].isdisjoint(map(str.lower, values)) else Match.YES
+    elif field == "status" and values == ["dnat"]:
+        match = Match.NO
+    elif field in ("iif", "iifname"):
+        match = _match_interface(values, visit)
+    elif field == "dport" and all(value.replace(":", "").isdecimal() for value in values):
+        ranges = (value.split(":") for value in values)
+        match = Match.PORT if any(int(ends[0]) <= visit.port <= int(ends[-1]) for ends in ranges) else Match.NO
+    return _OPPOSITE.get(match, Match.UNKNOWN) if negated else match
+
+
+def _match_interface(patterns: Sequence[str], visit: Visit) -> Match:
+    if patterns == ["lo"]:
+        return Match.NO
+    named = {any(fnmatchcase(link, pattern.replace("+", "*")) for pattern in patterns) for link in visit.uplinks}
+    if len(named) != 1:
+        return Match.UNKNOWN
+    return Match.YES if True in named else Match.SOME_CLIENTS
+
+
+def _iptables_rule(line: str, visit: Visit) -> list[_Rule]:
+    """The rule in a line, unless it has no target. A target such as LOG acts like an empty chain."""
+    matches = set()
+    for negation, option, text in _IPTABLES_OPTION.findall(line):
+        value = text.strip()
+        if option in ("-j", "-g"):
+            if value.isupper() and (verdict := _VERDICTS.get(value.lower().removeprefix("nf"))):
+                return [_Rule(frozenset(matches), verdict)]
+            return [_Rule(frozenset(matches), "jump" if option == "-j" else "goto", value)]
+        if option not in _IPTABLES_NO_CONDITION:
+            matches.add(_match(_IPTABLES_FIELDS.get(option, ""), value.split(","), visit, negated=bool(negation)))
+    return []
+
+
+def _nft_rules(statements: Sequence[Any], visit: Visit) -> Iterator[_Rule]:
+    """The rules in a list of statements. A verdict map has a rule for each of its elements."""
+    matches = set()
+    for index, statement in enumerate(statements):
+        # nft prints a statement as text if it has no JSON for it.
+        kind, body = next(iter(statement.items())) if isinstance(statement, dict) else ("", None)
+        if kind in _VERDICTS:
+            yield _Rule(frozenset(matches), _VERDICTS[kind])
+        elif kind in ("jump", "goto"):
+            yield _Rule(frozenset(matches), kind, body["target"])
+        elif kind == "match":
+            matches.add(_nft_match(body, visit))
+        elif kind == "vmap" and isinstance(body["data"], dict):
+            for value, verdict in body["data"]["set"]:
+                comparison = {"match": {"op": "==", "left": body["key"], "right": value}}
+                yield from _nft_rules([*statements[:index], comparison, verdict], visit)
+        elif kind == "vmap":
+            yield _Rule(frozenset({*matches, Match.UNKNOWN}), "accept")
+        elif kind not in _NFT_NO_CONDITION:
+            matches.add(Match.UNKNOWN)
+
+
+def _nft_match(comparison: Mapping[str, Any], visit: Visit) -> Match:
+    left = comparison["left"] if isinstance(comparison["left"], dict) else {}
+    source = left.get("payload") or left.get("meta") or left.get("ct") or {}
+    if source.get("protocol") in _NFT_OTHER_PROTOCOLS:
+        return Match.NO
+    if comparison["op"] not in ("==", "!=", "in"):
+        return Match.UNKNOWN
+    field = source.get("field") or source.get("key", "")
+    return _match(field, _nft_values(comparison["right"]), visit, negated=comparison["op"] == "!=")
+
+
+def _nft_values(value: Any) -> list[str]:
+    """The values as iptables writes them."""
+    match value:
+        case {"set": inner} | {"elem": {"val": inner}}:
+            return _nft_values(inner)
+        case list():
+            return [text for element in value for text in _nft_values(element)]
+        case {"range": [first, last]}:
+            return [f"{first}:{last}"]
+        case {"prefix": {"addr": address, "len": length}}:
+            return [f"{address}/{length}"]
+    return [str(value)]

@@ -20,7 +20,7 @@ from node.netstack_cleanup import clean_up
 from node.network.linux.commands import RoutingError
 from node.network.pods.cni import cni_wiring
 from node.proxy.ingress.haproxy.process import FOLDER, Haproxy
-from node.runtime import pod_cgroups
+from node.runtime import drop_ins, pod_cgroups
 from node.runtime.cri import convert, setup
 from node.runtime.cri.client import CriClient
 from node.runtime.interface import ContainerRuntimeError, Runtime
@@ -40,6 +40,8 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
     problems = []
     try:
         report(f"pods: {await _remove_pods(runtime)} removed")
+        if (await runtime.version()).cgroup_parent.endswith(".slice"):
+            await asyncio.to_thread(drop_ins.remove_all)
         # A group that the configuration names is somebody else's.
         if getattr(config.runtime, "cgroup_parent", None) == "":
             await asyncio.to_thread(pod_cgroups.remove_default_parent)

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import re
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path, PurePosixPath
 
 from kybern import command
+from node.runtime import drop_ins
 from node.runtime.stats.cgroups import CGROUPS, PROC, groups
 
 # The CPU weight of a group for which none was set. Version 1 calls it 1024 shares.
 DEFAULT_WEIGHT = 100
 _SLICE = ".slice"
+_CONTAINER_ID = re.compile(r"[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,8 @@ class ParentGroup:
         self._root, self._proc = root, proc
         self._path = path_of(name)
         self._unified = (root / "cgroup.controllers").exists()
+        # None until it has been tried.
+        self._exempt_from_shutdown: bool | None = None
 
     def has_memory_controller(self) -> bool:
         """Whether the kernel can limit memory at all. Raspberry Pi OS, for one, boots without that."""
@@ -62,23 +68,53 @@ class ParentGroup:
         fields = ("anon", "shmem") if self._unified else ("total_rss", "total_shmem")
         return GroupMemory(sum(int(split.get(field, 0)) for field in fields), None if limit == "max" else int(limit))
 
+    def has_drifted(self, cpu_weight: int) -> bool:
+        """Whether the CPU weight or the limit of swap is no longer what `limit` has set."""
+        for (controller, file), value in self._optional_files(cpu_weight).items():
+            with contextlib.suppress(FileNotFoundError):
+                if (self._folder(controller) / file).read_text().strip() != str(value):
+                    return True
+        return False
+
     def limit(self, memory_bytes: int, cpu_weight: int) -> None:
         """Set the limits, and make the group if need be. Blocks.
+
+        With cgroup v2, pods get no swap, as under the kubelet. Otherwise they would swap instead of reaching a limit.
 
         Raises:
             OSError: when the kernel or systemd refuses.
         """
         if self.name.endswith(_SLICE):
-            properties = (f"MemoryMax={memory_bytes}", f"CPUWeight={cpu_weight}")
+            properties = (f"MemoryMax={memory_bytes}", "MemorySwapMax=0", f"CPUWeight={cpu_weight}")
             command.run(["systemctl", "set-property", "--runtime", self.name, *properties], timeout=30)
             return
         self._write("memory", "memory.max" if self._unified else "memory.limit_in_bytes", memory_bytes)
-        # A kernel may lack this controller, which only shares out what is scarce.
-        with contextlib.suppress(OSError):
-            if self._unified:
-                self._write("cpu", "cpu.weight", cpu_weight)
-            elif (self._root / "cpu").is_dir():
-                self._write("cpu", "cpu.shares", cpu_weight * 1024 // DEFAULT_WEIGHT)
+        for (controller, file), value in self._optional_files(cpu_weight).items():
+            with contextlib.suppress(OSError):
+                self._write(controller, file, value)
+
+    def repair(self) -> None:
+        """Restore the containers' `memory.oom.group`, and a slice's exemption from the host's shutdown. Blocks.
+
+        Raises:
+            OSError: when the kernel or systemd refuses.
+        """
+        if self._unified:
+            _restore_oom_groups(self._folder("memory"))
+        if self.name.endswith(_SLICE):
+            drop_ins.remove_unused()
+            # A reload holds systemd up, so one that has not helped is not repeated.
+            is_new = self._exempt_from_shutdown is None or not drop_ins.exists_for(self.name)
+            if is_new or not self._exempt_from_shutdown:
+                self._exempt_from_shutdown = False
+                drop_ins.exempt_from_shutdown(self._path.parts[1:], may_reload=is_new)
+                self._exempt_from_shutdown = True
+
+    def _optional_files(self, cpu_weight: int) -> dict[tuple[str, str], int]:
+        """Values by controller and file. A kernel may lack the CPU controller, or swap."""
+        if self._unified:
+            return {("cpu", "cpu.weight"): cpu_weight, ("memory", "memory.swap.max"): 0}
+        return {("cpu", "cpu.shares"): cpu_weight * 1024 // DEFAULT_WEIGHT} if (self._root / "cpu").is_dir() else {}
 
     def _write(self, controller: str, file: str, value: int) -> None:
         folder = self._folder(controller)
@@ -90,3 +126,17 @@ class ParentGroup:
 
     def _folder(self, controller: str) -> Path:
         return self._root / ("" if self._unified else controller) / self._path.relative_to("/")
+
+
+def _restore_oom_groups(group: Path) -> None:
+    """Set `memory.oom.group` for the containers in a group. systemd clears it for a scope without an OOM policy."""
+    try:
+        if not _CONTAINER_ID.search(group.name):
+            for child in group.glob("*/"):
+                _restore_oom_groups(child)
+        elif (file := group / "memory.oom.group").read_text().strip() != "1":
+            file.write_text("1")
+    except OSError as error:
+        # The container has just ended, or the kernel has no memory controller.
+        if error.errno not in (errno.ENOENT, errno.ENODEV) and group.exists():
+            raise

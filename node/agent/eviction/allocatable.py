@@ -2,6 +2,7 @@
 
 The kernel's limit is the capacity less `reserved`. Allocatable lies below that by the eviction threshold, so a pod that
 grows slowly is evicted before the kernel kills one. Writes the parent cgroup's limits, and a marker in `data_dir`.
+Each round also restores the settings of the pods' cgroups that another program has reset.
 """
 
 from __future__ import annotations
@@ -95,7 +96,19 @@ class AllocatableEnforcer:
             finding = await self._enforce(self.group)
         except OSError as error:
             finding = self._not_kept(f"the cgroup {self.group.name} takes no limit: {sentence(str(error))}", see_log())
-        self._findings.replace([finding] if finding is not None else [])
+        self._findings.replace([*filter(None, [finding]), *await self._repair(self.group)])
+
+    async def _repair(self, group: ParentGroup) -> list[Finding]:
+        try:
+            if not group.holds_agent():
+                await self._blocking(group.repair)
+        except OSError as error:
+            cause = (
+                f"The cgroup {group.name} refuses a setting: {sentence(str(error))}. Pods may miss their preStop hooks "
+                "at a shutdown, or lose single processes when they run out of memory."
+            )
+            return [warning(reasons.CGROUP_SETTING_REFUSED, cause, see_log())]
+        return []
 
     async def _enforce(self, group: ParentGroup) -> Finding | None:
         if self._limit is None and not group.has_memory_controller():
@@ -112,7 +125,7 @@ class AllocatableEnforcer:
         memory = group.memory() or GroupMemory(0, self._limit)
         usable = self._desired >= MIN_LIMIT
         limit = memory_limit(self._desired, self._margin, memory) if usable else self._capacity // _MIB * _MIB
-        if limit != self._limit or limit != memory.limit:
+        if limit != self._limit or limit != memory.limit or group.has_drifted(self._weight):
             await self._blocking(partial(group.limit, limit, self._weight))
             self._limit = limit
         if not usable:

@@ -17,7 +17,7 @@ from typing_extensions import override
 
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import DockerRuntime as DockerConfig
-from node.runtime import cdi, confinement, pause, pod_cgroups
+from node.runtime import cdi, confinement, drop_ins, open_files, pause, pod_cgroups
 from node.runtime.docker import calls, convert, timeouts
 from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
@@ -154,7 +154,9 @@ class DockerRuntime(Runtime):
     @override
     async def create_container(self, sandbox: Sandbox, config: ContainerConfig) -> str:
         with with_reason("CreateContainerError"):
-            shared = convert.shares_of(convert.labels_of(await self._containers.sandbox(sandbox.id)))
+            inspected = await self._containers.sandbox(sandbox.id)
+            shared = convert.shares_of(convert.labels_of(inspected))
+            config = open_files.with_raised_limit(config, convert.pid_of(inspected))
             if config.limits.oom_score_adj < 0 and not self._oom_score_detected:
                 await self.prepare()
             group = self._cgroup_of(sandbox.pod, shared)
@@ -173,7 +175,10 @@ class DockerRuntime(Runtime):
                 await self._client.versioned("/containers/create"),
                 {"name": docker_config.container_name(sandbox, config)},
             )
-            return str((await self._client.http.call("POST", path, query, body, seconds=timeouts.START))["Id"])
+            created = await self._client.http.call("POST", path, query, body, seconds=timeouts.START)
+        if group.endswith(".slice") and not config.security.privileged:
+            await asyncio.to_thread(drop_ins.set_oom_policy, f"docker-{created['Id']}.scope")
+        return str(created["Id"])
 
     @override
     async def start_container(self, container_id: str) -> None:

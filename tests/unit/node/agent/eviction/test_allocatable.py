@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path, PurePosixPath
 
 import pytest
@@ -10,6 +11,7 @@ from kybern import command
 from kybern.problems import problems
 from node.agent.eviction.allocatable import AllocatableEnforcer, cpu_weight
 from node.agent.nodestatus.machine_info import Capacity
+from node.runtime import drop_ins
 from node.runtime.parent_cgroup import ParentGroup, path_of
 from node.volumes.interface import run_inline
 from tests.unit.node.agent.bench import Bench, scenario
@@ -97,14 +99,81 @@ def test_what_cannot_be_enforced_is_a_finding_and_evicts_nothing(
     scenario(tmp_path, steps)
 
 
-def test_a_slice_is_limited_through_systemd_and_only_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    calls = []
-    monkeypatch.setattr(command, "run", lambda words, timeout: calls.append(" ".join(words)))
+@pytest.mark.parametrize(
+    ("file", "value"), [("memory.swap.max", "0"), ("cpu.weight", "300"), (f"pod1/{'a' * 64}/memory.oom.group", "1")]
+)
+def test_a_setting_that_another_program_has_changed_is_restored(tmp_path: Path, file: str, value: str) -> None:
+    async def steps(_: Bench) -> None:
+        enforcer, path = await Host(tmp_path).agent(1000), tmp_path / "kybern" / file
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("7")
+        await enforcer.sync()
+        assert (path.read_text(), reasons()) == (value, [])
 
+    scenario(tmp_path, steps)
+
+
+class Systemd:
+    """Stands in for systemctl. Its slices lose their default dependencies after `reloads_needed` reloads."""
+
+    def __init__(self) -> None:
+        self.changes: list[str] = []
+        self.reloads_needed = 0
+
+    def run(self, words: list[str], timeout: float = 0) -> command.CommandResult:
+        if words[1] != "show":
+            self.changes.append(" ".join(words[1:]))
+        return command.CommandResult(
+            0, "yes" if self.changes.count("daemon-reload") < self.reloads_needed else "no", ""
+        )
+
+
+@pytest.fixture
+def systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Systemd:
+    (tmp_path / "system").mkdir()
+    monkeypatch.setattr(drop_ins, "UNITS", tmp_path / "system")
+    monkeypatch.setattr(command, "run", (stand_in := Systemd()).run)
+    return stand_in
+
+
+def units_with_drop_ins() -> set[str]:
+    return {folder.stem for folder in drop_ins.UNITS.iterdir()}
+
+
+@pytest.mark.parametrize(("reloads_needed", "expected"), [(1, []), (99, ["CgroupSettingRefused"])])
+def test_a_slice_with_running_pods_is_exempted_from_the_shutdown_with_one_reload(
+    tmp_path: Path, systemd: Systemd, reloads_needed: int, expected: list[str]
+) -> None:
+    async def steps(_: Bench) -> None:
+        systemd.reloads_needed = reloads_needed
+        await (await Host(tmp_path).agent(1000, "a-b.slice")).sync()
+        assert (systemd.changes.count("daemon-reload"), reasons()) == (1, expected)
+        assert units_with_drop_ins() == {"a.slice", "a-b.slice", "a-b-.slice"}
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.usefixtures("systemd")
+def test_only_the_drop_ins_of_ended_containers_are_removed(tmp_path: Path) -> None:
+    for scope in ("running.scope", "ended.scope"):
+        drop_ins.set_oom_policy(scope)
+    for file in drop_ins.UNITS.glob("*/*"):
+        os.utime(file, (0, 0))
+    drop_ins.set_oom_policy("starting.scope")
+    (tmp_path / "transient").mkdir()
+    (tmp_path / "transient/running.scope").touch()
+    drop_ins.remove_unused()
+    assert units_with_drop_ins() == {"running.scope", "starting.scope"}
+    drop_ins.remove_all()
+    assert units_with_drop_ins() == set()
+
+
+def test_a_slice_is_limited_through_systemd_and_only_once(tmp_path: Path, systemd: Systemd) -> None:
     async def steps(_: Bench) -> None:
         await (await Host(tmp_path).agent(1000, "kybern.slice")).sync()
 
     scenario(tmp_path, steps)
-    assert calls == [f"systemctl set-property --runtime kybern.slice MemoryMax={3000 * MIB} CPUWeight=300"]
+    limits = f"MemoryMax={3000 * MIB} MemorySwapMax=0 CPUWeight=300"
+    assert systemd.changes == [f"set-property --runtime kybern.slice {limits}"]
     assert path_of("a-b.slice") == PurePosixPath("/a.slice/a-b.slice")
     assert (cpu_weight(4000, 0), cpu_weight(4000, 5000)) == (100, 1)

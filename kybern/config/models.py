@@ -183,7 +183,7 @@ class Alerts(_Config):
 
 
 class Reboots(_Config):
-    """When machines reboot by themselves, one at a time, if their system asks for it in /run/reboot-required."""
+    """When machines reboot by themselves, one at a time, if they have a new kernel or /run/reboot-required."""
 
     # The hours in which a reboot may begin, such as `03:00-05:00`; they may span midnight. Empty: only on request.
     hours: str = ""

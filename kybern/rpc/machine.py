@@ -24,6 +24,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.reboots import CLUSTER_LOCK_FILE
 from kybern.pb.v1 import machine_pb2 as pb
 from kybern.pb.v1 import machine_pb2_grpc
+from kybern.rpc import pending_reboot
 from kybern.rpc.credentials import peer_identity
 from kybern.rpc.errors import abort
 from kybern.rpc.server import RpcServer
@@ -41,7 +42,7 @@ class MachineService(machine_pb2_grpc.MachineServicer):
     def __init__(self, root: Path = Path("/"), prefix: Path = Path(sys.prefix)) -> None:
         # The master's unit has systemd pass it instead.
         self._boot_id = root / "proc/sys/kernel/random/boot_id"
-        self._required = root / "run/reboot-required"
+        self._root = root
         self._socket = root / "run/kybern-reboot.sock"
         self._lock = root / CLUSTER_LOCK_FILE.removeprefix("/")
         # An upgrade keeps the old version there until the new one serves.
@@ -73,7 +74,7 @@ class MachineService(machine_pb2_grpc.MachineServicer):
     def _description(self) -> pb.MachineDescription:
         return pb.MachineDescription(
             boot_id=str(uuid.UUID(os.environ.get("KYBERN_BOOT_ID") or self._boot_id.read_text("ascii").strip())),
-            reboot_required=self._required.exists(),
+            reboot_required=pending_reboot.is_pending(self._root),
             can_reboot=self._socket.is_socket(),
             upgrading=self._previous.exists(),
             lock_holder=self._lock_holder(),

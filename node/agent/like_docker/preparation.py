@@ -28,6 +28,7 @@ from node.agent.state.model import is_live
 from node.agent.views import replaced
 from node.runtime.interface import ContainerConfig, Device, Image, ImageFiles, ImageReader, ProcessLimits
 from node.volumes import filling
+from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
 
 _POLL_INTERVAL = 0.25
@@ -114,6 +115,7 @@ class Preparer:
             text = f"this node's runtime cannot read images, so the annotation {like_docker.ANNOTATION} is ignored"
             return Prepared(spec, volumes, omitted={reasons.UNLIKE_DOCKER: text})
         limits, devices = grants.process_limits(spec, request), list(grants.devices(pod, spec, of_pod))
+        await self._clear_tmpfs(spec, of_pod, volumes)
         config = image_config.parse(await reader.image_config(image.id))
         probe = image_config.probe_of(config, request.health) if spec.readiness_probe is None else None
         labels = {image_check.LABEL: image_check.label_of(probe)}
@@ -150,6 +152,18 @@ class Preparer:
     def _reader(self) -> ImageReader | None:
         runtime = self._node.runtime
         return runtime if isinstance(runtime, ImageReader) and self._node.runtime_version.reads_images else None
+
+    async def _clear_tmpfs(self, spec: ContainerSpec, request: PodRequest, volumes: Mapping[str, Path]) -> None:
+        """Docker gives each start a new tmpfs, so programs do not expect the lock files of a crashed run there."""
+        pod = self._pod().spec
+        in_memory = {v.name for v in pod.volumes if v.empty_dir is not None and v.empty_dir.medium == "Memory"}
+        others = (other for other in (*pod.init_containers, *pod.containers) if other.name != spec.name)
+        own = {m.name for m in spec.volume_mounts} - {m.name for other in others for m in other.volume_mounts}
+        for name in own.intersection(in_memory, request.tmpfs, volumes):
+            try:
+                await self._node.blocking(partial(tree.clear, volumes[name]))
+            except OSError as error:
+                raise ConfigError(f"cannot empty the tmpfs {name}: {error}") from error
 
     def _make_folder(self, spec: ContainerSpec, path: str) -> Path:
         """The folder for a VOLUME that the pod does not mount. Unlike the runtime's own, it outlives a restart."""

@@ -211,13 +211,18 @@ def remove(root: Path) -> None:
     if is_mount_point(root):
         raise OSError(errno.EBUSY, "a file system is mounted on it", str(root))
     try:
-        while _remove_contents(root):
-            pass
+        clear(root)
         root.rmdir()
     except OSError as error:
         busy = error.errno in (errno.ENOTEMPTY, errno.EBUSY)
         reason = "something is mounted in it, or still writes to it" if busy else error.strerror
         raise OSError(error.errno, reason, str(root)) from error
+
+
+def clear(root: Path) -> None:
+    """Remove the contents of a directory, which may be a mount point. Raises OSError."""
+    while _remove_contents(root):
+        pass
 
 
 def _remove_contents(root: Path) -> bool:

@@ -180,6 +180,25 @@ def test_ulimits_devices_and_tmpfs_options_reach_the_runtime(tmp_path: Path) -> 
     scenario(tmp_path, steps)
 
 
+@pytest.mark.parametrize(
+    ("tmpfs", "others", "is_kept"), [({"v": {}}, [], False), ({}, [], True), ({"v": {}}, ["sidecar"], True)]
+)
+def test_a_containers_own_tmpfs_is_empty_after_a_crash(tmp_path: Path, tmpfs, others, is_kept) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        containers = [container(name, volumeMounts=MOUNT) for name in ("main", *others)]
+        ask(node, {}, *containers, of_pod={"tmpfs": tmpfs}, volumes=[{"name": "v", "emptyDir": {"medium": "Memory"}}])
+        await node.running("p")
+        main = next(each.id for each in await node.containers("p") if each.name == "main")
+        folder = next(mount.host_path for mount in node.runtime.config(main).mounts if mount.container_path == "/srv")
+        (folder / "app.pid").touch()
+        node.runtime.finish(main, 1)
+        await node.until(lambda: node.entry("p")["restartCount"] == 1 and node.entry("p")["ready"])
+        assert (folder / "app.pid").exists() == is_kept
+
+    scenario(tmp_path, steps)
+
+
 def test_an_inspection_reports_the_image_and_runs_nothing(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         start(node)

@@ -14,4 +14,4 @@ EXPOSE 7000
 USER app
 WORKDIR /www
 STOPSIGNAL SIGHUP
-HEALTHCHECK --interval=2s --retries=30 CMD wget -qO- http://127.0.0.1:$PORT/
+HEALTHCHECK --interval=20s --retries=30 CMD wget -qO- http://127.0.0.1:$PORT/

@@ -3,41 +3,27 @@
 from __future__ import annotations
 
 import argparse
+import json
 import random
 import shutil
 import subprocess
 import sys
-import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
 from kybern.errors import UserError
 from lab.errors import LabError
 from tests.compare.compose import schema
-from tests.compare.compose.generator import Generated, features, generate
-from tests.compare.compose.known import Known, explanation
-from tests.compare.compose.player import STEPS, Player
+from tests.compare.compose.generator import features, generate
+from tests.compare.compose.match import Match
+from tests.compare.compose.player import STEPS
 from tests.compare.compose.sides import Side, two_sides
 from tests.compare.control_planes import ROOT
-from tests.compare.diff import differences
 
-# Longer than the probe's delays, and than Docker's wait before a restart.
-_QUIET_INTERVAL = 4.0
-_MAX_LOOKS = 3
-_COVERAGE_SEEDS = 500
-
-
-@dataclass
-class Outcome:
-    """How one project compares."""
-
-    # The first line about each fact of a service.
-    unexplained: dict[str, str] = field(default_factory=dict)
-    known: set[str] = field(default_factory=set)
-    steps: int = 0
+_COVERAGE_SEEDS = 1000
 
 
 def parse() -> argparse.Namespace:
@@ -48,7 +34,8 @@ def parse() -> argparse.Namespace:
     add("--seed", type=int, default=random.randrange(10**9), help="the first seed (default: a fresh one)")
     add("--feature", action="append", default=[], choices=list(features()), help="only these, in every service")
     add("--width", type=int, default=6, help="projects at once (default: %(default)s)")
-    add("--patience", type=float, default=30, help="seconds to wait for a container of Kybern (default: %(default)s)")
+    add("--patience", type=float, default=180, help="seconds to wait for containers (default: %(default)s)")
+    add("--results", type=Path, metavar="FOLDER", help="write all differences of each project there, as SEED.json")
     add("--write", type=Path, metavar="FOLDER", help="only write the project of --seed there")
     return parser.parse_args()
 
@@ -63,49 +50,18 @@ def install_compose() -> Path:
     return program
 
 
-def play(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Outcome:
-    """Take a project through the steps, until the two sides run different containers."""
-    project, outcome = generate(seed, options.feature), Outcome()
-    ours, theirs = (Player(side, project, generate(seed, options.feature, edited=True)) for side in sides)
-    for step in STEPS:
-        theirs.act(step)
-        ours.act(step)
-        if ours.failed or theirs.failed:
-            said = [" ".join(player.output.split())[-400:] if player.failed else "ok" for player in (ours, theirs)]
-            line = f"{step}.command.result: {said[0]} != {said[1]}"
-            lines = {line: explanation(line, project)}
-        else:
-            theirs.settle(_QUIET_INTERVAL)
-            ours.settle(options.patience, theirs.runs())
-            lines = _look(step, project, ours, theirs, outcome)
-        outcome.known |= {entry.subject for entry in lines.values() if entry}
-        if any(entry and entry.diverges for entry in lines.values()):
-            break
-        for line in (line for line, entry in lines.items() if not entry):
-            outcome.unexplained.setdefault(_fact(line), line)
-        if ours.failed or theirs.failed or any(fact.endswith(".running") for fact in outcome.unexplained):
-            break
-        outcome.steps += 1
-    for player in (ours, theirs):
-        player.act("remove")
-    report = [f"seed {seed}: {outcome.steps} steps", *(line[:900] for line in outcome.unexplained.values())]
+def play(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Match:
+    """Compare the project of a seed, and report it."""
+    project, edited = (generate(seed, options.feature, edited=edited) for edited in (False, True))
+    match = Match(sides, project, edited, options.patience)
+    match.play()
+    if options.results:
+        options.results.mkdir(parents=True, exist_ok=True)
+        result = {"steps": match.steps, **asdict(match.verdict)}
+        (options.results / f"{seed}.json").write_text(json.dumps(result, indent=2))
+    report = [f"seed {seed}: {len(match.steps)} steps", *(line[:900] for line in match.verdict.unexplained.values())]
     print("\n    ".join(report), flush=True)
-    return outcome
-
-
-def _look(step: str, project: Generated, ours: Player, theirs: Player, outcome: Outcome) -> dict[str, Known | None]:
-    """The differences. A new one must last, since a container that has just started may not listen yet."""
-    lines: dict[str, Known | None] = {}
-    for _ in range(_MAX_LOOKS):
-        time.sleep(_QUIET_INTERVAL)
-        lines = {line: explanation(line, project) for line in differences(ours.observe(), theirs.observe(), step)}
-        if all(entry or _fact(line) in outcome.unexplained for line, entry in lines.items()):
-            break
-    return lines
-
-
-def _fact(line: str) -> str:
-    return line.partition(": ")[0].partition(".")[2]
+    return match
 
 
 def main() -> int:
@@ -116,18 +72,19 @@ def main() -> int:
     try:
         program = (options.program or install_compose()).resolve()
         missing = schema.uncovered(schema.schema_of(program), (generate(n).document for n in range(_COVERAGE_SEEDS)))
-        for key in missing:
-            print(f"{key} is in the schema, but neither generated nor listed in schema.py")
-        with two_sides(program) as sides, ThreadPoolExecutor(options.width) as pool:
-            outcomes = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
+        for gap in missing:
+            print(f"{gap}, and schema.py does not say why")
+        with two_sides(program, options.width) as sides, ThreadPoolExecutor(options.width) as pool:
+            matches = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
     except (UserError, LabError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    for subject, count in Counter(subject for outcome in outcomes for subject in outcome.known).most_common():
+    subjects = Counter(subject for match in matches for subject in set(match.verdict.known.values()))
+    for subject, count in subjects.most_common():
         print(f"known, in {count} projects: {subject}")
-    differing = sum(bool(outcome.unexplained) for outcome in outcomes)
-    whole = sum(outcome.steps == len(STEPS) for outcome in outcomes)
-    print(f"{len(outcomes)} projects, of which {whole} were compared to their end: {differing} differ")
+    differing = sum(bool(match.verdict.unexplained) for match in matches)
+    whole = sum(len(match.steps) == len(STEPS) for match in matches)
+    print(f"{len(matches)} projects, of which {whole} were compared to their end: {differing} differ")
     return 1 if differing or missing else 0
 
 

@@ -3,7 +3,9 @@
 #   subject, compose, kybern: the columns of that table
 #   line:     a regular expression for the lines that it explains: `STEP.SERVICE.FACT: KYBERN != COMPOSE`
 #   service, project: it holds only if this expression is found in the JSON of that service, or of the whole file
-#   diverges: nothing more of the project is compared
+#   unchanged: it does not hold for the service that the edit changes, in that step
+#   endless:  the service is restarted for ever
+#   diverges: the service now has other runs on the two sides, which explains what depends on them (verdict.py)
 
 - subject: No `restart:`
   compose: A container that exits stays down.
@@ -47,20 +49,38 @@
 - subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
   compose: As written.
   kybern: It is restarted whenever it exits. The apply says so.
-  line: '^up\.\w+\.starts: ([2-9] != 1|[3-9] != 2)'
+  line: '^(up|return)\.\w+\.starts: ([2-9] != 1|[3-9] != 2)'
   service: '^(?=.*EXIT).*("ports"|"expose"|service:)'
+  diverges: true
+  endless: true
+
+- subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
+  compose: As written.
+  kybern: It is restarted whenever it exits. The apply says so.
+  line: '^crash\.\w+\.starts: 1 != 0'
+  service: '^(?=.*"restart": "no").*("ports"|"expose"|service:)'
+  diverges: true
+
+- subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
+  compose: As written.
+  kybern: It is restarted whenever it exits. The apply says so.
+  line: '^crash\.alpha\.starts: 1 != 0'
+  service: '"restart": "no"'
+  project: '"depends_on": \{"alpha"|"links"|volumes_from|"service:'
   diverges: true
 
 - subject: A service that has completed
   compose: Each `up` runs it again.
   kybern: It runs again only when it has changed.
-  line: '^(edit|again)\.\w+\.(starts: 0 != 1|exits: \[\] != \[0\]|(sees|waited\.\w+): null)'
+  line: '^(edit|again)\.\w+\.starts: 0 != 1'
+  unchanged: true
+  diverges: true
   service: '"EXIT": "0"|^\{\}$'
 
 - subject: Anonymous volumes after `down`
   compose: The next `up` makes new ones.
   kybern: The service gets its earlier data, unless you have deleted with `--volumes`.
-  line: '^return\.\w+\.sees\.(declared|data)\.runs: "\d( \d)+" != "\d"'
+  line: '^return\.\w+\.sees\.(declared|data)\.runs: "\d( \d)+" != "\d( \d)?"'
   project: 'declaring|[\[,] ?"/data"'
 
 - subject: A new volume or folder for which the image has no files
@@ -71,7 +91,7 @@
 - subject: '`uid` and `gid` of a config or secret'
   compose: They own the file, unless it comes from `file:`.
   kybern: The file belongs to root. The apply says so.
-  line: 'given\.mode: "444 0:\d+" != "444 7:8"'
+  line: 'given\.mode: "444 0:\d+" != "444 (7:8|7:0|0:8)"'
 
 - subject: Hooks with `user`, `environment` or `working_dir`
   compose: They run.
@@ -103,14 +123,28 @@
 - subject: '`network_mode: service:`'
   compose: Each container is replaced alone, and the guest loses its network when the other one restarts.
   kybern: An edit of either replaces both, and the network outlives a crash.
-  line: '^(edit\.alpha\.starts: 1 != 0|crash\.\w+\.reaches\..*: "yes" != "")'
+  line: '^(edit|again)\.alpha\.starts: 1 != 0'
   project: '"service:'
   diverges: true
+
+- subject: '`network_mode: service:`'
+  compose: Each container is replaced alone, and the guest loses its network when the other one restarts.
+  kybern: An edit of either replaces both, and the network outlives a crash.
+  line: '^(crash|edit|again)\.\w+\.(reaches\..*: "yes"|resolver: "Name") != ""'
+  service: '"service:'
+
+- subject: '`init`, numeric groups and `/dev/shm` with `network_mode: service:`'
+  compose: Each container has its own.
+  kybern: They belong to the pod, so both services have them.
+  line: '\.(sees\.first-process: "" != "yes"|sees\.groups: ".*[123]000.*" !=|mode: "\d+ \d+:[12]000" !=|hook: "ran" !=)'
+  service: '"service:|"NAME": "alpha"'
+  project: '"service:'
 
 - subject: An edit of a dependency
   compose: Services with `links`, `volumes_from` or `depends_on.restart` start again too.
   kybern: They keep running, and the dependency keeps its address.
-  line: '^edit\.\w+\.starts: 0 != [12]'
+  line: '^(edit|again)\.\w+\.starts: 0 != [12]'
+  unchanged: true
   service: '^(?!.*EXIT).*("links"|volumes_from|"restart": true)'
   diverges: true
 
@@ -120,10 +154,10 @@
   line: 'sees\.(groups: "0 1000" != "0"|.*\.mode: "(\d+ \d+):[12]000" != "\2:\d+")'
   service: '"user": "1000'
 
-- subject: A config without `mode` that does not come from `file:`
-  compose: Its mode is 444.
-  kybern: Its mode is 644, on a read-only mount.
-  line: 'etc/given\.mode: "644 0:\d+" != "444 '
+- subject: The mode of a `tmpfs`
+  compose: Older versions of runc take the mode of the folder beneath it, which after a crash is 755.
+  kybern: As written, or 1777.
+  line: 'sees\.scratch\.(mode: "\d+ 0:0" != "755 0:0"|runs: "\d" != "")'
 
 - subject: A `tmpfs` without a size, with a memory limit
   compose: It shows half of the host's memory as its size.

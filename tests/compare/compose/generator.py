@@ -17,6 +17,7 @@ from kybern.document import Document
 
 _SERVICES = ("alpha", "beta", "gamma")
 _CHANCE = 0.3
+_OPTIONAL_KEY_CHANCE = 0.7
 # Docker refuses a service whose text matches both expressions of a pair, or its containers would race.
 _CONFLICTS = (
     ("network_mode", '"(ports|expose|hostname|links|dns|extra_hosts|mac_address|sysctls)"'),
@@ -31,11 +32,12 @@ _NOT_FOR_THE_FIRST = re.compile("OTHER_|EXIT|REPLICATED|profiles|network_mode|di
 
 @dataclass(frozen=True)
 class Generated:
-    """A project before or after its edit, and the service that crashes."""
+    """A project before or after its edit, the service that crashes, and the service that the edit changes."""
 
     document: Document
     files: dict[str, str]
     crashing: str
+    changing: str
 
     @property
     def name(self) -> str:
@@ -44,6 +46,12 @@ class Generated:
     @property
     def services(self) -> dict[str, Document]:
         return dict(self.document["services"])
+
+    def network_sharers(self, service: str) -> set[str]:
+        """The service, and those that have the same network namespace because of `network_mode: service:`."""
+        guests = {name for name, each in self.services.items() if each.get("network_mode", "").startswith("service:")}
+        sharers = {_SERVICES[0], *guests}
+        return sharers if service in sharers else {service}
 
     def write(self, folder: Path) -> None:
         for name, text in {**self.files, "compose.yaml": yaml.safe_dump(self.document)}.items():
@@ -72,11 +80,16 @@ def generate(seed: int, only: Collection[str] = (), *, edited: bool = False) -> 
         for word, value in {**values, "REVISION": revision, "INDEX": index}.items():
             text = text.replace(f"{word}_", str(value))
         service = json.loads(text)
+        # Docker 20.10 takes the other service's tmpfs for a volume, and does not find that volume.
+        if '"type": "tmpfs"' in json.dumps(document["services"].get(names[0])):
+            service.pop("volumes_from", None)
         files |= service.pop("files", {})
         document = _merged(document, service.pop("top", {}))
+        # A file can be included only once.
+        del document.get("include", [])[1:]
         document = _merged(document, {"services": {names[0]: service.pop("other", {})}})
         document["services"][name] = {key: value for key, value in service.items() if value is not None}
-    return Generated(document, files, crashing)
+    return Generated(document, files, crashing, changing)
 
 
 def _service(chance: random.Random, only: Collection[str], *, first: bool) -> Document:
@@ -84,14 +97,22 @@ def _service(chance: random.Random, only: Collection[str], *, first: bool) -> Do
     service: Document = {"image": "compare/plain:1", "restart": "always", "environment": environment}
     # Otherwise the later feature of a conflict would always lose.
     for feature in chance.sample(list(features()), len(features())):
-        choice = chance.choice(features()[feature])
         if not (feature in only if only else chance.random() < _CHANCE):
             continue
+        choice = _thinned(chance.choice(features()[feature]), chance)
         text = json.dumps(candidate := _merged(service, choice))
         conflict = any(re.search(one, text) and re.search(other, text) for one, other in _CONFLICTS)
         if not conflict and not (first and _NOT_FOR_THE_FIRST.search(text)):
             service = candidate
     return service
+
+
+def _thinned(value: Any, chance: random.Random) -> Any:
+    """The value without some of its optional keys."""
+    if isinstance(value, dict):
+        kept = [key for key in value if not key.endswith("~") or chance.random() < _OPTIONAL_KEY_CHANCE]
+        return {key.removesuffix("~"): _thinned(value[key], chance) for key in kept}
+    return [_thinned(item, chance) for item in value] if isinstance(value, list) else value
 
 
 def _merged(old: Any, new: Any) -> Any:

@@ -25,7 +25,9 @@ class Known(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     line: str
     service: str = ""
     project: str = ""
+    unchanged: bool = False
     diverges: bool = False
+    endless: bool = False
 
 
 @functools.cache
@@ -37,7 +39,8 @@ def entries() -> tuple[Known, ...]:
 def explanation(line: str, project: Generated) -> Known | None:
     """The entry that covers a line `STEP.SERVICE.FACT: KYBERN != COMPOSE`."""
     service, whole = json.dumps(project.services.get(line.split(".")[1], {})), json.dumps(project.document)
-    matching = (entry for entry in entries() if re.search(entry.line, line))
+    is_changed = line.startswith(f"edit.{project.changing}.")
+    matching = (entry for entry in entries() if re.search(entry.line, line) and not (entry.unchanged and is_changed))
     return next((e for e in matching if re.search(e.service, service) and re.search(e.project, whole)), None)
 
 

@@ -8,17 +8,23 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from docker.errors import APIError
 
 from kybern.document import Document
 from lab.host import network
+from lab.host.processes import wait_for
 from tests.compare.compose.generator import Generated
 from tests.compare.compose.sides import Run, Side
 
 STEPS = ("up", "crash", "edit", "again", "down", "return")
 _POLL_INTERVAL = 0.25
+_CRASH_TIMEOUT = 120
+# The state of a listening socket in /proc/net/tcp.
+_LISTEN = "0A"
 
 
 class Player:
@@ -40,23 +46,23 @@ class Player:
         self._step_began = time.time()
         if step == "crash":
             for run in self._running(self._project.crashing)[:1]:
-                # `docker kill` would count as a stop by the user, after which nothing is restarted.
-                if pid := self._side.engine.inspect_container(run.container)["State"]["Pid"]:
-                    os.kill(pid, signal.SIGUSR1)
+                self._crash(run)
             return
         if step == "edit":
             self._edited.write(self._folder)
-        done = self._side.command(step if step in ("down", "remove") else "up", self._folder)
-        self.failed, self.output = bool(done.returncode), done.stdout + done.stderr
+        code, self.output = self._side.command(step if step in ("down", "remove") else "up", self._folder)
+        self.failed = bool(code)
 
-    def settle(self, quiet: float, guide: Document | None = None) -> None:
-        """Wait until no container has started or ended for `quiet` seconds, or until the runs equal `guide`."""
-        last, since = self.runs(), time.monotonic()
-        deadline = since + 5 * quiet
-        while last != guide and time.monotonic() < min(since + quiet, deadline):
-            time.sleep(_POLL_INTERVAL)
-            if (runs := self.runs()) != last:
-                last, since = runs, time.monotonic()
+    def is_at_rest(self, ignored: Set[str] = frozenset()) -> bool:
+        """Whether every container serves or has ended for good, apart from those of the `ignored` services."""
+        running = [(name, run) for name in self._services if name not in ignored for run in self._running(name)]
+        if not all(self._listens(name, run) for name, run in running):
+            return False
+        return self._side.is_at_rest(self._project.name, {run.container for _, run in running}, ignored)
+
+    def serving(self) -> set[str]:
+        """The services that listen on their port."""
+        return {name for name in self._services if any(self._listens(name, run) for run in self._running(name))}
 
     def runs(self) -> Document:
         """How often each service has started in this step, how its runs have ended, and how many go on."""
@@ -69,24 +75,57 @@ class Player:
             for name in self._services
         }
 
-    def observe(self) -> Document:
-        """The runs, with what each service's newest container sees and reaches."""
-        services, engine = self.runs(), self._side.engine
-        for name, definition in self._project.services.items():
-            seen = services[name]
+    def observe(self, peers: Set[str]) -> Document:
+        """The runs, with what each service's newest container sees, and which of the `peers` it reaches."""
+        services = self.runs()
+        # A blocked connection takes its whole timeout.
+        with ThreadPoolExecutor() as pool:
+            looks = {name: pool.submit(self._look, name, peers) for name in self._project.services}
+        return services | {name: services[name] | look.result() for name, look in looks.items()}
+
+    def _look(self, name: str, peers: Set[str]) -> Document:
+        seen: Document = {}
+        for run in (run for run in self._runs(name)[-1:] if run.started > self._step_began):
+            seen |= dict(self._order(name))
             # A container may end or be removed meanwhile. Its missing facts then show as a difference.
             with contextlib.suppress(APIError):
-                if seen["starts"]:
-                    seen |= dict(self._order(name))
-                    seen["sees"] = _facts(engine.logs(self._runs(name)[-1].container))
-                for run in self._running(name)[-1:]:
-                    command = engine.exec_create(run.container, ["/probe", "reach", *self._peers(name)])
-                    seen |= _facts(engine.exec_start(command))
-            if "ports" in definition:
-                port, lab, host = definition["environment"]["PUBLIC"], self._side.lab, self._side.host
-                seen["published"] = self._answers("m1", f"{lab.subnet.host(host)}:{port}")
-                seen["localhost"] = self._answers(host, f"127.0.0.1:{port}")
-        return services
+                seen["sees"] = _facts(self._side.engine.logs(run.container))
+        for pid in filter(None, map(self._pid, self._running(name)[-1:])):
+            # `docker exec` would cost several times as much.
+            enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "--uts"]
+            command = [*enter, "/probe", "reach", *self._addresses(name, peers)]
+            variables = {"NAME": name, "PATH": os.defpath}
+            seen |= _facts(subprocess.run(command, env=variables, capture_output=True, check=False).stdout)
+        if "ports" in (definition := self._project.services[name]):
+            port, lab, host = definition["environment"]["PUBLIC"], self._side.lab, self._side.host
+            seen["published"] = self._answers("m1", f"{lab.subnet.host(host)}:{port}")
+            seen["localhost"] = self._answers(host, f"127.0.0.1:{port}")
+        return seen
+
+    def _crash(self, run: Run) -> None:
+        """`docker kill` would count as a stop by the user, after which nothing is restarted."""
+        if pid := self._pid(run):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGUSR1)
+            wait_for(lambda: run.ended is not None, _CRASH_TIMEOUT, _POLL_INTERVAL)
+
+    def _pid(self, run: Run) -> int:
+        """Zero if the container has ended before the first call."""
+        with contextlib.suppress(APIError):
+            run.pid = run.pid or self._side.engine.inspect_container(run.container)["State"]["Pid"]
+        return run.pid
+
+    def _listens(self, service: str, run: Run) -> bool:
+        """The probe listens after it has printed its facts."""
+        if service not in self._project.services:
+            return False
+        port = int(self._project.services[service]["environment"]["PORT"])
+        for table in ("tcp6", "tcp"):
+            with contextlib.suppress(OSError):
+                sockets = Path(f"/proc/{self._pid(run)}/net/{table}").read_text()
+                if re.search(f":{port:04X} 0+:0000 {_LISTEN} ", sockets):
+                    return True
+        return False
 
     def _runs(self, service: str) -> list[Run]:
         return self._side.runs[self._project.name, service]
@@ -99,17 +138,18 @@ class Player:
         started = self._runs(service)[0].started
         for name, entry in self._project.services[service].get("depends_on", {}).items():
             for run in self._runs(name)[:1]:
-                delay = 2 if entry["condition"] == "service_healthy" else 0
+                is_checked = entry["condition"] == "service_healthy"
+                delay = int(self._project.services[name]["environment"]["DELAY"]) if is_checked else 0
                 met = run.ended if name == "setup" else run.started + delay
                 yield f"waited.{entry['condition']}", met is not None and met <= started
 
-    def _peers(self, client: str) -> Iterator[str]:
-        """Every name that a service of the project may have, with its port."""
+    def _addresses(self, client: str, peers: Set[str]) -> Iterator[str]:
+        """Every name that one of the peers may have, with its port."""
         for index, (name, definition) in enumerate(self._project.services.items()):
             names = [name, definition.get("container_name"), definition.get("hostname")]
             names += re.findall(r"\w+\.alias", str(definition))
             names += ["linked"] if not index and "links" in self._project.services[client] else []
-            yield from (f"{each}:{definition['environment']['PORT']}" for each in names if each)
+            yield from (f"{each}:{definition['environment']['PORT']}" for each in names if each and name in peers)
 
     def _answers(self, host: str, address: str) -> bool:
         ask = ("curl", "--silent", "--noproxy", "*", "--max-time", "3", f"http://{address}/")

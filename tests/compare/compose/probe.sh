@@ -50,7 +50,7 @@ fact memory-limit $(cat memory.max memory/memory.limit_in_bytes)
 fact cpu-limit $(cat cpu.max cpu/cpu.cfs_quota_us cpu/cpu.cfs_period_us | xargs | awk '$1 + 0 > 0 { print $1 / $2 }')
 fact pids-limit $(cat pids.max pids/pids.max | awk '$1 + 0 > 0 && $1 < 1000')
 cd /
-for file in etc/given run/secrets/given; do
+for file in given etc/given run/secrets/given; do
     [ -e $file ] || continue
     fact "$file.content" $(cat $file)
     fact "$file.mode" $(stat -Lc '%a %u:%g' $file)

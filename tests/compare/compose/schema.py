@@ -1,4 +1,4 @@
-"""The keys of the Compose specification's schema that the generator neither produces nor leaves out for a reason."""
+"""The keys of the Compose specification's schema that are not generated both present and absent, and why."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kybern.errors import UserError
 # The keys that are not generated, with everything below them. A leading dot stands for `services.*.`.
 NOT_GENERATED = {
     "Only for Windows.": ".cpu_count .cpu_percent .credential_spec .isolation",
-    "Only Swarm acts on it.": """.deploy.placement .deploy.rollback_config .deploy.update_config
+    "Only Swarm acts on it.": """
         .deploy.resources.reservations.generic_resources configs.*.template_driver configs.*.external
         secrets.*.template_driver secrets.*.driver secrets.*.driver_opts secrets.*.external""",
     "It needs hardware, a kernel feature or a plugin that a lab may lack.": """.gpus .blkio_config .storage_opt .runtime
@@ -27,9 +27,16 @@ NOT_GENERATED = {
     "Kybern does not carry it out, and the apply says so.": """networks.*.ipam .networks.*.ipv4_address
         .networks.*.ipv6_address .networks.*.link_local_ips .pre_start .develop""",
     "Both sides pass it to the same builder, and most of these need BuildKit.": """.build.additional_contexts
-        .build.cache_from .build.cache_to .build.dockerfile_inline .build.entitlements .build.extra_hosts
-        .build.isolation .build.no_cache .build.no_cache_filter .build.platforms .build.privileged .build.provenance
-        .build.pull .build.sbom .build.secrets .build.shm_size .build.ssh .build.tags .build.ulimits""",
+        .build.cache_from .build.cache_to .build.dockerfile_inline .build.entitlements
+        .build.isolation .build.no_cache_filter .build.platforms .build.privileged .build.provenance
+        .build.sbom .build.secrets .build.shm_size .build.ssh .build.ulimits""",
+}
+# The optional keys that are present wherever their parent is.
+NEVER_ABSENT = {
+    "The comparison tells projects, services and probes apart by it.": "name services .environment",
+    "Without it, a service would inherit the ports and names of another probe.": ".extends.file",
+    "Its parent says nothing without it.": """.deploy.placement.preferences.spread .deploy.restart_policy.condition
+        include.path""",
 }
 _MAX_SCHEMA_BYTES = 1_000_000
 
@@ -45,15 +52,26 @@ def schema_of(program: Path) -> Document:
 
 
 def uncovered(schema: Document, files: Iterable[Document]) -> list[str]:
-    """The keys that none of the files has, and that `NOT_GENERATED` does not list."""
-    listed = (key for keys in NOT_GENERATED.values() for key in keys.split())
-    excused = tuple(f"services.*{key}." if key.startswith(".") else f"{key}." for key in listed)
-    documents = list(files)
-    missing = {".".join(path) for path in _paths(schema, schema, ()) if not _has(documents, path)}
-    return sorted(key for key in missing if not f"{key}.".startswith(excused))
+    """A sentence for each key that the files never have, or never lack where they may, and that no table here lists."""
+    excused = tuple(f"{key}." for key in _keys(NOT_GENERATED))
+    documents, gaps = list(files), set()
+    for path, is_required in _paths(schema, schema, ()):
+        key = ".".join(path)
+        if f"{key}.".startswith(excused):
+            continue
+        if True not in _presence(documents, path):
+            gaps.add(f"{key} is never present")
+        elif not is_required and key not in _keys(NEVER_ABSENT) and False not in _presence(documents, path):
+            gaps.add(f"{key} is never absent")
+    return sorted(gaps)
 
 
-def _paths(schema: Document, node: Document, path: tuple[str, ...]) -> Iterator[tuple[str, ...]]:
+def _keys(table: dict[str, str]) -> list[str]:
+    return [f"services.*{key}" if key.startswith(".") else key for keys in table.values() for key in keys.split()]
+
+
+def _paths(schema: Document, node: Document, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], bool]]:
+    """The path of each key, and whether its parent requires the key."""
     if "$ref" in node:
         _, section, name = node["$ref"].split("/")
         yield from _paths(schema, schema[section][name], path)
@@ -62,13 +80,16 @@ def _paths(schema: Document, node: Document, path: tuple[str, ...]) -> Iterator[
     for inner in node.get("patternProperties", {}).values():
         yield from _paths(schema, inner, (*path, "*"))
     for key, inner in node.get("properties", {}).items():
-        yield (*path, key)
+        yield (*path, key), key in node.get("required", ())
         yield from _paths(schema, inner, (*path, key))
 
 
-def _has(value: Any, path: tuple[str, ...]) -> bool:
-    if not path:
-        return True
+def _presence(value: Any, path: tuple[str, ...]) -> Iterator[bool]:
+    """For each occurrence of a key's parent, whether it has the key. A parent in the short syntax has no keys."""
     if isinstance(value, list):
-        return any(_has(item, path) for item in value)
-    return isinstance(value, dict) and any(_has(value[key], path[1:]) for key in value if path[0] in (key, "*"))
+        for item in value:
+            yield from _presence(item, path)
+    elif len(path) == 1:
+        yield isinstance(value, dict) and path[0] in value
+    elif isinstance(value, dict):
+        yield from _presence([item for key, item in value.items() if path[0] in (key, "*")], path[1:])

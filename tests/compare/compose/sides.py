@@ -9,17 +9,27 @@ import contextlib
 import json
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import threading
+from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Set
 from dataclasses import dataclass
+from multiprocessing.pool import Pool
 from pathlib import Path
 from typing import Any
 
 import docker
+import msgspec
+import urllib3
 
+from kybern.admin.compose.applying.objects import RESOURCES, WORKLOADS
+from kybern.admin.compose.applying.rollout import has_failed, pending
+from kybern.api.types import Pod
+from kybern.client.objects import path
+from kybern.document import Document
 from lab.cluster import daemons, lifecycle
 from lab.cluster.state import DOCKER, Lab
 from lab.environment import environment
@@ -28,11 +38,23 @@ from lab.host.commands import run
 from lab.kubectl import ensure_kubectl
 from lab.progress import Progress
 from node.runtime.docker.config import CONTAINER, POD_NAMESPACE
+from tests.compare.compose import forked
 from tests.lab.labs import PATIENT
 
 _KYBERN_HOST = "n1"
 _COMPOSE_HOST = "n2"
 _COMMAND_TIMEOUT = 600
+_KYBERN_COMMANDS = {
+    "up": ("apply", "--compose", "."),
+    "down": ("delete", "--compose", "."),
+    "remove": ("delete", "--compose", ".", "--volumes"),
+}
+_COMPOSE_COMMANDS = {
+    # An apply builds each time.
+    "up": ("up", "--detach", "--build"),
+    "down": ("down",),
+    "remove": ("down", "--volumes", "--timeout", "0"),
+}
 
 
 @dataclass
@@ -43,15 +65,16 @@ class Run:
     started: float
     ended: float | None = None
     exit_code: int | None = None
+    # Its first process, once somebody has asked for that.
+    pid: int = 0
 
 
-class Side:
+class Side(ABC):
     """One of the two. `labels` are those that name a container's project and service."""
 
-    def __init__(self, lab: Lab, host: str, commands: Mapping[str, Sequence[str]], labels: tuple[str, str]) -> None:
+    def __init__(self, lab: Lab, host: str, labels: tuple[str, str]) -> None:
         self.lab = lab
         self.host = host
-        self._commands = commands
         self._labels = labels
         endpoint = f"unix://{daemons.socket_path(lab, host, DOCKER)}"
         self._variables = {
@@ -65,23 +88,20 @@ class Side:
             build = ["docker", "build", "--network=none", f"--target={target}", f"--tag=compare/{target}:1", "."]
             subprocess.run(build, cwd=Path(__file__).parent, env=self._variables, check=True, capture_output=True)
         self.engine: Any = docker.APIClient(endpoint, version="auto", timeout=_COMMAND_TIMEOUT)
+        # Otherwise each request searches the environment for a proxy.
+        self.engine.trust_env = False
         # By project and service.
         self.runs: dict[tuple[str, ...], list[Run]] = defaultdict(list)
         self._events = self.engine.events(decode=True, filters={"type": "container", "event": ["start", "die"]})
         threading.Thread(target=self._follow, daemon=True).start()
 
-    def command(self, name: str, folder: Path) -> subprocess.CompletedProcess[str]:
-        """Run `up`, `down` or `remove` in a project's folder."""
-        return subprocess.run(
-            self._commands[name],
-            cwd=folder,
-            env=self._variables,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=_COMMAND_TIMEOUT,
-            check=False,
-        )
+    @abstractmethod
+    def command(self, name: str, folder: Path) -> tuple[int, str]:
+        """Run `up`, `down` or `remove` in a project's folder. Returns the exit code and the output."""
+
+    @abstractmethod
+    def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:
+        """Whether the side knows that these containers run, and will start and stop none but of `ignored` services."""
 
     def close(self) -> None:
         self._events.close()
@@ -99,29 +119,79 @@ class Side:
                     each.exit_code, each.ended = int(attributes["exitCode"]), now
 
 
+class ComposeSide(Side):
+    """Docker Compose, which is the reference."""
+
+    def __init__(self, lab: Lab, program: Path) -> None:
+        super().__init__(lab, _COMPOSE_HOST, ("com.docker.compose.project", "com.docker.compose.service"))
+        self._program = program
+
+    def command(self, name: str, folder: Path) -> tuple[int, str]:
+        done = subprocess.run(
+            [self._program, *_COMPOSE_COMMANDS[name]],
+            cwd=folder,
+            env=self._variables,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_COMMAND_TIMEOUT,
+            check=False,
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:
+        # The list includes the containers that wait for their restart.
+        listed = self.engine.containers(filters={"label": f"{self._labels[0]}={project}"})
+        return running == {each["Id"] for each in listed if each["Labels"][self._labels[1]] not in ignored}
+
+
+class KybernSide(Side):
+    """Kybern. Its commands return before the containers have followed, so its API says when a step is over."""
+
+    def __init__(self, lab: Lab, commands: Pool) -> None:
+        super().__init__(lab, _KYBERN_HOST, (POD_NAMESPACE, CONTAINER))
+        self._commands = commands
+        files = lab.admin_files()
+        context = ssl.create_default_context(cafile=files["ca"])
+        context.load_cert_chain(files["cert"], files["key"])
+        self._api = urllib3.HTTPSConnectionPool(
+            str(lab.subnet.host("m1")), 6443, ssl_context=context, timeout=_COMMAND_TIMEOUT, maxsize=4, block=True
+        )
+
+    def command(self, name: str, folder: Path) -> tuple[int, str]:
+        arguments = (_KYBERN_COMMANDS[name], folder, self._variables)
+        return self._commands.apply_async(forked.kybern, arguments).get(_COMMAND_TIMEOUT)
+
+    def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:
+        pods = (msgspec.convert(document, Pod) for document in self._list("Pod", project))
+        live = [pod for pod in pods if not pod.finished and pod.spec.containers[0].name not in ignored]
+        reported = {status.container_id.rpartition("/")[2] for pod in live for status in pod.status.container_statuses}
+        if reported != running or any(pod.metadata.deletion_timestamp or not pod.ready for pod in live):
+            return False
+        workloads = (workload for kind in WORKLOADS for workload in self._list(kind, project))
+        return all(each["metadata"]["name"] in ignored or has_failed(each) or not pending(each) for each in workloads)
+
+    def close(self) -> None:
+        self._api.close()
+        super().close()
+
+    def _list(self, kind: str, project: str) -> list[Document]:
+        answer = self._api.request("GET", path(RESOURCES[kind], project))
+        return [{**item, "kind": kind} for item in json.loads(answer.data)["items"]]
+
+
 @contextlib.contextmanager
-def two_sides(compose: Path) -> Iterator[tuple[Side, Side]]:
-    """Kybern and Compose. The lab is taken down afterwards."""
+def two_sides(compose: Path, width: int) -> Iterator[tuple[Side, Side]]:
+    """Kybern and Compose, for `width` projects at once. The lab is taken down afterwards."""
     lab_names, progress = names.check(f"cmp{os.getpid()}"), Progress()
-    kybern = str(Path(sys.executable).with_name("kybern"))
-    ours = {
-        "up": [kybern, "apply", "--compose", ".", "--timeout", "120"],
-        "down": [kybern, "delete", "--compose", "."],
-        "remove": [kybern, "delete", "--compose", ".", "--volumes"],
-    }
-    theirs = {
-        "up": [str(compose), "up", "--detach"],
-        "down": [str(compose), "down"],
-        "remove": [str(compose), "down", "--volumes", "--timeout", "0"],
-    }
     with contextlib.ExitStack() as stack:
         stack.callback(lifecycle.down, lab_names, progress)
         settings = [word.removeprefix("--set=") for word in PATIENT if word != "--set"]
         lab = lifecycle.up(lab_names, 1, 2, progress, runtime=DOCKER, settings=settings)
         _make_docker_host(lab, _COMPOSE_HOST)
-        first = Side(lab, _KYBERN_HOST, ours, (POD_NAMESPACE, CONTAINER))
+        first = KybernSide(lab, stack.enter_context(forked.pool(width)))
         stack.callback(first.close)
-        second = Side(lab, _COMPOSE_HOST, theirs, ("com.docker.compose.project", "com.docker.compose.service"))
+        second = ComposeSide(lab, compose)
         stack.callback(second.close)
         yield first, second
 

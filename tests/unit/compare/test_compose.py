@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from kybern.admin.compose.converting import convert
 from kybern.admin.compose.project import LoadOptions, load
 from tests.compare.compose import known, schema
-from tests.compare.compose.generator import generate
+from tests.compare.compose.generator import Generated, generate
+from tests.compare.compose.verdict import Verdict
 
 
 def test_the_manual_lists_the_known_differences() -> None:
@@ -25,4 +28,26 @@ def test_generated_projects_convert_and_their_edit_changes_one_service(tmp_path:
 def test_a_new_key_of_the_schema_is_reported() -> None:
     service = {"properties": {key: {"type": "string"} for key in ("image", "isolation", "novelty")}}
     specification = {"properties": {"services": {"patternProperties": {".+": service}}}}
-    assert schema.uncovered(specification, [generate(0).document]) == ["services.*.novelty"]
+    assert schema.uncovered(specification, [{"services": {"web": {"image": "a"}}}]) == [
+        "services.*.image is never absent",
+        "services.*.novelty is never present",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_explained"),
+    [
+        ("edit.alpha.starts: 0 != 1", True),
+        ('return.alpha.sees.data.runs: "1 1" != "1"', True),
+        ("return.alpha.starts: 0 != 1", False),
+        ('edit.alpha.sees.user: "0 0" != "7 7"', False),
+        ('edit.alpha.reaches.beta: "" != "yes"', False),
+        ("again.beta.starts: 0 != 1", True),
+        ("edit.beta.starts: 0 != 1", False),
+    ],
+)
+def test_a_known_difference_explains_only_what_follows_from_it(line: str, is_explained: bool) -> None:
+    services = {"alpha": {}, "beta": {"restart": "no", "environment": {"EXIT": "0"}}}
+    project = Generated({"services": services}, {}, crashing="alpha", changing="beta")
+    verdict = Verdict().after(["crash.alpha.starts: 1 != 0"], project).after([line], project)
+    assert list(verdict.unexplained.values()) == ([] if is_explained else [line])

@@ -1,0 +1,50 @@
+"""Runs the `kybern` command in forks of a process that has imported it. The imports cost more than an apply."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from multiprocessing.pool import Pool
+from pathlib import Path
+
+from kybern.cli.main import main
+
+_PRELOADED = (
+    __name__,
+    "kybern.admin.compose.apply",
+    "kybern.admin.compose.exporting",
+    "kybern.api.defaults",
+    "kybern.api.validation",
+    "kybern.cli.commands.compose",
+    "kybern.cli.tree",
+    "kybern.cli.util.compose_project",
+    "kybern.cli.util.exit_codes",
+    "multiprocessing.pool",
+    "pydantic.fields",
+    "pydantic.plugin._loader",
+    "pydantic.type_adapter",
+)
+
+
+def pool(width: int) -> Pool:
+    """Processes for `kybern`. Each runs one command, so that no command sees the state of another."""
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload(list(_PRELOADED))
+    return context.Pool(width, maxtasksperchild=1)
+
+
+def kybern(arguments: Sequence[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, str]:
+    """Turn this process into the command. Returns the exit code and the output."""
+    os.chdir(folder)
+    os.environ.update(variables)
+    sys.argv = ["kybern", *arguments]
+    with tempfile.TemporaryFile("w+") as output:
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(output.fileno(), stream.fileno())
+        code = main()
+        sys.stdout.flush()
+        output.seek(0)
+        return code, output.read()

@@ -66,6 +66,8 @@ def finding_of(status: Status, due: datetime | None, now: datetime) -> Finding |
     good = f"The last good one is {age} old" if age else "None has succeeded"
     if status.error:
         cause = f"The backup of the cluster's state has failed: {status.error}. {good}."
+    elif status.starts > volume_backups.MAX_STARTS:
+        cause = f"The backup of the cluster's state keeps being interrupted and starting over. {good}."
     elif due is not None and now > due + _OVERDUE:
         cause = f"The backup of the cluster's state is overdue. {good}."
     elif status.warnings:
@@ -91,10 +93,7 @@ class ClusterBackups:
         data = record.data if record is not None else {}
         status, request = recovery.status_of(data), data.get(recovery.REQUEST, "")
         due = await self._due(status, now)
-        if (finding := finding_of(status, due, now)) is not None and due is not None and not self._is_explained():
-            problems().report(finding)
-        else:
-            problems().resolve(FAILED, CLUSTER)
+        self._report(status, due, request)
         if status.master and status.master in await parts.other_masters():
             return _POLL_INTERVAL
         if request in ("", status.request):
@@ -104,8 +103,17 @@ class ClusterBackups:
                 return _POLL_INTERVAL
         if await parts.other_masters() and not await saving.is_fit(parts):
             await asyncio.sleep(_HEAD_START)
-        await self._back_up(record, replace(status, master=parts.config.name, attempted=parts.clock.now()), request)
+        begun = replace(status, master=parts.config.name, attempted=parts.clock.now(), starts=status.starts + 1)
+        self._report(begun, due, request)
+        await self._back_up(record, begun, request)
         return 0.0
+
+    def _report(self, status: Status, due: datetime | None, request: str) -> None:
+        is_wanted = due is not None or request not in ("", status.request)
+        if is_wanted and (finding := finding_of(status, due, self._parts.clock.now())) and not self._is_explained():
+            problems().report(finding)
+        else:
+            problems().resolve(FAILED, CLUSTER)
 
     def _is_explained(self) -> bool:
         """Whether a finding about the destination or the password names the cause already."""
@@ -144,7 +152,7 @@ class ClusterBackups:
                 raise BackupError("the pushed images are not restored yet")  # noqa: TRY301
             backup, warnings = await saving.back_up(parts, progress)
         except BackupError as error:
-            ended = replace(status, request=request, master="", step="", error=str(error))
+            ended = replace(status, request=request, master="", step="", error=str(error), starts=0)
         else:
             ended = Status(request, "", "", status.attempted, "", status.attempted, backup.id, destination, warnings)
         await parts.write(BACKUPS, {recovery.STATUS: encode(ended)})

@@ -122,7 +122,8 @@ def failed_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
 
 def late_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
     """That the claim's backup is overdue, for users who may read the state of backups."""
-    if not any(key in claim.metadata.annotations for key in (volume_backups.LAST_BACKUP, volume_backups.SCHEDULE)):
+    keys = (volume_backups.LAST_BACKUP, volume_backups.SCHEDULE, volume_backups.UNFINISHED)
+    if not any(key in claim.metadata.annotations for key in keys):
         return None
     state = world.peek(CONFIG_MAPS, ConfigMap, backup_state.NAME, "kube-system")
     status = backup_state.status_of(state.data) if state is not None else None
@@ -189,7 +190,24 @@ def _failed(claim: AnyObject, now: datetime) -> Finding | None:
     return Finding(reasons.BACKUP_FAILED, cause, step, ref(claim, "PersistentVolumeClaim"))
 
 
+def _interrupted(claim: AnyObject, status: Status, now: datetime) -> Finding | None:
+    """That a backup which is still asked for or due keeps starting over."""
+    request = volume_transfers.request_of(claim.metadata.annotations)
+    unfinished = volume_backups.unfinished_backup(claim.metadata.annotations, request.id if request else "")
+    if unfinished is None or unfinished.starts <= volume_backups.MAX_STARTS:
+        return None
+    due = now if request else schedule.next_backup(claim, status.schedule, status.destination, now)
+    if due is None or due > now:
+        return None
+    good = _last_good(volume_backups.last_backup(claim.metadata.annotations), now)
+    cause = f"Its backup began {ago(unfinished.since, now)} ago, and keeps being interrupted and starting over. {good}."
+    step = Next("Look for masters that restart, or that lack CPU or memory", "journalctl -u kybern-master")
+    return Finding(reasons.BACKUP_OVERDUE, cause, step, ref(claim, "PersistentVolumeClaim"), severity=Severity.WARNING)
+
+
 def _overdue(claim: AnyObject, status: Status, now: datetime) -> Finding | None:
+    if interrupted := _interrupted(claim, status, now):
+        return interrupted
     if (due := schedule.overdue_since(claim, status.schedule, status.destination, status.since, now)) is None:
         return None
     good = _last_good(volume_backups.last_backup(claim.metadata.annotations), now)

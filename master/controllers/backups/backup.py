@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
+from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups
-from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, LastBackup, Unfinished
 from kybern.api.helpers.backups.volume_transfers import Directory, kept_annotations
 from kybern.api.helpers.replication import Replication, of_volume
 from kybern.api.helpers.volume_binding import class_of
@@ -32,6 +34,7 @@ from kybern.backups.repository import Repository
 from kybern.backups.steps import Step
 from kybern.client.controller import Controller
 from kybern.client.events import WARNING
+from kybern.client.fenced import LeadershipLostError
 from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import is_directory
 from kybern.key import Key
@@ -43,6 +46,8 @@ from master.controllers.backups.repository import Destinations, OwnDestination
 from master.controllers.backups.state import ClusterCaches
 from master.controllers.backups.turns import NodeTurns
 from master.controllers.util.volumes import Item
+
+log = logging.getLogger(__name__)
 
 _MAX_WITNESSES = 5
 # An NFS client may deny for a minute that a file exists which another has just created.
@@ -160,6 +165,18 @@ class Backups:
         self.controller.events.record(claim, "BackupSucceeded", f"Backup {outcome.id[:8]} is in {outcome.destination}")
         return outcome
 
+    async def record_start(self, claim: Item, request: str = "") -> None:
+        """Count a start of the backup for a request's id, or for the schedule. An interrupted one records nothing."""
+        earlier = volume_backups.unfinished_backup(claim.metadata.annotations, request)
+        since, starts = (earlier.since, earlier.starts) if earlier else (self.controller.clock.now(), 0)
+        try:
+            await self._annotate(claim, {UNFINISHED: volume_backups.encode(Unfinished(since, starts + 1, request))})
+        except LeadershipLostError:
+            raise
+        except StatusError as error:
+            # A full store or a failing webhook must not keep the data from being saved.
+            log.info("%s: the start of its backup cannot be recorded: %s", claim.key, error)
+
     async def record_failure(self, claim: Item, error: BackupError) -> None:
         """Note a failed attempt, and keep what is known of the last success."""
         now = self.controller.clock.now()
@@ -168,7 +185,10 @@ class Backups:
         self.controller.events.record(claim, "BackupFailed", str(error), type=WARNING)
 
     async def _record(self, claim: Item, outcome: LastBackup) -> None:
-        meta = {"uid": claim.uid, "annotations": {volume_backups.LAST_BACKUP: volume_backups.encode(outcome)}}
+        await self._annotate(claim, {LAST_BACKUP: volume_backups.encode(outcome), UNFINISHED: None})
+
+    async def _annotate(self, claim: Item, values: Mapping[str, str | None]) -> None:
+        meta = {"uid": claim.uid, "annotations": values}
         await self.controller.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, claim.namespace)
 
     async def forget(self, namespace: str, before: Sequence[Backup], removed: Collection[str]) -> None:

@@ -186,6 +186,7 @@ class Requests:
             if claim.deleting and request.action != "backup":
                 raise BackupError(f"claim {claim.name} is being deleted")
         if request.action == "backup":
+            await self._backups.record_start(first, request.id)
             last = await self._backups.run(first, init=request.init)
             return [Outcome(f"backup {last.id[:8]} is in {last.destination}", last.warnings)]
         t = self._transfers

@@ -105,5 +105,6 @@ class NamespaceWorker:
         if problem := schedule_problem(claim.metadata.annotations.get(SCHEDULE, NEVER)):
             await self._backups.record_failure(claim, BackupError(f"the annotation {SCHEDULE}: {problem}"))
             return
+        await self._backups.record_start(claim)
         with contextlib.suppress(BackupError):
             await self._backups.run(claim)

@@ -48,6 +48,8 @@ class Status(Record, frozen=True):
     id: str = ""
     destination: str = ""
     warnings: tuple[str, ...] = ()
+    # How often a backup has begun since the last outcome.
+    starts: int = 0
 
 
 class Recovery(Record, frozen=True):

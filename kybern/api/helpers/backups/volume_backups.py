@@ -26,6 +26,10 @@ KEEP_PASSWORD = (
 # On claims.
 LAST_BACKUP = "backup.kybern.io/last-backup"
 SCHEDULE = "backup.kybern.io/schedule"
+UNFINISHED = "backup.kybern.io/unfinished"
+
+# A backup that has begun more often without an outcome is a finding. One change of the leader is none.
+MAX_STARTS = 2
 
 _MAX_CANDIDATES = 5
 
@@ -45,6 +49,15 @@ class LastBackup(Record, frozen=True):
     destination: str = ""
     # Why that backup may be less safe than it seems.
     warnings: tuple[str, ...] = ()
+
+
+class Unfinished(Record, frozen=True):
+    """A backup that has begun and has no outcome yet. It starts over when its master stops leading."""
+
+    since: Annotated[datetime, msgspec.Meta(tz=True)]
+    starts: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+    # The id of its request; empty for a scheduled backup.
+    request: str = ""
 
 
 class Backup(Record, frozen=True):
@@ -105,6 +118,14 @@ def decode(text: str | None, kind: type[T]) -> T | None:
 def last_backup(annotations: Mapping[str, str]) -> LastBackup | None:
     """The time and outcome of a claim's last backup; None if none was tried."""
     return decode(annotations.get(LAST_BACKUP), LastBackup)
+
+
+def unfinished_backup(annotations: Mapping[str, str], request: str) -> Unfinished | None:
+    """The claim's unfinished backup for the request with this id, unless a later backup has had an outcome."""
+    unfinished, last = decode(annotations.get(UNFINISHED), Unfinished), last_backup(annotations)
+    if unfinished is None or unfinished.request != request or (last is not None and last.attempted > unfinished.since):
+        return None
+    return unfinished
 
 
 def is_going(claim: Object) -> bool:

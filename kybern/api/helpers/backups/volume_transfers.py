@@ -13,7 +13,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from kybern import reasons
-from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, Backup, Record, decode, encode
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, Record, decode, encode
 
 # PUT with `namespace`, `claim`, `request`, `offset` and `last` takes a piece of the archive of an import.
 IMPORT_PATH = "/kybern/v1/volumeimports"
@@ -44,8 +44,8 @@ LEFTOVER_EVENT = reasons.VOLUME_LEFTOVER
 _Name = Annotated[str, msgspec.Meta(max_length=253)]
 # These belong to one claim and its volume, not to a claim that is made in its image.
 _NOT_KEPT = (
-    REQUEST, RESULT, PROVISIONAL, LAST_BACKUP, "kybern.io/volume-hold", "pv.kubernetes.io/", "volume.kubernetes.io/",
-    "volume.beta.kubernetes.io/storage-provisioner",
+    REQUEST, RESULT, PROVISIONAL, LAST_BACKUP, UNFINISHED, "kybern.io/volume-hold", "pv.kubernetes.io/",
+    "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner",
 )  # fmt: skip
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 

@@ -12,6 +12,7 @@ from kybern.api import resources
 from kybern.api.helpers.backups import backup_state, volume_backups
 from kybern.api.helpers.backups.backup_state import Request, Result
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
+from kybern.api.helpers.backups.volume_transfers import REQUEST
 from kybern.backups import keys, marks
 from kybern.backups.keys import SYSTEM, Password
 from kybern.backups.repository import LOCK_TIMEOUT
@@ -284,6 +285,29 @@ async def test_a_backup_that_does_not_come_is_overdue(rig):
     configure(rig, schedule="@every 1h")
     await asyncio.sleep(5)
     assert (reasons(rig, timedelta(hours=1.5)), reasons(rig, timedelta(hours=2.5))) == ([], ["BackupOverdue"])
+
+
+@pytest.mark.parametrize("scheduled", [False, True])
+@pytest.mark.parametrize("withdrawn", [False, True])
+@with_database
+async def test_a_backup_that_keeps_starting_over_is_overdue_until_it_ends(rig, scheduled, withdrawn):
+    rig.slow = {Step.BACK_UP: 40}
+    if scheduled:
+        configure(rig, schedule="@every 2m")
+    else:
+        await rig.submit("backup")
+    for starts in (1, 2, 3):
+        while len(rig.steps(Step.BACK_UP)) < starts:  # noqa: ASYNC110 - on virtual time
+            await asyncio.sleep(1)
+        assert reasons(rig) == (["BackupOverdue"] if starts == 3 else [])
+        await rig.new_leader()
+    if withdrawn:
+        await rig.annotate(REQUEST, None)
+        await rig.annotate(volume_backups.SCHEDULE, "never")
+    else:
+        await asyncio.sleep(60)
+        assert rig.last_backup().succeeded
+    assert reasons(rig) == []
 
 
 def test_hung_backups_delay_those_behind_them_but_never_close_the_node():

@@ -139,7 +139,8 @@ class Daemon:
         The loop itself feeds it: a loop that hangs for the unit's WatchdogSec is a daemon that must be restarted.
         Shorter stalls are logged.
         """
-        interval = int(os.environ.get("WATCHDOG_USEC", "0")) / 1e6 / 2 or None
+        # At the usual half of WatchdogSec, a stall of the other half could already end the daemon.
+        interval = int(os.environ.get("WATCHDOG_USEC", "0")) / 1e6 / 6 or None
         with stalls.monitored():
             while not self.stopping.is_set():
                 with contextlib.suppress(TimeoutError):

@@ -19,6 +19,9 @@ _NODES_PER_SECOND, _PODS_PER_SECOND, _FREE_SECONDS, _MAX_EXTENSION = 200, 6000, 
 # Seconds between two readings of a node's usage. A minute without one would be a gap in the history.
 MIN_USAGE_INTERVAL, MAX_USAGE_INTERVAL = 15.0, 55.0
 _READINGS_PER_SECOND, _HANDSHAKES_PER_SECOND = 40, 50
+# Seconds that a cluster's only master adds to its Lease, and the least grace period of the node on its machine. No
+# other master could take over, so short limits would only make a starved machine abandon its work again and again.
+LONE_MASTER_PATIENCE = 60.0
 
 
 @dataclass(frozen=True, slots=True)

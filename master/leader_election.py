@@ -19,6 +19,7 @@ from kybern.key import Key
 from kybern.pki import KeyPair
 from kybern.problems import problems
 from kybern.rpc.agents import AgentDialer
+from kybern.timing import LONE_MASTER_PATIENCE
 from master.controllers.api.namespaces import Sweep
 from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_api
 from master.controllers.main import run_controllers
@@ -69,7 +70,11 @@ class LeaderElectedComponents:
         relay: Relay | None = None,
         machines: MachineAccess | None = None,
         rng: Random | None = None,
+        is_alone: Callable[[], bool] = lambda: False,
     ) -> None:
+        """`is_alone` says whether this is the cluster's only master."""
+        self._identity = identity
+        self._is_alone = is_alone
         self._rng = rng or Random()  # noqa: S311 - jitter
         self._heartbeats, self._relay = heartbeats, relay
         self._settings = settings
@@ -87,9 +92,8 @@ class LeaderElectedComponents:
         self._sweep = sweep
         self._dialer, self._machines = dialer, machines
         elector = controllers if CONTROLLERS in components else scheduler
-        extension = heartbeats.extension if heartbeats is not None else lambda: 0.0
         self._elector = LeaderElector(
-            elector, lease_of(components), identity, clock, duration=cluster.leader_lease, extension=extension,
+            elector, lease_of(components), identity, clock, duration=cluster.leader_lease, extension=self._extension,
             store=store,
         )  # fmt: skip
 
@@ -99,6 +103,15 @@ class LeaderElectedComponents:
             if CONTROLLERS in self._components and LegacyTolerationController.name not in self._disabled:
                 tasks.create_task(self._rewrite_tolerations(), name="legacy-tolerations")
             await self._elector.run(self._lead)
+
+    def _extension(self) -> float:
+        if self._is_alone():
+            return LONE_MASTER_PATIENCE
+        return self._heartbeats.extension() if self._heartbeats is not None else 0.0
+
+    def _min_grace(self, node: str) -> float:
+        """A node with this master's name is on this machine, which is evidently running."""
+        return LONE_MASTER_PATIENCE if node == self._identity and self._is_alone() else 0.0
 
     async def _rewrite_tolerations(self) -> None:
         context = ControllerContext(self._controllers, Informers(self._controllers), self._cluster, self._clock)
@@ -145,5 +158,5 @@ class LeaderElectedComponents:
             sweep=self._sweep,
             dialer=self._dialer,
             machines=self._machines,
-            monitor=NodeMonitor(context, self._heartbeats, self._relay, lambda: leadership.remaining),
+            monitor=NodeMonitor(context, self._heartbeats, self._relay, lambda: leadership.remaining, self._min_grace),
         )

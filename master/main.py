@@ -203,6 +203,8 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
             rest.extensions,
             server.handlers.heartbeats,
             GrpcMachines(partial(ask_masters, api.peers, config.grpc_address, SystemClock()), api.dialer),
+            # A master that is down still has its member, and several masters may share a store of one member.
+            lambda: store.has_one_member and bootstrap.masters.keys() <= {config.name},
         )
 
         async def elect() -> None:
@@ -254,6 +256,7 @@ def _run_leader_elected(
     extensions: AvailabilityController | None = None,
     heartbeats: Heartbeats | None = None,
     machines: MachineAccess | None = None,
+    is_alone: Callable[[], bool] = lambda: False,
 ) -> Coroutine[Any, Any, None]:
     if APISERVER in config.components:
         relay = Relay(config.client_tls, [config.grpc_address], own_host=split(config.rest_address)[0])
@@ -280,6 +283,7 @@ def _run_leader_elected(
             heartbeats=heartbeats,
             relay=relay,
             machines=machines,
+            is_alone=is_alone,
         ).run()
 
     return restart_on_change(settings, READ_AT_START, run)

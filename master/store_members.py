@@ -12,6 +12,7 @@ from kybern.client.store import StoreRefusedError, StoreUnavailableError
 log = logging.getLogger(__name__)
 
 _INTERVAL = 60.0
+_RETRY_INTERVAL = 5.0
 
 
 async def follow_members(store: EtcdClient, on_members: Callable[[Mapping[str, str]], Awaitable[None]]) -> None:
@@ -25,4 +26,6 @@ async def follow_members(store: EtcdClient, on_members: Callable[[Mapping[str, s
             await on_members(await store.learn_members())
         except (StoreUnavailableError, StoreRefusedError) as error:
             log.debug("cannot list the members of the store: %s", error)
-        await asyncio.sleep(_INTERVAL)
+            await asyncio.sleep(_RETRY_INTERVAL)
+        else:
+            await asyncio.sleep(_INTERVAL)

@@ -242,7 +242,7 @@ class Cluster(_Config):
     # stateless replicas get a replacement at once (after 60 s if the node itself reports NotReady).
     default_toleration_seconds: Annotated[int, msgspec.Meta(ge=0, le=_MAX_INT64)] | None = None
     # How long a leader's Lease is valid without renewal (scheduler and controllers). Beyond 1,000 nodes or
-    # 30,000 pods the leader adds up to 20 s.
+    # 30,000 pods the leader adds up to 20 s. A cluster's only master adds 60 s.
     leader_lease: Annotated[float, msgspec.Meta(ge=0.5, le=86_400)] = 5.0
     # How long events are kept.
     event_ttl: Seconds = 3600.0

@@ -13,6 +13,7 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.rpc import accepting
+from kybern.rpc.connections import PATIENT_OPTIONS
 from kybern.rpc.credentials import KEEPALIVE_OPTIONS, server_credentials
 from kybern.rpc.disconnects import silence_disconnect_errors
 from kybern.rpc.registration import Admit, GenericServices
@@ -61,6 +62,8 @@ class RpcServer:
         merged: dict[str, Any] = dict(
             [
                 *KEEPALIVE_OPTIONS,
+                # A server has nothing to fail over to, and a starved client would lose its calls, such as a backup.
+                *PATIENT_OPTIONS,
                 ("grpc.max_receive_message_length", max_message),
                 # Two servers on one port must be an error, not a lottery.
                 ("grpc.so_reuseport", 0),

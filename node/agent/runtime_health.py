@@ -12,7 +12,14 @@ from kybern.formatting import sentence
 from kybern.problems import FindingSet
 from node.agent.pleg import PLEG
 from node.findings import on_node
-from node.runtime.interface import ContainerRuntimeError, PodIdentity, Runtime, RuntimeVersion, SandboxConfig
+from node.runtime.interface import (
+    ContainerRuntimeError,
+    DeadlineError,
+    PodIdentity,
+    Runtime,
+    RuntimeVersion,
+    SandboxConfig,
+)
 
 _INTERVAL, _RETRY_INTERVAL, _TIMEOUT = 5.0, 1.0, 10.0
 # Seconds without a successful read of the containers until that is a finding, and until the node is not ready. The
@@ -21,6 +28,8 @@ _READ_WARNING, MAX_READ_DELAY = 45.0, 180.0
 # Seconds between two trials while they work, and while they fail.
 _TRIAL_INTERVAL, _TRIAL_RETRY_INTERVAL = 60.0, 10.0
 _TRIALS_UNTIL_NOT_READY = 2
+# A starved runtime misses some deadlines. A runtime that refuses the connection makes the node not ready at once.
+_TIMEOUTS_UNTIL_NOT_READY = 4
 # A restart of the runtime is no finding.
 _REPORT_AFTER = 20.0
 # The sandbox that the agent starts for a trial. No pod has this uid.
@@ -39,6 +48,8 @@ class RuntimeHealth:
         # Why the node cannot run pods; empty when it can.
         self.problem = self._no_answer = "it has not answered yet"
         self._no_sandbox = ""
+        # How many questions in a row the runtime has not answered in time.
+        self._timeouts = 0
         self._findings = FindingSet(_REPORT_AFTER)
         # Set once the runtime has answered for the first time.
         self.ready = asyncio.Event()
@@ -66,10 +77,13 @@ class RuntimeHealth:
                 await self._runtime.prepare()
                 # What it can do is known only now.
                 version = await self._runtime.version()
+        except (DeadlineError, TimeoutError) as failure:
+            self._timeouts += 1
+            return str(failure) or f"it does not answer within {_TIMEOUT:.0f} s"
         except ContainerRuntimeError as failure:
+            self._timeouts = 0
             return str(failure)
-        except TimeoutError:
-            return f"it does not answer within {_TIMEOUT:.0f} s"
+        self._timeouts = 0
         self.on_version(version)
         self.ready.set()
         return ""
@@ -113,6 +127,7 @@ class RuntimeHealth:
             findings.append(Finding(reasons.SANDBOXES_FAIL, cause, _SEE_RUNTIME))
         self._findings.replace(findings)
         problem = self._no_answer or (unread if delay > MAX_READ_DELAY else self._no_sandbox)
-        if problem != self.problem:
+        may_be_slow = 0 < self._timeouts < _TIMEOUTS_UNTIL_NOT_READY
+        if problem != self.problem and not may_be_slow:
             self.problem = problem
             self.on_change()

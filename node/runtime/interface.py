@@ -38,6 +38,10 @@ class ContainerRuntimeError(Exception):
         self.unavailable = unavailable
 
 
+class DeadlineError(ContainerRuntimeError):
+    """The call's time is over, or that of something that the runtime waited for."""
+
+
 class ContainerState(StrEnum):
     """The CRI's states of a container."""
 

@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from kybern.backoff import Backoff
 from kybern.client.etcd._keep_alive import KeepAliveStreams
-from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoints
+from kybern.client.etcd.endpoints import PROBE_TIMEOUT, Endpoint, EndpointFailedError, Endpoints
 from kybern.client.etcd.errors import (
     COMPACTED_TEXT,
     LEASE_EXISTS_TEXT,
@@ -68,6 +68,8 @@ class EtcdClient(StoreClient):
         self, endpoints: Sequence[str], tls: Tls, *, timeout: float = 10.0, watch_patience: float = 30.0
     ) -> None:
         self._endpoints = Endpoints(endpoints, tls)
+        # Whether `learn_members` has last found a single voting member.
+        self.has_one_member = False
         self._timeout = timeout
         self._watch_timeout = watch_patience
         self._pipe = PipeClient(self._endpoints)
@@ -180,6 +182,9 @@ class EtcdClient(StoreClient):
         voting = [member for member in answer.members if not member.isLearner]
         urls = [url for member in voting for url in member.clientURLs if url.startswith("https://")]
         self._endpoints.learn([url.removeprefix("https://") for url in urls])
+        self.has_one_member = len(voting) == 1
+        # With no member to fail over to, a new connection would only add to the load of a slow machine.
+        self._endpoints.set_probe_timeout(self._timeout if self.has_one_member else PROBE_TIMEOUT)
         return {m.name: m.clientURLs[0].removeprefix("https://") for m in answer.members if m.name and m.clientURLs}
 
     async def snapshot(self) -> AsyncGenerator[bytes, None]:

@@ -18,6 +18,7 @@ import grpc.aio
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pb.etcd import kv_pb2
+from kybern.rpc.connections import PATIENT_OPTIONS
 from kybern.rpc.credentials import channel_credentials, open_channel
 from kybern.tasks import spawn, spawn_supervised
 from kybern.tls import Stamp, stamp
@@ -36,6 +37,8 @@ _CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     ("grpc.max_receive_message_length", -1),
     # etcd ends connections that ping more often than every five seconds.
     ("grpc.keepalive_time_ms", 6_000),
+    # The probes notice a member that hangs.
+    *PATIENT_OPTIONS,
 ]
 # An empty serializable read: only checks that the member is alive.
 _PROBE = kv_pb2.RangeRequest(key=b"\0", count_only=True, serializable=True)
@@ -54,6 +57,7 @@ class Endpoint:
 
     def __init__(self, address: str, tls: Tls) -> None:
         self.address = address
+        self.probe_timeout = PROBE_TIMEOUT
         self._tls = tls
         # State of the certificate files at connection time.
         self._stamp: Stamp = ()
@@ -167,7 +171,7 @@ class Endpoint:
             while (left := self._alive_until - asyncio.get_running_loop().time()) > 0:  # noqa: ASYNC110 - a deadline
                 await asyncio.sleep(left)
             try:
-                await ask(_PROBE, timeout=PROBE_TIMEOUT)
+                await ask(_PROBE, timeout=self.probe_timeout)
             except grpc.aio.AioRpcError as error:
                 # Any response, even an error, shows that the member is alive.
                 if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
@@ -214,6 +218,11 @@ class Endpoints:
         if new:
             log.info("members of the store that the configuration does not name: %s", ", ".join(new))
             self._all += [Endpoint(address, self._tls) for address in new]
+
+    def set_probe_timeout(self, seconds: float) -> None:
+        """Set how long a member may be silent before its connection is given up."""
+        for endpoint in self._all:
+            endpoint.probe_timeout = seconds
 
     async def close(self) -> None:
         """Close all connections."""

@@ -34,7 +34,7 @@ from kybern.document import Document
 from kybern.findings import Finding
 from kybern.problems import problems
 from master.apiserver.bootstrap import default_classes, flowcontrol_defaults
-from master.apiserver.bootstrap.master_leases import Address, is_reachable, list_masters
+from master.apiserver.bootstrap.master_leases import Address, endpoint_addresses, is_reachable, list_masters
 from master.auth import users
 from master.auth.default_roles import default_objects, reconcile_role
 
@@ -68,8 +68,8 @@ class BootstrapController:
         self._store = store
         self._cluster = cluster
         self._published: Sequence[Address] = ()
-        # The live masters, and the store's revision before they were listed.
-        self._masters: Sequence[Address] = ()
+        # The live masters' addresses by name, and the store's revision before they were listed.
+        self.masters: Mapping[str, str] = {}
         self._revision = 0
         self._rounds = 0
         # Set once the roles for the cluster's own components exist.
@@ -161,8 +161,8 @@ class BootstrapController:
         """
         # Asking for the revision costs a fraction of a list, and an idle cluster's stays the same.
         if (revision := await self._store.revision()) != self._revision:
-            self._masters, self._revision = await list_masters(self._store), revision
-        masters = self._masters
+            self.masters, self._revision = await list_masters(self._store), revision
+        masters = endpoint_addresses(self.masters.values())
         self._rounds += 1
         if not masters or (masters == self._published and self._rounds % _RECHECK_ROUNDS):
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kybern.client.store import Put, StoreClient, StoreRefusedError, StoreUnavailableError, prefix_end
@@ -73,16 +73,24 @@ def is_reachable(host: str) -> bool:
     return not (address.is_loopback or address.is_unspecified or address.is_link_local)
 
 
-async def list_masters(store: StoreClient) -> Sequence[Address]:
-    """Where the living masters serve, in order; addresses that endpoints cannot have are left out.
+async def list_masters(store: StoreClient) -> dict[str, str]:
+    """The living masters' names, each with the `host:port` of its REST API.
 
     Raises:
         StoreUnavailable: when the store does not answer.
     """
     page = await store.range(keys.MASTERS, prefix_end(keys.MASTERS))
+    return {
+        pair.key.removeprefix(keys.MASTERS).decode(errors="replace"): pair.value.decode(errors="replace")
+        for pair in page.items
+    }
+
+
+def endpoint_addresses(registered: Iterable[str]) -> Sequence[Address]:
+    """The masters' addresses in order, without those that endpoints cannot have."""
     addresses = set()
-    for pair in page.items:
-        host, _, port = pair.value.decode("utf-8", "replace").rpartition(":")
+    for address in registered:
+        host, _, port = address.rpartition(":")
         if port.isdecimal() and is_reachable(host.strip("[]")):
             addresses.add(Address(host.strip("[]"), int(port)))
     return sorted(addresses)

@@ -18,7 +18,7 @@ from kybern.pb.cri import (
     runtime_pb2_grpc,
 )
 from kybern.rpc.credentials import DIRECT_OPTIONS, RECONNECT_OPTIONS
-from node.runtime.interface import ContainerRuntimeError
+from node.runtime.interface import ContainerRuntimeError, DeadlineError
 
 Q = TypeVar("Q")
 A = TypeVar("A")
@@ -129,10 +129,6 @@ class CriClient:
     async def close(self) -> None:
         """Close the connection."""
         await self._channel.close()
-
-
-class DeadlineError(ContainerRuntimeError):
-    """The call's time is over, or that of something that the runtime waited for."""
 
 
 class UnimplementedError(ContainerRuntimeError):

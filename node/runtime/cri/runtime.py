@@ -26,7 +26,7 @@ from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, pod_cgroups
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import containerd_api, convert, ctr, log_rotation, setup, streams
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, DeadlineError, UnimplementedError, unavailable_error
+from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
@@ -36,6 +36,7 @@ from node.runtime.interface import (
     ContainerRuntimeError,
     ContainerState,
     ContainerUsage,
+    DeadlineError,
     ExecResult,
     Image,
     ImageExporter,
@@ -62,7 +63,8 @@ log = logging.getLogger(__name__)
 # Seconds.
 _HEALTH_TIMEOUT = 5.0
 _RENAME_INTERVAL = 0.05
-_START_TIMEOUT = 60.0
+# As long as the kubelet waits. A start that is cut short is undone, and begins again.
+_START_TIMEOUT = 120.0
 # A runtime whose network plugin has just been written looks at the folder within moments.
 _NETWORK_TIMEOUT = 20.0
 # Between two lists: where the runtime sends no events, where it does, and right after one.

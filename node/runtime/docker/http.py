@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from node.runtime.interface import ContainerRuntimeError
+from node.runtime.interface import ContainerRuntimeError, DeadlineError
 
 # A healthy engine is much faster than these.
 CONNECT_TIMEOUT = 5.0
@@ -156,7 +156,7 @@ class EngineHttp:
                 kept = True
                 return response
         except TimeoutError as error:
-            raise unavailable_error(f"has not answered in {answer_seconds:g} s to {method} {path}") from error
+            raise _deadline_error(answer_seconds, method, path) from error
         except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:
             raise ConnectionLostError(error) from error
         finally:
@@ -183,7 +183,7 @@ class EngineHttp:
             async with asyncio.timeout(seconds):
                 data = b"" if response.status in (204, 304) else await response.read()
         except TimeoutError as error:
-            raise unavailable_error(f"has not answered in {seconds:g} s to {method} {path}") from error
+            raise _deadline_error(seconds, method, path) from error
         finally:
             response.close()
         try:
@@ -199,6 +199,11 @@ class EngineHttp:
                 return await asyncio.open_connection(self._host, self._port)
         except (OSError, TimeoutError) as error:
             raise unavailable_error(f"at {self.endpoint} cannot be reached", error) from error
+
+
+def _deadline_error(seconds: float | None, method: str, path: str) -> DeadlineError:
+    text = f"the container engine has not answered in {seconds:g} s to {method} {path}"
+    return DeadlineError(text, reason="RuntimeUnavailable", unavailable=True)
 
 
 def _request(

@@ -24,6 +24,7 @@ from store.main import main
 from store.server.core import GROUP_STORE
 from tests.integration.store.daemons import Daemons, start
 from tests.integration.store.serving import HOST, Certificates, Endpoint, etcdctl, store_config
+from tests.waiting import eventually_async
 
 EX_CONFIG = 78
 
@@ -108,6 +109,26 @@ async def test_port_in_use_is_a_one_line_error(certificates: Certificates, tmp_p
     assert code == 1
     last = output.splitlines()[-1]
     assert last.startswith(f"kybern-store: cannot listen on {HOST}:{port}: the port is taken")
+
+
+async def test_the_connection_to_a_lone_member_outlasts_its_stall(certificates: Certificates, tmp_path: Path) -> None:
+    config = store_config(certificates)
+    file, ready = tmp_path / "store.yaml", tmp_path / "ready"
+    file.write_text(dump(config))
+    process = await start(file, ready, tmp_path / "log")
+    client = EtcdClient([config.client_address], certificates.master(), timeout=60)
+    try:
+        await eventually_async(ready.exists, timeout=120)
+        await client.learn_members()
+        assert client.has_one_member
+        async with client._endpoints.current.watched() as failed:
+            process.send_signal(signal.SIGSTOP)
+            await asyncio.sleep(3)
+            assert not failed.is_set()
+    finally:
+        await client.close()
+        process.kill()
+        await process.wait()
 
 
 @pytest.mark.needs("etcdctl")

@@ -151,6 +151,24 @@ def test_a_runtime_that_answers_but_lists_nothing_is_not_ready(tmp_path: Path, m
     scenario(tmp_path, steps)
 
 
+def test_a_slow_runtime_leaves_the_node_ready_and_a_hung_one_does_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def steps(node: Bench) -> None:
+        node.start()
+        await node.until(lambda: node.node().ready)
+        for _ in range(3):
+            monkeypatch.setattr(node.runtime, "version", asyncio.Event().wait)
+            await asyncio.sleep(25)
+            assert node.node().ready
+            monkeypatch.undo()
+            await asyncio.sleep(15)
+        monkeypatch.setattr(node.runtime, "version", asyncio.Event().wait)
+        await node.until(lambda: condition(node) == ("False", "ContainerRuntimeNotReady"), 55)
+
+    scenario(tmp_path, steps)
+
+
 def test_a_container_that_cannot_be_removed_is_a_finding(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         agent = node.start()

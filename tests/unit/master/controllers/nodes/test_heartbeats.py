@@ -51,7 +51,7 @@ class Master:
         self.heartbeats = Heartbeats(
             world.clock, lambda: timing(world.cluster, cluster.size), lambda: cluster.extension
         )
-        self.old = self.unreachable = self.cut_from_store = False
+        self.old = self.unreachable = self.cut_from_store = self.alone = False
         self.controllers = ["node-controller"]
 
     async def _store(self) -> None:
@@ -75,6 +75,7 @@ class Master:
             [CONTROLLERS], self.name, scheduler=client, controllers=client, cluster=world.cluster, clock=world.clock,
             ca_pem=CA, controlling=ControllersConfig(disabled=[name for name in TABLE if name not in self.controllers]),
             heartbeats=None if self.old else self.heartbeats, relay=None if self.old else cast("Relay", self),
+            is_alone=lambda: self.alone,
         )  # fmt: skip
         self._cluster.start(components.run())
 
@@ -229,6 +230,37 @@ def test_an_election_in_a_large_cluster_turns_no_node_to_its_lease(size: int) ->
         assert not cluster.lost()
 
     scenario(steps)
+
+
+def test_a_lone_master_leads_through_a_stall_until_it_has_company() -> None:
+    async def steps(cluster: Cluster) -> None:
+        def term() -> tuple[str, int]:
+            spec = (cluster.world.client.read(resources.LEASES, ELECTION.name, ELECTION.namespace) or {})["spec"]
+            return spec["holderIdentity"], spec["leaseTransitions"]
+
+        cluster.m1.cut_from_store = True
+        await asyncio.sleep(50)
+        cluster.m1.cut_from_store = cluster.m1.alone = False
+        await asyncio.sleep(2)
+        assert term() == ("m1", 0)
+        cluster.m1.cut_from_store = True
+        await asyncio.sleep(7)
+        assert term() == ("m2", 1)
+
+    scenario(steps, alone=True)
+
+
+@pytest.mark.parametrize(("alone", "lost_soon"), [(True, {"n2"}), (False, {"n1", "n2"})])
+def test_a_lone_master_waits_longer_only_for_the_node_on_its_machine(alone: bool, lost_soon: set[str]) -> None:
+    async def steps(cluster: Cluster) -> None:
+        cluster.agents["n1"].cancel()
+        cluster.agents["n2"].cancel()
+        await asyncio.sleep(10)
+        assert cluster.lost() == lost_soon
+        await asyncio.sleep(55)
+        assert cluster.lost() == {"n1", "n2"}
+
+    scenario(steps, name="n1", alone=alone)
 
 
 def test_an_extended_lease_outlasts_an_outage_of_the_store_which_counts_against_no_node() -> None:

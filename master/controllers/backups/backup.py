@@ -169,6 +169,9 @@ class Backups:
         """Count a start of the backup for a request's id, or for the schedule. An interrupted one records nothing."""
         earlier = volume_backups.unfinished_backup(claim.metadata.annotations, request)
         since, starts = (earlier.since, earlier.starts) if earlier else (self.controller.clock.now(), 0)
+        if starts > volume_backups.MAX_STARTS:
+            # Each write wakes the controller, which would then retry without its back-off.
+            return
         try:
             await self._annotate(claim, {UNFINISHED: volume_backups.encode(Unfinished(since, starts + 1, request))})
         except LeadershipLostError:

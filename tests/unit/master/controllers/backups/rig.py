@@ -15,6 +15,7 @@ from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.backups.errors import BackupError, LockedError, NoRepositoryError, WrongPasswordError, from_words, to_status
+from kybern.backups.repository import _TURNS
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.config.live import LiveSettings
@@ -148,6 +149,8 @@ class Rig(World):
     @contextlib.asynccontextmanager
     async def database(self, annotations=None, nodes=3):
         """A StatefulSet of one pod, whose volume holds "rows"."""
+        # An earlier test's locks belong to its event loop, and stay until the garbage collector comes.
+        _TURNS.clear()
         self.client.put(*classes()[0])
         document = deployment("db", 1)
         document["spec"]["template"]["metadata"]["annotations"] = annotations or {}

@@ -531,7 +531,7 @@ FILE_SYSTEM_RESIZE_FAILED = _reason("FileSystemResizeFailed")
 VOLUME_FAILED_DELETE = _reason("VolumeFailedDelete")
 # A directory that a restore or move has left is not removed yet.
 VOLUME_LEFTOVER = _reason("VolumeLeftover")
-# A claim's last backup failed, or has not finished in time.
+# A claim's last backup failed; or it has not finished in time, or keeps starting over.
 BACKUP_FAILED = _reason("BackupFailed")
 BACKUP_OVERDUE = _reason("BackupOverdue")
 # A backup's post-hook has failed, so the database may still be locked.

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Protocol
 
 from kybern.admin.compose import building, inspected
-from kybern.admin.compose.applying import copying, exposure, older_versions, pinning
+from kybern.admin.compose.applying import container_data, copying, exposure, older_versions, pinning
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
 from kybern.admin.compose.applying.history import History, Revision
@@ -94,7 +94,7 @@ class Applier:
         settings = replace(settings, https=settings.https.on_top_of(state.owned))
         unpinned = convert(project, settings, namespace)
         digests = await pinning.last_digests(client, unpinned, state.workloads)
-        converted = pinning.pinned(unpinned, digests)
+        converted = self._protect(pinning.pinned(unpinned, digests), state)
         plan, copies = await self._plan(converted, state)
         self._output.notes(plan.notes)
         if options.dry_run:
@@ -106,8 +106,8 @@ class Applier:
         images = await self._inspector.inspect(pinning.pinned(unpinned, digests), settings.images)
         if images != settings.images:
             unpinned = convert(project, replace(settings, images=images), namespace)
-        final = pinning.pinned(unpinned, digests)
-        if final.manifests() != converted.manifests() or self._inspector.older_nodes or self._inspector.obstacle:
+        final = self._protect(pinning.pinned(unpinned, digests), state)
+        if (final.manifests(), final.notes) != (converted.manifests(), converted.notes) or self._inspector.is_unable:
             shown, converted = plan.notes, final
             plan, copies = await self._plan(converted, state)
             self._output.notes([note for note in plan.notes if note not in shown])
@@ -167,6 +167,10 @@ class Applier:
             await VolumeRequests(client.api, client.namespace, lambda _: None).settle(claim, self._options.timeout)
         return await read_state(client)
 
+    def _protect(self, converted: ConvertedProject, state: State) -> ConvertedProject:
+        weight = self._inspector.weight_of_failure
+        return container_data.protect(converted, state, force=self._options.force, uninspected=weight)
+
     async def _plan(self, converted: ConvertedProject, state: State) -> tuple[Plan, list[Copy]]:
         options = self._options
         plan, (copies, notes) = await asyncio.gather(
@@ -175,10 +179,10 @@ class Applier:
         )
         plan.notes = [*notes, *converted.notes, *plan.notes]
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
-        if not options.force:
-            plan.notes += older_versions.data_in_containers(converted, state)
-            if self._inspector.older_nodes or self._inspector.obstacle:
-                plan.notes += older_versions.unmounted_claims(converted, state)
+        if self._inspector.is_unable and not options.force:
+            plan.notes += older_versions.unmounted_claims(converted, state)
+        if self._inspector.is_unable and options.with_data:
+            plan.notes += await asyncio.to_thread(copying.volumes_left_behind, converted, state)
         if obstacle := self._inspector.obstacle:
             text = f"no VOLUME of a new image gets a claim until a later apply can inspect the image: {obstacle}"
             plan.notes.append(Note("", "images", text, Weight.DATA))

@@ -7,13 +7,15 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose import inspected
+from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES
 from kybern.admin.compose.service import anonymous
 from kybern.api import resources
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
+
+OLDER_NODE = {"metadata": {"name": "old"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
 
 @pytest.fixture
@@ -29,18 +31,45 @@ async def test_an_images_volume_gets_a_claim_unless_a_container_has_its_data(sho
     assert "deployment/db unchanged" in shop.said
     as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
     await shop.client.api.patch(resources.DEPLOYMENTS, "db", as_released, "shop")
-    with pytest.raises(UserError, match="only the running container has the data in /db"):
-        await shop.apply("")
     await shop.apply("", options=ApplyOptions(force=True))
+    assert "deployment/db unchanged" in shop.said
+    with pytest.raises(UserError, match="only the running container has the data in /db"):
+        await shop.apply("command: new")
+    await shop.apply("command: new", options=ApplyOptions(force=True))
     assert shop.claims() == {"/db": anonymous.claim_name("db", "/db")}
+
+
+@pytest.mark.parametrize("mount", ["./data:/data", "./absent.conf:/conf", ""])
+async def test_an_unchanged_service_of_an_older_version_stays_as_it_runs(shop: Shop, mount: str) -> None:
+    (shop.folder / "data").mkdir()
+    await shop.world.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
+    if not mount:
+        await shop.world.client.create(resources.NODES, OLDER_NODE)
+    labels = {naming.PROJECT: "shop", naming.SERVICE: "db"}
+    container = {"name": "db", "image": "a", "env": [{"name": "APP_KEY", "value": "one"}]}
+    pod = {"containers": [container], "enableServiceLinks": False, "automountServiceAccountToken": False}
+    spec = {
+        "replicas": 1,
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+    }
+    released = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "db", "labels": labels}}
+    await shop.client.apply({**released, "spec": spec}, force=False)
+    service = f"volumes: [{mount}], environment: {{APP_KEY: one}}"
+    for _ in range(2):
+        await shop.apply(service)
+        assert "deployment/db unchanged" in shop.said
+        assert not await shop.client.all("PersistentVolumeClaim")
+    for changed in (service.replace("one", "two"), f"{service}, cap_drop: [ALL]", f"{service}, tmpfs: /t"):
+        with pytest.raises(UserError, match="nothing was changed"):
+            await shop.apply(changed)
 
 
 async def test_a_bad_image_and_an_older_node_are_reported_before_anything_runs(shop: Shop) -> None:
     shop.world.agents.inspection = {"reason": "ErrImagePull", "message": "not found"}
     with pytest.raises(UserError, match="no node gets the image of db, a: not found"):
         await shop.apply("")
-    older = {"metadata": {"name": "old"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
-    await shop.world.client.create(resources.NODES, older)
+    await shop.world.client.create(resources.NODES, OLDER_NODE)
     with pytest.raises(UserError, match="old would not carry it out"):
         await shop.apply("tmpfs: '/t:noexec'")
     assert not shop.has(resources.DEPLOYMENTS, "db")

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, name_of
+from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.converting import ConvertedProject
@@ -20,7 +20,7 @@ from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import claims, local_docker, local_files
 from kybern.admin.compose.storage.grouping import claims_of
-from kybern.admin.compose.storage.local_docker import DockerError, DockerTimeoutError
+from kybern.admin.compose.storage.local_docker import DockerError
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.admin.compose.storage.model import DockerVolume, Origin
 from kybern.admin.volumes import archives
@@ -92,17 +92,39 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
         except DockerError as error:
             if has_folders and not error.is_stopped:
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
-            elif isinstance(error, DockerTimeoutError):
-                notes.append(_blocker(f"{error}, and may have the data of the new volumes; {_NO_DATA}"))
             elif names := several(sorted({*volumes, *unnamed})):
-                text = f"Docker cannot be asked for the data of {names}, so none is copied: {error}"
-                notes.append(Note("", "volumes", text, Weight.DATA))
+                remedy = "Start Docker" if error.is_stopped else "Apply as a user for whom `docker ps` works"
+                notes.append(_blocker(f"Docker may have the data of {names}. {remedy}; {_NO_DATA}. The error: {error}"))
     if with_data and all(note.weight is not Weight.BLOCKS for note in notes):
         lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_only_here}
         for claim in sorted(lacking):
             problem = f"the volume {claim} is missing, and this computer does not have its data"
             notes.append(_blocker(f"{problem}. Apply where the data is, or restore it; {_NO_DATA}"))
     return copies, notes
+
+
+def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]:
+    """For an apply that cannot inspect images: Docker's volumes that a new service would start without. Blocks."""
+    running = {container["name"] for workload in state.workloads for container in containers_of(workload)}
+    mounted = {
+        container["name"]: {mount["mountPath"].rstrip("/") for mount in container.get("volumeMounts", ())}
+        for workload in converted.workloads
+        for container in containers_of(workload.document)
+        if container["name"] not in running
+    }
+    try:
+        containers = local_docker.containers() if mounted and has_docker() else []
+    except DockerError as error:
+        return [_blocker(f"Docker may have data in the VOLUMEs of the images; {_NO_DATA}. The error: {error}")]
+    notes = []
+    for container in containers:
+        service = container.service_in(converted.project)
+        paths = mounted.get(naming.label(service)) if service else None
+        for mount in container.mounts or ():
+            if paths is not None and mount.name and mount.destination not in paths:
+                text = f"Docker has data for {mount.destination}. Add that bare path to `volumes:`; {_NO_DATA}"
+                notes.append(Note(service, "volumes", text, Weight.BLOCKS))
+    return notes
 
 
 def _blocker(text: str) -> Note:

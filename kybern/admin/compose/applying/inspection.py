@@ -19,6 +19,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.inspected import InspectedImage
+from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
@@ -65,6 +66,20 @@ class Inspector:
         self.older_nodes: list[str] = []
         # Why no node can be asked at all.
         self.obstacle = ""
+        # Whether that cannot change by itself or with an upgrade: the cause is a role, a quota or the runtime.
+        self._is_lasting = False
+
+    @property
+    def is_unable(self) -> bool:
+        """Whether it is known that this apply cannot inspect images."""
+        return bool(self.older_nodes or self.obstacle)
+
+    @property
+    def weight_of_failure(self) -> Weight | None:
+        """How serious it is to replace a container whose image cannot be inspected. None if images can be."""
+        if not self.is_unable:
+            return None
+        return Weight.DATA if self._is_lasting else Weight.BLOCKS
 
     async def read_nodes(self) -> None:
         """Learn what the nodes can do. A user who may not list nodes learns it only from an inspection."""
@@ -77,6 +92,7 @@ class Inspector:
         ready = [node for item in listed.items if (node := decode(item, Node)).ready]
         self.older_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
         self.obstacle = "" if ready else "no node is ready"
+        self._is_lasting = any(node.status.node_info.container_runtime_version.startswith("cri-o") for node in ready)
 
     async def inspect(
         self, converted: ConvertedProject, known: Mapping[str, InspectedImage]
@@ -90,7 +106,7 @@ class Inspector:
         services = (_Service(c, each.document) for each in converted.workloads for c in containers_of(each.document))
         new = [s for s in services if s.label not in known or known[s.label].reference != s.reference]
         # On an older node, the empty claim for a VOLUME would hide the image's files.
-        if not new or self.older_nodes or self.obstacle:
+        if not new or self.is_unable:
             return images
         self._progress(f"pulling the images of {several([service.label for service in new])}")
         try:
@@ -99,7 +115,7 @@ class Inspector:
             # A role or a quota may allow the project's workloads, and no further pod.
             if error.reason != Reason.FORBIDDEN:
                 raise
-            self.obstacle = error.message
+            self.obstacle, self._is_lasting = error.message, True
             return images
         self.older_nodes = sorted({answer for answer in answers.values() if isinstance(answer, str)})
         for service in new:

@@ -21,7 +21,7 @@ _CONDITIONS = {
 # A Job's retry limit if none is given.
 _UNLIMITED_RETRIES = 1_000_000
 # Docker lets every user of a container listen on low ports, and ping. Pod Security allows both sysctls.
-_DOCKER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 65535"}
+DOCKER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 65535"}
 
 
 def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
@@ -213,7 +213,7 @@ def _security_context(pod: PodBuilder) -> Document:
     values = {entry["name"]: entry["value"] for entry in context.get("sysctls", ())}
     # Another runtime, such as gVisor, may lack these sysctls.
     if not pod.spec.get("hostNetwork") and "runtimeClassName" not in pod.spec:
-        values |= {name: value for name, value in _DOCKER_SYSCTLS.items() if name not in values}
+        values |= {name: value for name, value in DOCKER_SYSCTLS.items() if name not in values}
     if values:
         context["sysctls"] = [{"name": name, "value": value} for name, value in values.items()]
     return context

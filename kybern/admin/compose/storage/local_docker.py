@@ -36,10 +36,6 @@ class DockerError(UserError):
         return "daemon running" in str(self) or "daemon is running" in str(self)
 
 
-class DockerTimeoutError(DockerError):
-    """An engine is there, and does not answer."""
-
-
 class Mount(msgspec.Struct, frozen=True, rename="pascal"):
     """A mount as `docker inspect` prints it. Only a volume has a name."""
 
@@ -141,7 +137,7 @@ def _docker(*arguments: str, stdin: bytes = b"") -> str:
     try:
         done = subprocess.run(command, input=stdin, capture_output=True, timeout=_TIMEOUT, check=False)
     except subprocess.TimeoutExpired:
-        raise DockerTimeoutError(f"Docker has not answered within {_TIMEOUT:g} s") from None
+        raise DockerError(f"Docker has not answered within {_TIMEOUT:g} s") from None
     if done.returncode:
         raise DockerError(sentence(done.stderr.decode(errors="replace"), 600))
     return done.stdout.decode(errors="replace")

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.applying.copying import plan_copies
-from kybern.admin.compose.applying.older_versions import data_in_containers
+from kybern.admin.compose.applying.container_data import protect
+from kybern.admin.compose.applying.copying import plan_copies, volumes_left_behind
 from kybern.admin.compose.applying.state import State, record_name, record_object
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
@@ -208,7 +208,7 @@ def blockers(notes: Iterable[Note]) -> str:
 
 def as_released() -> State:
     """The service s0, which an earlier release has started without its mounts."""
-    spec = {"replicas": 1, "template": {"metadata": {}, "spec": {"containers": [{"name": "s0"}]}}}
+    spec = {"replicas": 1, "template": {"metadata": {}, "spec": {"containers": [{"name": "s0", "image": "old"}]}}}
     return State("shop", {("Deployment", "s0"): {"kind": "Deployment", "metadata": {"name": "s0"}, "spec": spec}}, {})
 
 
@@ -216,8 +216,8 @@ def test_upgrade_does_not_replace_a_containers_data_by_the_local_folder(tmp_path
     write(tmp_path, "data/stale")
     state = as_released()
     result = project(tmp_path, "./data:/a", mounted=state.mounted())
-    assert "kybern volume import folder-data" in blockers(data_in_containers(result, state))
-    assert not blockers(data_in_containers(result, State("shop", state.owned, claims(result))))
+    assert "kybern volume import folder-data" in blockers(protect(result, state).notes)
+    assert not blockers(protect(result, State("shop", state.owned, claims(result))).notes)
 
 
 @pytest.mark.parametrize("mount", [".:/app", "./src:/app", "/lib/modules:/m", "/var/log:/logs:ro"])
@@ -287,6 +287,25 @@ def test_a_docker_that_hangs_does_not_leave_volumes_empty(tmp_path: Path, monkey
     fake_docker(tmp_path, monkeypatch)
     monkeypatch.setattr(subprocess, "run", hang)
     assert "has not answered" in blockers(plan_copies(project(tmp_path, "db:/a"), NEW, with_data=True)[1])
+
+
+@pytest.mark.parametrize("error", ["Is the docker daemon running?", "permission denied"])
+def test_a_docker_that_cannot_be_asked_blocks_and_no_docker_does_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: str
+) -> None:
+    fake_docker(tmp_path, monkeypatch)
+    write(tmp_path, "bin/docker", content=f"#!/bin/sh\necho '{error}' >&2; exit 1")
+    result = project(tmp_path, "db:/a")
+    assert "may have the data of db" in blockers(plan_copies(result, NEW, with_data=True)[1])
+    assert plan_copies(result, State("shop", {}, claims(result)), with_data=True) == ([], [])
+    (tmp_path / "bin/docker").unlink()
+    assert plan_copies(result, NEW, with_data=True) == ([], [])
+
+
+def test_the_data_of_an_uninspected_volume_is_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_docker(tmp_path, monkeypatch, {"Name": "0123", "Destination": "/a"})
+    assert "data for /a" in blockers(volumes_left_behind(project(tmp_path, ""), NEW))
+    assert not volumes_left_behind(project(tmp_path, "/a"), NEW)
 
 
 def test_another_projects_claim_does_not_stand_in_for_a_local_folder(tmp_path: Path) -> None:

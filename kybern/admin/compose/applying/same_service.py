@@ -1,0 +1,131 @@
+"""Tells whether the file asks for a service as it runs, although an older version has converted it. Pure."""
+
+from __future__ import annotations
+
+import base64
+import copy
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
+from kybern.admin.compose.converting import Workload
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.service.workload import DOCKER_SYSCTLS
+from kybern.api.helpers.pods import like_docker
+
+Objects = Mapping[ObjectName, Document]
+
+_NOT_FROM_THE_FILE = ("kybern.io/", "compose.kybern.io/", "kubectl.kubernetes.io/")
+
+# Legacy (0.2.0): it kept the digest of a built image in this annotation, and lacked Docker's defaults.
+_IMAGE_DIGEST = "compose.kybern.io/image"
+
+
+def is_legacy(workload: Document) -> bool:
+    """Whether 0.2.0 or an earlier version has applied a workload."""
+    return like_docker.ANNOTATION not in _annotations(workload)
+
+
+def is_same(present: Document, stored: Objects, desired: Workload, objects: Objects) -> bool:
+    """Whether two workloads differ only in what an older apply has left out. Each comes with its project's objects."""
+    # Few applies come here, and these modules take long to import.
+    from kybern.api.codec.pruning import prune  # noqa: PLC0415
+    from kybern.api.defaults import apply_defaults  # noqa: PLC0415
+    from kybern.api.schema import load  # noqa: PLC0415
+
+    new = copy.deepcopy(dict(desired.document))
+    prune(load(RESOURCES[new["kind"]]), new)
+    apply_defaults(RESOURCES[new["kind"]], new)
+    if is_legacy(present):
+        digests = {_annotations(present).get(_IMAGE_DIGEST, ""), containers_of(new)[0]["image"].partition("@")[2]}
+        if len(digests - {""}) > 1:
+            return False
+    mounted, asked = _mounts(present, stored), _mounts(new, objects)
+    left_out = _may_be_left_out(desired, with_folders=is_legacy(present)) - mounted.keys()
+    if mounted != {path: source for path, source in asked.items() if path not in left_out}:
+        return False
+    return _settings(present, stored, legacy=is_legacy(present)) == _settings(new, objects, legacy=is_legacy(present))
+
+
+def _annotations(workload: Document) -> dict[str, str]:
+    return dict(workload["spec"]["template"]["metadata"].get("annotations", {}))
+
+
+def _volume_mounts(workload: Document) -> list[tuple[Document, Document]]:
+    volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
+    mounts = (mount for container in containers_of(workload) for mount in container.get("volumeMounts", ()))
+    return [(mount, volumes.get(mount["name"], {})) for mount in mounts]
+
+
+def _may_be_left_out(desired: Workload, *, with_folders: bool) -> set[str]:
+    paths = set()
+    for mount, volume in _volume_mounts(desired.document):
+        items = (volume.get("configMap") or volume.get("secret") or {}).get("items", ())
+        is_folder = mount["mountPath"] in desired.binds and all(item["path"] != mount.get("subPath") for item in items)
+        if mount["name"].startswith(anonymous.PREFIX) or (with_folders and is_folder):
+            paths.add(mount["mountPath"])
+    return paths
+
+
+def _mounts(workload: Document, objects: Objects) -> dict[str, object]:
+    """By path, what is mounted there. Copies of files count by their contents, because their names have changed."""
+    sources: dict[str, object] = {}
+    for mount, volume in _volume_mounts(workload):
+        name = next(references(volume), None)
+        if name in objects and name is not None and name[0] != CLAIM:
+            sources[mount["mountPath"]] = sorted(_contents(objects[name]).values())
+        else:
+            source = volume.get("hostPath", {}).get("path") or {**volume, "name": ""}
+            sources[mount["mountPath"]] = (source, {**mount, "name": ""})
+    return sources
+
+
+def _contents(document: Document) -> dict[str, bytes]:
+    decode = base64.b64decode if document["kind"] == "Secret" else str.encode
+    binary = {key: base64.b64decode(text) for key, text in document.get("binaryData", {}).items()}
+    return binary | {key: decode(text) for key, text in document.get("data", {}).items()}
+
+
+def _settings(workload: Document, objects: Objects, *, legacy: bool) -> object:
+    """Everything that a workload says about its pods, apart from their mounts."""
+    template = copy.deepcopy(workload["spec"]["template"])
+    pod = template["spec"]
+    pod.pop("volumes", None)
+    for container in pod["containers"]:
+        container.pop("volumeMounts", None)
+        # The other ports only inform, and may come from the image.
+        container["ports"] = [port for port in container.get("ports", ()) if port.get("hostPort")]
+        container["env"] = {entry["name"]: _value(entry, objects) for entry in container.get("env", ())}
+    networks = {key for key in template["metadata"].get("labels", {}) if key.startswith((naming.NETWORK, naming.ALIAS))}
+    labels = {key: text for key, text in _annotations(workload).items() if not key.startswith(_NOT_FROM_THE_FILE)}
+    if legacy:
+        _drop_dockers_defaults(pod)
+    request = like_docker.of_annotations({} if legacy else _annotations(workload))
+    request = replace(request, containers={name: replace(each, fill=()) for name, each in request.containers.items()})
+    return workload["spec"].get("replicas"), networks, labels, pod, request
+
+
+def _drop_dockers_defaults(pod: dict[str, Any]) -> None:
+    pod.pop("terminationGracePeriodSeconds", None)
+    # Only a StatefulSet has this field, which repeats `hostname`.
+    pod.pop("hostnameOverride", None)
+    context = pod.setdefault("securityContext", {})
+    context.pop("seccompProfile", None)
+    context["sysctls"] = [s for s in context.get("sysctls", ()) if DOCKER_SYSCTLS.get(s["name"]) != s["value"]]
+    for container in pod["containers"]:
+        container.pop("imagePullPolicy", None)
+        container.get("readinessProbe", {}).pop("periodSeconds", None)
+        if container["image"].startswith("localhost/"):
+            container["image"] = container["image"].partition("@")[0]
+
+
+def _value(variable: Document, objects: Objects) -> object:
+    """A variable's value. Versions differ in which variables they keep in a Secret."""
+    reference = variable.get("valueFrom", {}).get("secretKeyRef")
+    if reference is not None and (secret := objects.get(("Secret", reference["name"]))) is not None:
+        return _contents(secret).get(reference["key"])
+    return variable.get("valueFrom") or variable.get("value", "").replace("$$", "$").encode()

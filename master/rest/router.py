@@ -18,6 +18,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.administration import SNAPSHOT_PATH
 from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH
 from kybern.api.helpers.backups.volume_backups import LIST_PATH
+from kybern.api.helpers.backups.volume_files import FILES_PATH
 from kybern.api.helpers.backups.volume_transfers import IMPORT_PATH
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.helpers.log_records import LOGS_PATH
@@ -51,6 +52,7 @@ from master.rest.objects import ObjectHandler, ResourceRequest
 from master.rest.snapshots import SnapshotHandler
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.volume_backups import BackupListHandler
+from master.rest.volume_files import VolumeFileHandler
 from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
@@ -100,7 +102,9 @@ class Router:
         logs: WorkloadLogHandler | None = None,
         trash: TrashHandler | None = None,
         snapshots: SnapshotHandler | None = None,
+        files: VolumeFileHandler | None = None,
     ) -> None:
+        self._files = files
         self._snapshots = snapshots
         self._trash = trash
         self._monitor = monitor
@@ -347,6 +351,9 @@ class Router:
             async with self._uploads.received(request, info):
                 await self._imports.receive(user, request.rel_url.query, await request.read())
             return respond(b"{}")
+        if path == FILES_PATH and self._files is not None and request.method in ("GET", "PUT"):
+            async with self._uploads.received(request, info):
+                return respond(await self._files.handle(user, request.method, request.query, await request.read()))
         if path == TRASH_PATH and self._trash is not None:
             return respond(await self._trash.handle(user, request.method, request.rel_url.query))
         if path == LOGS_PATH and self._logs is not None:

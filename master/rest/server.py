@@ -50,6 +50,7 @@ from master.rest.streaming.portforward import PortForwardHandler
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.streaming.remotecommand import RemoteCommandHandler
 from master.rest.volume_backups import BackupListHandler
+from master.rest.volume_files import VolumeFileHandler
 from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
@@ -160,6 +161,7 @@ class RestServer:
             snapshots=snapshots,
             logs=WorkloadLogHandler(handlers, self.nodes, self._sessions, clock),
             trash=TrashHandler(handlers, client, dialer) if client is not None else None,
+            files=VolumeFileHandler(handlers, client, dialer) if client is not None else None,
             imports=ImportHandler(handlers, client, dialer) if client is not None else None,
         )
         self._handle = router.handle

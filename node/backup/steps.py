@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
+from typing import TypeVar
+from weakref import WeakValueDictionary
 
 from kybern import command
 from kybern.api.helpers.replication import is_replicated
@@ -20,7 +23,7 @@ from kybern.config.rules.volume_backup import is_directory
 from kybern.formats.trash import Claim, Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
-from node.backup import STATE, contents, directories
+from node.backup import STATE, contents, directories, single_files
 from node.backup.imports import Imports
 from node.backup.reading import ROOM, SIZE, Reader
 from node.backup.trash_steps import TrashSteps
@@ -35,6 +38,8 @@ from node.volumes.trash import Trash
 from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 _COPY = ("cp", "--archive", "--one-file-system", "--no-target-directory")
 # The master waits twice as long for a removal.
@@ -53,6 +58,7 @@ class VolumeSteps:
         self._data_dir = data_dir
         self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses())
         self._imports = Imports()
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._trash = Trash(data_dir, SystemClock())
         self._prober = PathProber(run_in_thread)
         self._cache = data_dir / "restic-cache"
@@ -62,6 +68,7 @@ class VolumeSteps:
             step.INSPECT: self._inspect, step.BACK_UP: self._back_up, step.RESTORE: self._restore,
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
             step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
+            step.LIST_FILES: self._list_files, step.WRITE_FILE: self._write_file,
         }  # fmt: skip
         self._trash_steps = trash = TrashSteps(keeper) if keeper else None
         if trash is not None:
@@ -160,6 +167,28 @@ class VolumeSteps:
 
     async def _receive(self, request: pb.VolumeRequest) -> None:
         await self._imports.receive(request.directory.identity, request.piece)
+
+    async def _list_files(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        return pb.VolumeResponse(files=await self._within(request, single_files.digests, writable=False))
+
+    async def _write_file(self, request: pb.VolumeRequest) -> None:
+        await self._within(request, lambda root: single_files.write(root, request.file, request.piece), writable=True)
+
+    async def _within(self, request: pb.VolumeRequest, work: Callable[[int], T], *, writable: bool) -> T:
+        """Give a blocking function the descriptor of a confined volume. Users ask for this, so the calls take turns."""
+        async with self._turns.setdefault(request.directory.path, asyncio.Lock()):
+            await self._check_present(request)
+            async with _confined(_path(request), writable=writable) as volume:
+                # The thread outlives a cancelled call, and must not find another directory under the same number.
+                root = os.dup(volume.directory)
+
+                def run() -> T:
+                    try:
+                        return work(root)
+                    finally:
+                        os.close(root)
+
+                return await run_in_thread(run)
 
     @contextlib.asynccontextmanager
     async def _creating(

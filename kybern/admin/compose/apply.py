@@ -9,7 +9,7 @@ from functools import partial
 from typing import Protocol
 
 from kybern.admin.compose import building, inspected
-from kybern.admin.compose.applying import container_data, copying, exposure, older_versions, pinning
+from kybern.admin.compose.applying import container_data, copying, exposure, following, older_versions, pinning
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
 from kybern.admin.compose.applying.history import History, Revision
@@ -96,9 +96,10 @@ class Applier:
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = self._protect(pinning.pinned(unpinned, digests), state)
         plan, copies = await self._plan(converted, state)
-        self._output.notes(plan.notes)
+        updates, notes = await following.plan_updates(client, converted, state) if options.with_data else ([], [])
+        self._output.notes([*plan.notes, *notes])
         if options.dry_run:
-            self._describe(converted, plan, copies)
+            self._describe(converted, plan, copies, updates)
             return
         await asyncio.to_thread(building.build_images, converted.builds, self._output.line)
         digests |= await building.push_images(client.api, converted.builds, self._output.line)
@@ -112,7 +113,7 @@ class Applier:
             plan, copies = await self._plan(converted, state)
             self._output.notes([note for note in plan.notes if note not in shown])
         history, revision = History(client, state), Revision.of(converted)
-        await self._copy(converted, state, copies)
+        await self._copy(converted, state, copies, updates)
         if not await history.begin(revision):
             self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
         try:
@@ -139,9 +140,9 @@ class Applier:
             plan.outdated += [name for name in plan.orphans if name in added]
             plan.orphans = [name for name in plan.orphans if name not in added]
         if self._options.dry_run:
-            self._describe(converted, plan, ())
+            self._describe(converted, plan, (), ())
             return
-        await self._copy(converted, state, ())
+        await self._copy(converted, state, (), ())
         await self._change(converted, state, plan, set(), history.before(revision))
         # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
         await history.begin(revision)
@@ -205,9 +206,12 @@ class Applier:
         workloads = revision.workloads if revision is not None else []
         return pinning.built_images((workload.document for workload in workloads), self._client.namespace)
 
-    def _describe(self, converted: ConvertedProject, plan: Plan, copies: Sequence[Copy]) -> None:
+    def _describe(
+        self, converted: ConvertedProject, plan: Plan, copies: Sequence[Copy], updates: Sequence[following.Update]
+    ) -> None:
         lines = [f"image/{build.image} would be built, and rolled out if it differs" for build in converted.builds]
         lines += [f"{copy.source} ({size(copy.size)}) would be copied into the volume {copy.claim}" for copy in copies]
+        lines += [f"{update.claim}/{path} would be copied" for update in updates for path in update.changes]
         for name, step in plan.steps.items():
             if step.action not in (Action.KEEP, Action.BORROW):
                 lines += [f"{format_name(name)} would be {step.action}", *(f"    {line}" for line in step.details)]
@@ -228,7 +232,9 @@ class Applier:
         previous = history.previous
         await delete_unused_copies(self._client, state, [*revision.needs, *(previous.needs if previous else ())])
 
-    async def _copy(self, converted: ConvertedProject, state: State, copies: Sequence[Copy]) -> None:
+    async def _copy(
+        self, converted: ConvertedProject, state: State, copies: Sequence[Copy], updates: Sequence[following.Update]
+    ) -> None:
         """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted."""
         before = state.mounted().record
         record = before.updated(
@@ -236,6 +242,8 @@ class Applier:
         )
         if record != before:
             await self._client.apply(record_object(converted.project, record), force=True)
+        for update in updates:
+            await following.carry_out(self._client, update, self._output.line)
         for copy in copies:
             self._output.line(f"copying {copy.source} ({size(copy.size)})")
             progress = partial(self._output.progress, copy.claim, total=copy.size)

@@ -17,7 +17,7 @@ from kybern.admin.compose.service import backup_hooks, build, container, network
 from kybern.admin.compose.service.build import Build
 from kybern.admin.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
 from kybern.admin.compose.storage import binds, claims, grouping, volumes
-from kybern.admin.compose.storage.model import Origin, Storage
+from kybern.admin.compose.storage.model import DataFolder, Origin, Storage
 from kybern.document import Document
 
 HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
@@ -54,6 +54,8 @@ class ConvertedProject:
     record: Record = field(default_factory=Record)
     # By claim, what it is filled from if it does not exist yet.
     origins: Mapping[str, Origin] = field(default_factory=dict)
+    # By claim, the folders whose changes may follow.
+    folders: Mapping[str, DataFolder] = field(default_factory=dict)
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
@@ -127,6 +129,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         left_out,
         record,
         storage.origins,
+        storage.folders,
     )
 
 

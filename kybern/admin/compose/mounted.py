@@ -15,12 +15,14 @@ from kybern.api.wellknown import LABEL_HOSTNAME
 
 # The names of the objects that hold a copy of configuration or code begin with this.
 COPY_PREFIX = "files-"
+# With this value of --mount, a folder is a claim that gets the changes of this checkout.
+FOLLOW = "follow"
 
 
 class Kind(StrEnum):
     """What a file or folder of the host becomes."""
 
-    # A claim, which is filled once.
+    # A claim, which services may write to.
     DATA = "data"
     # A read-only copy, which follows each apply.
     FILES = "files"

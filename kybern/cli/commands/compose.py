@@ -71,7 +71,8 @@ def apply(
         typer.Option(
             "--mount",
             metavar="PATH=WHAT",
-            help="What a mounted path becomes: `data`, a volume; `files`, a copy at each apply; or `NODE:/PATH`.",
+            help="What a mounted path becomes: `data`, a volume; `follow`, a volume that gets your changes; "
+            "`files`, a copy at each apply; or `NODE:/PATH`.",
         ),
     ] = None,
     https: Annotated[

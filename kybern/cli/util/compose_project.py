@@ -18,7 +18,7 @@ from kybern.admin.compose.applying.rollout import RolloutError
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.loader.short_syntax import absolute_path
-from kybern.admin.compose.mounted import Kind
+from kybern.admin.compose.mounted import FOLLOW, Kind
 from kybern.admin.compose.notes import BlockedError, Note, Weight
 from kybern.admin.compose.project import LoadOptions, Project, load, normal_name
 from kybern.api.errors import StatusError
@@ -76,9 +76,9 @@ def mount_choices(words: Sequence[str], folder: Path) -> dict[str, str]:
         path, _, choice = word.rpartition("=")
         node, _, on_node = choice.partition(":")
         if not path or not (
-            choice in (Kind.DATA, Kind.FILES) or (on_node.startswith("/") and not names.subdomain(node))
+            choice in (Kind.DATA, Kind.FILES, FOLLOW) or (on_node.startswith("/") and not names.subdomain(node))
         ):
-            raise UserError(f"--mount must be PATH=data, PATH=files or PATH=NODE:/PATH, not {word!r}")
+            raise UserError(f"--mount must be PATH=data, PATH=files, PATH=follow or PATH=NODE:/PATH, not {word!r}")
         choices[absolute_path(path, folder)] = f"{node}:{posixpath.normpath(on_node)}" if on_node else choice
     return choices
 

@@ -22,7 +22,16 @@ AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
 _DEFAULT_PORT = 10250
 _SHORT_TIMEOUT, _DATA_TIMEOUT = 60.0, 24 * 3600.0
-_SHORT_STEPS = (Step.SNAPSHOTS, Step.INIT, Step.FIND, Step.INSPECT, Step.FIND_KEY, Step.REPOSITORIES)
+_SHORT_STEPS = (
+    Step.SNAPSHOTS,
+    Step.INIT,
+    Step.FIND,
+    Step.INSPECT,
+    Step.FIND_KEY,
+    Step.REPOSITORIES,
+    Step.LIST_FILES,
+    Step.WRITE_FILE,
+)
 # A busy node must not lose an hour's work to one late ping.
 _OPTIONS = [*PATIENT_OPTIONS, ("grpc.max_receive_message_length", 64 << 20)]
 _CONNECT_TIMEOUT = 10.0

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import hashlib
 import io
 import mmap
 import os
@@ -43,6 +44,26 @@ def fill(root):
     os.setxattr(root / "folder", "system.posix_acl_default", ACL)
     os.chown(root, 70, 71)
     root.chmod(0o2750)
+
+
+async def test_a_single_file_follows_no_link_and_replaces_only_the_named_version(step, tmp_path):
+    old = tmp_path / "volumes/old"
+    (old / "rows").write_text("rows")
+    (old / "out").symlink_to(tmp_path)
+    os.mkfifo(old / "fifo")
+    os.chown(old / "rows", 70, 71)
+
+    async def write(path, replaces=""):
+        file = pb.VolumeFile(path=path, digest=hashlib.sha256(b"new").hexdigest(), replaces=replaces, mode=0o644)
+        await step(Step.WRITE_FILE, file=file, piece=pb.ArchivePiece(data=b"new", last=True))
+
+    for path in ("rows", "out/escaped", "../../escaped", "fifo"):
+        with pytest.raises(StatusError):
+            await write(path)
+    assert not (tmp_path / "escaped").exists()
+    ((path, version),) = (await step(Step.LIST_FILES)).files.items()
+    await write(path, version)
+    assert ((old / "rows").read_text(), (old / "rows").stat().st_uid) == ("new", 70)
 
 
 async def digest(step, *directory):

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from kybern.admin.compose.applying import following
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, references
 from kybern.admin.compose.applying.state import State, record_in, record_name
 from kybern.admin.compose.ownership import COPY, RECORD, foreign_content, is_applied, role_of
@@ -34,7 +35,8 @@ async def delete_project(
     else:
         folders = [str(entry.location) for entry in record_in(everything.get(record)).entries if entry.location.node]
     # The next apply finds the data through the record.
-    kept = [*claims, record] if (claims or folders) and not volumes else []
+    sent = [following.record_name(client.project, name) for _, name in claims]
+    kept = [*claims, record, *sent] if (claims or folders) and not volumes else []
     for name in deletable:
         if name not in kept:
             await client.delete(name)

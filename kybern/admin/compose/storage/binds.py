@@ -8,12 +8,12 @@ from pathlib import Path, PurePosixPath
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.mounted import Entry, Kind, Location, Record
+from kybern.admin.compose.mounted import FOLLOW, Entry, Kind, Location, Record
 from kybern.admin.compose.notes import Blocker, DataNote
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
 from kybern.admin.compose.storage import copies, local_files
 from kybern.admin.compose.storage.deciding import Source, UnmountableError, is_source_code
-from kybern.admin.compose.storage.model import Bind, Storage
+from kybern.admin.compose.storage.model import Bind, DataFolder, Storage
 from kybern.api.helpers.backups.volume_transfers import new_claim
 from kybern.api.wellknown import LABEL_HOSTNAME
 from kybern.formatting import size
@@ -129,14 +129,19 @@ def _mount_data(bind: Bind, location: Location, storage: Storage) -> None:
     if is_source_code(bind):
         text = f"{path} hides the code of each new build at {bind.target}; --skip-mount {path} runs the image's code"
         pod.note("volumes", DataNote(text))
+    choice = settings.chosen.get(str(bind.source), "")
+    if not location.path:
+        storage.folders[claim] = DataFolder(bind.source, path, choice)
+    elif choice == FOLLOW:
+        raise ComposeError(f"--mount: {path} cannot follow, because it is a file or lies within a writable folder")
     if claim in settings.mounted.claims:
-        pod.note("volumes", DataNote(f"{path} is {location}; changes on this computer do not reach it"))
+        if location.path == bind.source.name and os.path.isfile(bind.source):  # noqa: PTH113 - never fails
+            pod.note("volumes", DataNote(f"{path} is {location}; changes on this computer do not reach it"))
     elif bind.source.exists():
         # A claim is filled from the outermost of its paths.
         other = storage.origins.get(claim)
         storage.origins[claim] = min(other, bind.source) if isinstance(other, Path) else bind.source
-        hint = "; configuration or code needs `:ro` to follow each apply" if bind.writable and not location.path else ""
-        pod.note("volumes", DataNote(f"{path} becomes {location}, which is filled only once{hint}"))
+        pod.note("volumes", DataNote(f"{path} becomes {location}"))
     else:
         pod.note("volumes", f"{path} does not exist here, so {location} starts empty")
 

@@ -14,7 +14,7 @@ from pathlib import Path, PurePosixPath
 from msgspec.structs import replace
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.mounted import Entry, Kind, Location, spellings
+from kybern.admin.compose.mounted import FOLLOW, Entry, Kind, Location, spellings
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.admin.compose.storage import local_files
 from kybern.admin.compose.storage.model import Bind
@@ -95,7 +95,7 @@ class Source:
             return None
         if choice == Kind.FILES:
             return Location(Kind.FILES)
-        if choice == Kind.DATA:
+        if choice in (Kind.DATA, FOLLOW):
             known = self._known()
             return known if known is not None and known.kind is Kind.DATA else self._own_claim()
         node, _, path = choice.partition(":")

@@ -38,6 +38,17 @@ class DockerVolume:
         return f"Docker's volume {self.name}"
 
 
+@dataclass(frozen=True)
+class DataFolder:
+    """A folder of the host that has a claim of its own."""
+
+    path: Path
+    # The path as a user would type it.
+    shown: str
+    # What --mount says about it in this apply.
+    choice: str
+
+
 # What a new claim is filled from. A path is a file or folder of data, which keeps its owners and modes.
 Origin = Path | Tree | DockerVolume
 
@@ -49,5 +60,6 @@ class Storage:
     binds: list[Bind] = field(default_factory=list)
     # By claim.
     origins: dict[str, Origin] = field(default_factory=dict)
+    folders: dict[str, DataFolder] = field(default_factory=dict)
     # The claims whose size the file sets.
     sized: set[str] = field(default_factory=set)

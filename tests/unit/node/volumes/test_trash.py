@@ -33,6 +33,7 @@ ALLOWED = {
     "backup/freezing.py": ("unlink", "the note of a paused container"),
     "backup/hooks.py": ("unlink", "the note of a post-hook"),
     "backup/reading.py": ("unlink", "the note of mapped files"),
+    "backup/single_files.py": ("rename unlink", "a user's file replaces the version that the user has named"),
     "proxy/ingress/launcher.py": ("rmtree", "the Ingress proxy's configuration"),
     "runtime/cri/log_rotation.py": ("rmtree", "containers' logs"),
     "runtime/interface.py": ("rm", "the permissions of a device, not the program"),

@@ -1,0 +1,4 @@
+"""The route by which a command lists and writes single files of a claim."""
+
+# GET with `namespace` and `claim` gives the digests of a small volume's files. PUT takes a piece of one file.
+FILES_PATH = "/kybern/v1/volumefiles"

@@ -1,0 +1,70 @@
+"""Lists and writes single files of a volume that pods may be using. Everything here blocks, and raises OSError.
+
+`root` is the directory of a `Confinement`, so that no link and no device node of a pod's is followed.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import PurePosixPath
+
+from kybern.backups.errors import BackupError
+from kybern.formats import small_folders
+from kybern.formats.small_folders import INCOMING, digest, opened
+from kybern.pb.v1 import node_agent_pb2 as pb
+
+
+def digests(root: int) -> dict[str, str]:
+    """The digest of each file, by path."""
+    return {path: digest(root, path, status.st_size) for path, status in small_folders.files_in(root).items()}
+
+
+def write(root: int, file: pb.VolumeFile, piece: pb.ArchivePiece) -> None:
+    """Take a piece of a file. With the last piece, the whole file gets its place.
+
+    Raises:
+        BackupError: when the path is not valid, pieces are missing, or the file to be replaced has changed.
+    """
+    if not small_folders.is_valid(file.path) or piece.offset + len(piece.data) > small_folders.MAX_BYTES:
+        raise BackupError(f"{file.path!r} is not a path within the volume, or the file is too large")
+    if not piece.offset:
+        with suppress(FileNotFoundError):
+            os.unlink(INCOMING, dir_fd=root)
+    with opened(root, INCOMING, os.O_WRONLY | (0 if piece.offset else os.O_CREAT | os.O_EXCL)) as incoming:
+        os.pwrite(incoming, piece.data, piece.offset)
+        if not piece.last:
+            return
+        if digest(root, INCOMING) != file.digest:
+            raise BackupError(f"{file.path} has changed while it was sent")
+        _set_owner_and_mode(root, incoming, file)
+        os.fsync(incoming)
+    _make_parents(root, file)
+    if digest(root, file.path) not in (file.replaces, file.digest):
+        raise BackupError(f"{file.path} has changed in the volume meanwhile")
+    os.rename(INCOMING, file.path, src_dir_fd=root, dst_dir_fd=root)
+    for parent in PurePosixPath(file.path).parents:
+        with opened(root, str(parent), os.O_DIRECTORY) as directory:
+            os.fsync(directory)
+
+
+def _set_owner_and_mode(root: int, incoming: int, file: pb.VolumeFile) -> None:
+    """A service may have made the earlier version its own, and must be able to read the new version too."""
+    uid, gid, mode = file.uid, file.gid, file.mode
+    with suppress(FileNotFoundError):
+        status = os.lstat(file.path, dir_fd=root)
+        uid, gid, mode = status.st_uid, status.st_gid, status.st_mode
+    os.fchown(incoming, uid, gid)
+    os.fchmod(incoming, mode & 0o777)
+
+
+def _make_parents(root: int, file: pb.VolumeFile) -> None:
+    """A new folder gets the owner and the mode of the folder around it."""
+    for parent in reversed(PurePosixPath(file.path).parents[:-1]):
+        with suppress(FileExistsError):
+            os.mkdir(parent, 0o700, dir_fd=root)
+            outer = os.lstat(parent.parent, dir_fd=root)
+            with opened(root, str(parent), os.O_DIRECTORY) as directory:
+                os.fchown(directory, outer.st_uid, outer.st_gid)
+                os.fchmod(directory, stat.S_IMODE(outer.st_mode))

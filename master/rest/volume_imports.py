@@ -13,7 +13,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.syntax import names
 from kybern.api.types import Node, decode
 from kybern.client.interface import Client
-from kybern.formats.tar import reuse_buffers
+from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer
 from kybern.rpc.connections import Connection
@@ -27,7 +27,7 @@ _IDLE_TIMEOUT = 2.0
 _ImportKey = tuple[str, str, str]
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Route:
     """The way to the node of one import. The node refuses pieces once that import has ended."""
 
@@ -44,7 +44,7 @@ class ImportHandler:
         self._client = client
         self._dialer = dialer
         # A handshake and three reads for each piece would take longer than sending it.
-        self._idle: dict[_ImportKey, _Route] = {}
+        self._idle: dict[_ImportKey, list[_Route]] = {}
 
     async def receive(self, user: User, query: Mapping[str, str], data: bytes) -> None:
         """Return once the node has taken a piece.
@@ -62,7 +62,7 @@ class ImportHandler:
             )
         await self._handlers.permit(user, "patch", Target(PERSISTENT_VOLUME_CLAIMS, namespace, name))
         key = (namespace, name, request_id)
-        route = self._idle.pop(key, None) or await self._open(*key)
+        route = self._take(key, self._idle[key][-1]) if key in self._idle else await self._open(*key)
         if route.expiry is not None:
             route.expiry.cancel()
         step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=route.directory)
@@ -72,13 +72,20 @@ class ImportHandler:
         except BaseException:
             await route.connection.close()
             raise
-        if step.piece.last or self._idle.setdefault(key, route) is not route:
+        if step.piece.last or len(self._idle.get(key, ())) >= MAX_PIECES_IN_FLIGHT:
             await route.connection.close()
         else:
-            route.expiry = asyncio.get_running_loop().call_later(_IDLE_TIMEOUT, self._expire, key)
+            self._idle.setdefault(key, []).append(route)
+            route.expiry = asyncio.get_running_loop().call_later(_IDLE_TIMEOUT, self._expire, key, route)
 
-    def _expire(self, key: _ImportKey) -> None:
-        spawn(self._idle.pop(key).connection.close(), name="import-route")
+    def _take(self, key: _ImportKey, route: _Route) -> _Route:
+        self._idle[key].remove(route)
+        if not self._idle[key]:
+            del self._idle[key]
+        return route
+
+    def _expire(self, key: _ImportKey, route: _Route) -> None:
+        spawn(self._take(key, route).connection.close(), name="import-route")
 
     async def _open(self, namespace: str, name: str, request_id: str) -> _Route:
         from master.controllers.backups import agents  # noqa: PLC0415

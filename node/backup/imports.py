@@ -7,16 +7,20 @@ import contextlib
 import os
 import tempfile
 from dataclasses import dataclass, field
+from pathlib import Path
 
+from kybern import command
 from kybern.api import errors
 from kybern.backups.errors import BackupError
-from kybern.formats.tar import reuse_buffers
+from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, PIECE_BYTES, reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.tasks import spawn
 from node.volumes.fs.confinement import Confinement
 
 # The command sends a piece every few seconds, if need be an empty one.
 IDLE_TIMEOUT = 45.0
 _DISK_TIMEOUT, _KILL_TIMEOUT = 300.0, 5.0
+_SYNC_BYTES = 256 << 20
 _MAX_ERROR_LENGTH = 400
 # Pieces that wait for tar, so that the network and the disk work at the same time.
 _MAX_QUEUED = 4
@@ -32,9 +36,23 @@ _TAR = (
 
 @dataclass(slots=True)
 class _Upload:
-    pieces: asyncio.Queue[pb.ArchivePiece] = field(default_factory=lambda: asyncio.Queue(_MAX_QUEUED))
+    # The bytes of each piece, and whether it is the last.
+    pieces: asyncio.Queue[tuple[bytes, bool]] = field(default_factory=lambda: asyncio.Queue(_MAX_QUEUED))
     # The bytes that were accepted so far.
     offset: int = 0
+    changed: asyncio.Condition = field(default_factory=asyncio.Condition)
+    has_ended: bool = False
+
+    def can_answer(self, piece: pb.ArchivePiece) -> bool:
+        """Whether a piece need wait neither for room nor for a piece that it has overtaken."""
+        if self.has_ended:
+            raise errors.unavailable("it does not wait for this archive")
+        ahead = piece.offset - self.offset
+        return not self.pieces.full() if ahead == 0 else not 0 < ahead < MAX_PIECES_IN_FLIGHT * PIECE_BYTES
+
+    async def notify(self) -> None:
+        async with self.changed:
+            self.changed.notify_all()
 
 
 class Imports:
@@ -52,18 +70,18 @@ class Imports:
         """
         if (upload := self._uploads.get(identity)) is None:
             raise errors.unavailable("it does not wait for this archive")
-        if piece.offset > upload.offset:
-            raise BackupError("the import was interrupted, and the beginning of the archive is gone")
         try:
-            async with asyncio.timeout(IDLE_TIMEOUT / 2):
-                # Not `put`: a piece and its repetition must not both wait for their turn.
-                while piece.offset == upload.offset and upload.pieces.full():  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)
+            async with asyncio.timeout(IDLE_TIMEOUT / 2), upload.changed:
+                await upload.changed.wait_for(lambda: upload.can_answer(piece))
+                if piece.offset > upload.offset:
+                    raise BackupError("the import was interrupted, and the beginning of the archive is gone")
+                if piece.offset == upload.offset:
+                    # Each access to the field copies its bytes.
+                    upload.pieces.put_nowait((data := piece.data, piece.last))
+                    upload.offset += len(data)
+                    upload.changed.notify_all()
         except TimeoutError:
-            raise errors.unavailable("its disk is slow") from None
-        if piece.offset == upload.offset:
-            upload.offset += len(piece.data)
-            upload.pieces.put_nowait(piece)
+            raise errors.unavailable("its disk is slow, or an earlier piece is missing") from None
 
     async def unpack(self, identity: str, target: Confinement) -> None:
         """Return once all of the archive is in the directory.
@@ -80,23 +98,47 @@ class Imports:
                 env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
             )  # fmt: skip
             upload = self._uploads[identity] = _Upload()
+            syncing = spawn(_keep_syncing(upload, target.path), name="import-sync", expected=(OSError,))
             try:
                 whole = await _feed(upload, process, said.fileno())
                 async with asyncio.timeout(_DISK_TIMEOUT):
                     code = await process.wait()
+                # The kernel reports a failed write only once, so no sync may go unheard.
+                upload.has_ended = True
+                await upload.notify()
+                await syncing
             except TimeoutError:
                 raise BackupError(f"the disk has taken nothing for {_DISK_TIMEOUT:g} s") from None
             finally:
                 del self._uploads[identity]
+                syncing.cancel()
+                upload.has_ended = True
                 with contextlib.suppress(ProcessLookupError, TimeoutError):
                     process.kill()
                     async with asyncio.timeout(_KILL_TIMEOUT):
                         await process.wait()
+                await upload.notify()
             text = os.pread(said.fileno(), _MAX_ERROR_LENGTH, 0).decode(errors="replace")
         if code != 0:
             raise BackupError("; ".join(text.splitlines()[:3]) or f"tar: exit code {code}")
         if not whole:
             raise BackupError("the archive is cut off, or is no tar archive")
+
+
+async def _keep_syncing(upload: _Upload, path: Path) -> None:
+    """Let the disk write while the archive arrives. The kernel would leave gigabytes to the sync at the end."""
+    synced = 0
+
+    def is_due() -> bool:
+        return upload.has_ended or upload.offset - synced > _SYNC_BYTES
+
+    while True:
+        async with upload.changed:
+            await upload.changed.wait_for(is_due)
+        if upload.has_ended:
+            return
+        synced = upload.offset
+        await command.run_async(["sync", "--file-system", path], timeout=None)
 
 
 async def _feed(upload: _Upload, process: asyncio.subprocess.Process, output: int) -> bool:
@@ -109,17 +151,17 @@ async def _feed(upload: _Upload, process: asyncio.subprocess.Process, output: in
         while process.returncode is None and os.fstat(output).st_size < 1 << 20:
             try:
                 async with asyncio.timeout(IDLE_TIMEOUT):
-                    piece = await upload.pieces.get()
+                    data, last = await upload.pieces.get()
             except TimeoutError:
                 raise BackupError(f"nothing of the archive has arrived for {IDLE_TIMEOUT:g} s") from None
             if pipe.is_closing():
                 break
-            # Each access to the field copies its bytes.
-            pipe.write(data := piece.data)
+            await upload.notify()
+            pipe.write(data)
             async with asyncio.timeout(_DISK_TIMEOUT):
                 await pipe.drain()
             tail = (tail + data[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
-            if piece.last:
+            if last:
                 return tail == _END_OF_ARCHIVE
     except ConnectionError:
         pass

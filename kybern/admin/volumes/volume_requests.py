@@ -7,6 +7,7 @@ import contextlib
 import functools
 import secrets
 import threading
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, TypeVar
@@ -24,7 +25,7 @@ from kybern.api.types import Node, decode
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
-from kybern.formats.tar import reuse_buffers
+from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, reuse_buffers
 
 T = TypeVar("T")
 # Gets the bytes of an archive that the node has taken so far.
@@ -32,7 +33,7 @@ Progress = Callable[[int], object]
 
 _POLL_INTERVAL = 0.5
 # A Compose project imports many small volumes, one after the other.
-_IMPORT_POLL_INTERVAL = 0.15
+_IMPORT_POLL_INTERVAL = 0.05
 # Several nodes may be asked in turn.
 _LIST_TIMEOUT = 200.0
 # Seconds for which the API may be away, or a request unanswered, before the user is told.
@@ -41,6 +42,7 @@ _API_TIMEOUT, _QUEUED_NOTICE = 120.0, 5.0
 _CANCEL_TIMEOUT = 10.0
 # A node gives an import up if it hears nothing.
 _KEEPALIVE_INTERVAL = 10.0
+_QUICK_PIECE_SECONDS = 3.0
 _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
 
 
@@ -304,26 +306,50 @@ class VolumeRequests:
     async def _upload(self, name: str, request: Request, archive: Iterator[bytes], progress: Progress) -> None:
         """Send an archive. If the import ends first, its result says why."""
         reuse_buffers()
-        offset, last, reading = 0, False, _in_background(archive)
-        while not last:
-            data = b""
-            if (await asyncio.wait([reading], timeout=_KEEPALIVE_INTERVAL))[0]:
-                data = reading.result()
-                last, reading = not data, _in_background(archive) if data else reading
-            query = {"namespace": self.namespace, "claim": name, "request": request.id, "offset": str(offset)}
-            send = functools.partial(
-                self.api.ask, "PUT", volume_transfers.IMPORT_PATH, query | {"last": str(last).lower()}, data,
-                "application/octet-stream",
-            )  # fmt: skip
-            try:
-                await self._with_retries(name, request, send)
-            except StatusError:
-                reading.cancel()
-                if _is_pending(await self.claim(name), request):
-                    raise
+        now = asyncio.get_running_loop().time
+        offset, last, reading, window = 0, False, _in_background(archive), 1
+        # For each piece on its way: its task, when that began, and the offset of the piece's end.
+        flying: deque[tuple[asyncio.Task[None], float, int]] = deque()
+        try:
+            while not last:
+                data = b""
+                if (await asyncio.wait([reading], timeout=_KEEPALIVE_INTERVAL))[0]:
+                    data = reading.result()
+                    last, reading = not data, _in_background(archive) if data else reading
+                piece = {"offset": str(offset), "last": str(last).lower()}
+                sending = self._send(name, request, piece, data, flying[-1][0] if flying else None)
+                offset += len(data)
+                flying.append((asyncio.create_task(sending), now(), offset))
+                while flying and (not data or len(flying) >= window):
+                    task, began, end = flying.popleft()
+                    await task
+                    # On a slow line, pieces that share it would all run into their time limits.
+                    window = MAX_PIECES_IN_FLIGHT if now() - began < _QUICK_PIECE_SECONDS else 1
+                    progress(end)
+        except StatusError:
+            reading.cancel()
+            if _is_pending(await self.claim(name), request):
+                raise
+        finally:
+            for task, _, _ in flying:
+                task.cancel()
+            await asyncio.gather(*(task for task, _, _ in flying), return_exceptions=True)
+
+    async def _send(
+        self, name: str, request: Request, piece: Mapping[str, str], data: bytes, previous: Awaitable[None] | None
+    ) -> None:
+        """Send a piece, while the `previous` piece may still be on its way."""
+        query = {"namespace": self.namespace, "claim": name, "request": request.id, **piece}
+        send = functools.partial(
+            self.api.ask, "PUT", volume_transfers.IMPORT_PATH, query, data, "application/octet-stream"
+        )
+        if previous is not None:
+            # A node refuses a piece that comes too early.
+            with contextlib.suppress(StatusError):
+                await send()
                 return
-            offset += len(data)
-            progress(offset)
+            await previous
+        await self._with_retries(name, request, send)
 
 
 def _in_background(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:

@@ -16,6 +16,7 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.quick_import import import_aiohttp
 from kybern.client.kubeconfig import default_files
 from kybern.errors import UserError
 
@@ -114,6 +115,7 @@ def apply(
 
     kybern apply --compose . --wait · kybern apply --compose . --rollback · kybern apply --compose . -o yaml
     """
+    import_aiohttp()
     # Imported here because it takes half a second.
     from kybern.admin.compose import building, exporting  # noqa: PLC0415
     from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415

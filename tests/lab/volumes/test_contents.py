@@ -156,6 +156,23 @@ async def test_an_imported_directory_equals_its_original(step, tmp_path):
     assert (tmp_path / "volumes/new/sparse").stat().st_blocks * 512 < 1 << 20
 
 
+async def test_a_piece_waits_for_the_piece_that_it_has_overtaken(step, tmp_path, monkeypatch):
+    monkeypatch.setattr("node.backup.imports._SYNC_BYTES", 1)
+    data = archive(("file", tarfile.REGTYPE, ""))
+
+    async def send(**piece):
+        await step(Step.RECEIVE, "new", "two", piece=pb.ArchivePiece(**piece))
+
+    importing = asyncio.create_task(step(Step.IMPORT, "new", "two"))
+    while not importing.done():
+        await asyncio.sleep(0.01)
+        with contextlib.suppress(StatusError):
+            await send()
+            break
+    await asyncio.gather(send(offset=100, data=data[100:], last=True), send(data=data[:100]), importing)
+    assert (tmp_path / "volumes/new/file").exists()
+
+
 def archive(*members):
     """Members are a name, a type and a link's target."""
     output = io.BytesIO()

@@ -33,7 +33,7 @@ from kybern.formatting import several
 LABEL = "compose.kybern.io/inspection"
 _CONTAINER = "image"
 _NOBODY = 65534
-_POLL_INTERVAL = 0.2
+_POLL_INTERVAL = 0.1
 # The least wait for a node to take up a pod, whatever the user's timeout is; and the further wait for its pull.
 _MIN_TIMEOUT = 60.0
 _PULL_TIMEOUT = 3600

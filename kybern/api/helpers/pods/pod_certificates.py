@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from cryptography import x509
+if TYPE_CHECKING:
+    from cryptography import x509
 
 OUTCOMES = ("Issued", "Denied", "Failed")
 DEFAULT_SECONDS = 24 * 3600
@@ -19,6 +20,8 @@ def certificates(text: str) -> list[x509.Certificate]:
     Raises:
         ValueError: when there are none, or there is any other block, such as a private key.
     """
+    from cryptography import x509  # noqa: PLC0415 - slow, and every command imports this module with the kinds
+
     blocks = _BLOCK.findall(text)
     if not blocks or len(blocks) != text.count("-----BEGIN "):
         raise ValueError("must consist of one or more PEM blocks of type CERTIFICATE, without headers")

@@ -7,8 +7,6 @@ import copy
 from collections.abc import Mapping
 from typing import Any
 
-from msgspec.structs import replace
-
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
 from kybern.admin.compose.converting import Workload
@@ -16,6 +14,7 @@ from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.workload import DOCKER_SYSCTLS
 from kybern.api.helpers.pods import like_docker
+from kybern.struct import replace
 
 Objects = Mapping[ObjectName, Document]
 
@@ -26,7 +25,7 @@ _IMAGE_DIGEST = "compose.kybern.io/image"
 
 
 def is_legacy(workload: Document) -> bool:
-    """Whether 0.2.0 or an earlier version has applied a workload."""
+    """Legacy (0.2.0): the pods of its workloads ask nothing of their nodes."""
     return like_docker.ANNOTATION not in _annotations(workload)
 
 

@@ -1,0 +1,174 @@
+"""Moving a Compose project's data against tar through a TLS pipe, and an apply that changes nothing against Compose.
+
+The data is random, in files of 20 MB. Both copies end with a sync. Kybern's time is that of the whole first apply, with
+the start of the command and the inspection of the image. The command, the master and the node share this machine.
+
+    python -m bench.compose [--megabytes 2000] [--program DOCKER_COMPOSE]
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import random
+import shutil
+import socket
+import ssl
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from multiprocessing import get_context
+from pathlib import Path
+
+from bench.pods import cpu_seconds, report
+from lab.cluster import daemons, lifecycle
+from lab.cluster.state import DOCKER, Lab
+from lab.environment import environment
+from lab.host.names import Names
+from lab.progress import Progress
+from tests.compare.compose.__main__ import install_compose
+
+_FILE_MEGABYTES = 20
+_BUFFER_BYTES = 256 << 10
+_ROUNDS = 5
+_DAEMONS = (("m1", "master"), ("n1", "node"))
+_APPLY = (str(Path(sys.executable).with_name("kybern")), "apply", "--compose", ".")
+_SERVICE = {"image": "kybern/busybox:1", "command": "sleep 900", "restart": "always", "stop_grace_period": "1s"}
+_CERTIFY = ("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=pipe", "-keyout", "-")
+
+
+@dataclass(frozen=True)
+class Cost:
+    """What a command has taken."""
+
+    seconds: float
+    cpu_seconds: float
+    peak_mebibytes: float
+
+
+def run(lab: Lab, folder: Path, *command: str) -> Cost:
+    """Run a command in a project's folder. The node's engine is also this computer's Docker."""
+    variables = os.environ | environment(lab) | {"DOCKER_HOST": f"unix://{daemons.socket_path(lab, 'n1', DOCKER)}"}
+    # The peak memory of a direct child would include that of this process.
+    timed = ["time", "--format=%U %S %M", *command]
+    began = time.monotonic()
+    done = subprocess.run(timed, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+    if done.returncode:
+        sys.exit(done.stderr)
+    user, system, kibibytes = map(float, done.stderr.split()[-3:])
+    return Cost(time.monotonic() - began, user + system, kibibytes / 1024)
+
+
+def _send(source: Path, address: tuple[str, int], certificate: Path) -> None:
+    context = ssl.create_default_context(cafile=certificate)
+    with (
+        context.wrap_socket(socket.create_connection(address), server_hostname="pipe") as connection,
+        subprocess.Popen(["tar", "--create", "."], cwd=source, stdout=subprocess.PIPE) as tar,
+    ):
+        while tar.stdout is not None and (data := tar.stdout.read(_BUFFER_BYTES)):
+            connection.sendall(data)
+
+
+def through_pipe(source: Path, scratch: Path) -> float:
+    """The seconds that tar takes through TLS on loopback, with a process at each end."""
+    certificate, target = scratch / "pipe.pem", scratch / "piped"
+    certificate.write_bytes(subprocess.run(_CERTIFY, check=True, capture_output=True).stdout)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate)
+    # A sender that closes with an unread ticket resets the connection.
+    context.num_tickets = 0
+    target.mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as server, ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        sending = pool.submit(_send, source, server.getsockname(), certificate)
+        accepted, began = server.accept()[0], time.monotonic()
+        with (
+            context.wrap_socket(accepted, server_side=True) as connection,
+            connection.makefile("rb") as stream,
+            subprocess.Popen(["tar", "--extract"], cwd=target, stdin=subprocess.PIPE) as tar,
+        ):
+            while tar.stdin is not None and (data := stream.read(_BUFFER_BYTES)):
+                tar.stdin.write(data)
+        sending.result()
+        subprocess.run(["sync", "--file-system", target], check=True)
+        seconds = time.monotonic() - began
+    shutil.rmtree(target)
+    return seconds
+
+
+def _peak_mebibytes(lab: Lab, host: str, daemon: str) -> float:
+    if (process := lab.process(host, daemon)) is None:
+        sys.exit(f"the {daemon} of {host} has ended")
+    return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
+
+
+def measure_move(lab: Lab, scratch: Path, megabytes: int) -> None:
+    """Print both times, and the CPU time and memory of each of Kybern's processes, with its tar."""
+    data = scratch / "move" / "data"
+    data.mkdir(parents=True)
+    project = {"services": {"db": {**_SERVICE, "volumes": ["./data:/data"]}}}
+    data.with_name("compose.yaml").write_text(json.dumps(project))
+    content = random.Random(0).randbytes(_FILE_MEGABYTES * 1_000_000)
+    for number in range(megabytes // _FILE_MEGABYTES):
+        (data / str(number)).write_bytes(content)
+    os.sync()
+    alone = through_pipe(data, scratch)
+    os.sync()
+    before = [(cpu_seconds(lab, *daemon), _peak_mebibytes(lab, *daemon)) for daemon in _DAEMONS]
+    ours = run(lab, data.parent, *_APPLY)
+    report("move/tar", alone, "s")
+    report("move/kybern", ours.seconds, "s", ours.seconds / alone)
+    report("move/command/cpu", ours.cpu_seconds, "s")
+    report("move/command/peak-memory", ours.peak_mebibytes, "MiB")
+    for (host, daemon), (cpu, peak) in zip(_DAEMONS, before, strict=True):
+        report(f"move/{daemon}/cpu", cpu_seconds(lab, host, daemon) - cpu, "s")
+        report(f"move/{daemon}/peak-memory-growth", _peak_mebibytes(lab, host, daemon) - peak, "MiB")
+
+
+def measure_unchanged(lab: Lab, scratch: Path, compose: Path) -> None:
+    """Print the median times for a project of three services that runs already."""
+    folder = scratch / "unchanged"
+    folder.mkdir()
+    (folder / "web.conf").write_text("setting")
+    services = {
+        "db": {**_SERVICE, "volumes": ["db:/data"], "environment": {"PASSWORD": "word"}},
+        "app": {**_SERVICE, "depends_on": ["db"]},
+        "web": {**_SERVICE, "depends_on": ["app"], "volumes": ["./web.conf:/web.conf:ro"]},
+    }
+    (folder / "compose.yaml").write_text(json.dumps({"services": services, "volumes": {"db": None}}))
+    up = (str(compose), "up", "--detach", "--pull=never")
+    run(lab, folder, *_APPLY, "--wait")
+    run(lab, folder, *up)
+    rounds = [(run(lab, folder, *up), run(lab, folder, *_APPLY)) for _ in range(_ROUNDS)]
+    alone, ours = (statistics.median(cost.seconds for cost in side) for side in zip(*rounds, strict=True))
+    report("unchanged/compose", alone, "s")
+    report("unchanged/kybern", ours, "s", ours / alone)
+    report("unchanged/command/cpu", statistics.median(cost.cpu_seconds for _, cost in rounds), "s")
+    report("unchanged/command/peak-memory", max(cost.peak_mebibytes for _, cost in rounds), "MiB")
+
+
+def main() -> None:
+    """Bring a lab up, measure, and take it down."""
+    parser = argparse.ArgumentParser(description="What an apply costs, against tar and Docker Compose.")
+    parser.add_argument("--megabytes", type=int, default=2000)
+    parser.add_argument("--program", type=Path, help="Docker Compose (default: install it from conda-forge)")
+    options = parser.parse_args()
+    if shutil.which("time") is None:
+        parser.error("install GNU time, which is Debian's package `time`")
+    compose = (options.program or install_compose()).resolve()
+    names, progress = Names(f"mov{os.getpid()}"), Progress()
+    with tempfile.TemporaryDirectory() as scratch:
+        try:
+            lab = lifecycle.up(names, 1, 1, progress, runtime=DOCKER)
+            measure_unchanged(lab, Path(scratch), compose)
+            measure_move(lab, Path(scratch), options.megabytes)
+        finally:
+            lifecycle.down(names, progress)
+
+
+if __name__ == "__main__":
+    main()

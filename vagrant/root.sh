@@ -33,4 +33,4 @@ wheel=$wheels/$(basename "$ROOT$wheels"/kybern-*.whl)
 "$python" -m kybern.host.restic "$ROOT/usr/local/bin" >/dev/null
 cp "$CHECKOUT/deploy/install.sh" "$ROOT$wheels"
 inside PIP_NO_INDEX=1 PIP_FIND_LINKS=$wheels "$wheels/install.sh" --node "$wheel" >/dev/null
-"$python" -m kybern.host.kubectl "$ROOT/usr/local/bin" >/dev/null
+"$python" -m lab.kubectl "$ROOT/usr/local/bin" >/dev/null

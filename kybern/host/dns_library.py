@@ -13,6 +13,7 @@ from pathlib import Path
 
 from kybern.errors import UserError
 from kybern.host import package_data
+from kybern.host.download import pip_reason
 
 LIBRARY = "dns-lexicon"
 _PIP_TIMEOUT = 600
@@ -62,7 +63,7 @@ def install(provider: str = "", wheels: Path | None = None) -> None:
         # With a stricter umask, only root could read the packages.
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_PIP_TIMEOUT, umask=0o022)
     except subprocess.TimeoutExpired as error:
-        raise UserError(f"cannot install {wanted}: pip has not finished within {_PIP_TIMEOUT} s", remedy) from error
+        reason = pip_reason((error.stderr or b"").decode(errors="replace"))
+        raise UserError(f"cannot install {wanted} within {_PIP_TIMEOUT} s: {reason}", remedy) from error
     if done.returncode != 0:
-        reason = done.stderr.strip().splitlines()[-1:] or ["pip gave no reason"]
-        raise UserError(f"cannot install {wanted}: {reason[0]}", remedy)
+        raise UserError(f"cannot install {wanted}: {pip_reason(done.stderr)}", remedy)

@@ -8,7 +8,6 @@ On x86-64 it is conda-forge's static build, with a pinned checksum; on other mac
 from __future__ import annotations
 
 import bz2
-import hashlib
 import io
 import os
 import platform
@@ -23,11 +22,11 @@ import zstandard
 
 from kybern.backups.restic_program import MIN_VERSION, find, version_of
 from kybern.errors import UserError
-from kybern.host.download import download
+from kybern.host.download import download, fetch
 
 VERSION = "0.18.1"
 PACKAGE = f"https://conda.anaconda.org/conda-forge/linux-64/restic-{VERSION}-ha8f183a_0.conda"
-PACKAGE_SHA256 = "1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c"
+PACKAGE_CHECKSUM = "sha256:1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c"
 RELEASE = f"https://github.com/restic/restic/releases/download/v{VERSION}"
 _ARCHITECTURES = {"aarch64": "arm64", "armv7l": "arm"}
 
@@ -73,15 +72,8 @@ def provide_restic(tell: Callable[[str], None]) -> None:
         ensure_restic(folder)
 
 
-def _checked(url: str, sha256: str, hint: str) -> bytes:
-    content = download(url, hint)
-    if hashlib.sha256(content).hexdigest() != sha256:
-        raise UserError(f"{url} does not match its checksum", f"try again, {hint}")
-    return content
-
-
 def _from_package(hint: str) -> bytes:
-    with zipfile.ZipFile(io.BytesIO(_checked(PACKAGE, PACKAGE_SHA256, hint))) as package:
+    with zipfile.ZipFile(io.BytesIO(download(PACKAGE, PACKAGE_CHECKSUM, hint))) as package:
         files = package.read(next(name for name in package.namelist() if name.startswith("pkg-")))
     with zstandard.open(io.BytesIO(files)) as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
         for member in archive:
@@ -92,11 +84,11 @@ def _from_package(hint: str) -> bytes:
 
 def _from_release(machine: str, hint: str) -> bytes:
     name = f"restic_{VERSION}_linux_{_ARCHITECTURES.get(machine, machine)}.bz2"
-    lines = download(f"{RELEASE}/SHA256SUMS", hint).decode(errors="replace").splitlines()
+    lines = fetch(f"{RELEASE}/SHA256SUMS", hint).decode(errors="replace").splitlines()
     sha256 = next((line.split()[0] for line in lines if line.endswith(f" {name}")), None)
     if sha256 is None:
         raise UserError(f"restic has no release for {machine}", hint.removeprefix("or "))
-    return bz2.decompress(_checked(f"{RELEASE}/{name}", sha256, hint))
+    return bz2.decompress(download(f"{RELEASE}/{name}", f"sha256:{sha256}", hint))
 
 
 def main(arguments: list[str]) -> int:

@@ -58,8 +58,8 @@ elif [ -z "$source" ]; then
   source=$HERE
 fi
 
-# The system's Python if it is new enough. Ubuntu 22.04's is 3.10, with 3.11 as a separate package.
-fits() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
+# The system's Python if the daemons run on it. Ubuntu 22.04's is 3.10, with 3.11 as a separate package.
+fits() { "$1" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null; }
 python=${PYTHON:-}
 if [ -z "$python" ]; then
   for candidate in python3 python3.14 python3.13 python3.12 python3.11; do
@@ -68,7 +68,7 @@ if [ -z "$python" ]; then
 fi
 need=()
 if [ -z "$python" ]; then python=python3.11 need=(python3.11 python3.11-venv)
-elif ! command -v "$python" >/dev/null || ! fits "$python"; then die "needs Python 3.11 or later: set PYTHON"
+elif ! command -v "$python" >/dev/null || ! fits "$python"; then die "needs Python 3.11 to 3.14: set PYTHON"
 elif ! "$python" -c 'import ensurepip' 2>/dev/null; then need=("$(basename "$python")-venv"); fi
 case $source in git+*) command -v git >/dev/null || need+=(git) ;; esac
 
@@ -89,13 +89,14 @@ apt() {
   local attempt errors
   local -x DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 LC_ALL=C
   for attempt in {1..300}; do
-    errors=$(apt-get -qq -y "$@" 2>&1 >/dev/null </dev/null) && return
+    # dpkg gives its reasons on the standard output. An update that reaches no repository succeeds, with warnings.
+    if errors=$(apt-get -qq -y "$@" 2>&1 </dev/null); then grep '^W: ' <<<"$errors" >&2 || true; return 0; fi
     if [[ $errors == *"dpkg was interrupted"* ]] && dpkg --configure --pending >/dev/null </dev/null; then continue; fi
     [[ $errors == *"Could not get lock"* ]] || break
     [ "$attempt" != 1 ] || echo "==> waiting for another program that uses apt"
     sleep 3
   done
-  echo "$errors" >&2
+  tail -n 20 <<<"$errors" >&2
   return 1
 }
 if [ ${#need[@]} -gt 0 ]; then

@@ -318,8 +318,8 @@ def main(arguments: list[str]) -> int:
     if not purposes or not set(purposes) <= set(PACKAGES):
         _say(f"usage: python3 lab/system.py [--if-possible] {'|'.join(PACKAGES)}...")
         return 2
-    if sys.version_info < (3, 11):  # noqa: UP036 - whatever Python is there runs this first
-        _say(f"Kybern needs Python 3.11 or later; this is {sys.version.split()[0]}: make PYTHON=...")
+    if not (3, 11) <= sys.version_info < (3, 15):
+        _say(f"A lab needs Python 3.11 to 3.14; this is {sys.version.split()[0]}: make PYTHON=...")
         return 1
     if "run" in purposes and (obstacle := lab_obstacle()):
         _say(f"A lab cannot run: {obstacle}.")

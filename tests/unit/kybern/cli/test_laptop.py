@@ -50,7 +50,7 @@ context_of(Access("https://localhost", certificate=ca.cert_pem, key=ca.key_pem))
 
 def test_the_commands_of_a_laptop_import_nothing_that_only_linux_has(tmp_path: Path) -> None:
     requirements = map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
-    left_out = {r.name for r in requirements if r.marker and not r.marker.evaluate({"sys_platform": "darwin"})}
+    left_out = {r.name for r in requirements if "linux" in str(r.marker)}
     assert {"pyroute2", "uvloop"} <= left_out
     files = (file for name in left_out for file in metadata.files(name) or () if file.name == "__init__.py")
     (tmp_path / "compose.yaml").write_text("services: {web: {image: nginx, ports: ['80:80']}}")

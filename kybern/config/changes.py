@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from ipaddress import ip_network
 from pathlib import PurePosixPath
+from urllib.parse import urlsplit
 
 from kybern.api.syntax import ip
 from kybern.config import validation
-from kybern.config.models import Cluster
+from kybern.config.models import Acme, Cluster
 from kybern.config.rules.reboots import zone_problem
 from kybern.config.validation import FieldNamer
 
@@ -37,6 +38,7 @@ _TAKEN_DIRECTORIES = (
 _MAX_PATH_LENGTH = 512
 _UNUSABLE = [ip_network(t) for t in ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "::/64", "fe80::/10", "ff00::/8")]
 _RANGES = ("pod_cidr", "service_cidr", "pod_cidr_v6", "service_cidr_v6")
+_EXAMPLE_DOMAINS = ("example.com", "example.net", "example.org")
 
 
 def check_values(old: Cluster, new: Cluster, named: FieldNamer = str) -> None:
@@ -47,6 +49,7 @@ def check_values(old: Cluster, new: Cluster, named: FieldNamer = str) -> None:
     """
     _check_durations(old, new, named)
     _check_tunnel_ports(old, new, named)
+    _check_acme_contact(old.acme, new.acme, named)
     if old.reboots.time_zone != new.reboots.time_zone and (problem := zone_problem(new.reboots)):
         raise ValueError(f"{named('reboots.time_zone')}: {problem}")
     for field, before, path in (
@@ -121,6 +124,14 @@ def _check_tunnel_ports(old: Cluster, new: Cluster, named: FieldNamer) -> None:
         users |= dict.fromkeys(DAEMON_PORTS, "Kybern's daemons") | _UDP_PORTS
         if getattr(old, field) != (port := getattr(new, field)) and port in users:
             raise ValueError(f"{named(field)}: {port} is the port of {users[port]}; choose an unused one")
+
+
+def _check_acme_contact(old: Acme, new: Acme, named: FieldNamer) -> None:
+    if (old.email, old.directory) == (new.email, new.directory):
+        return
+    domain = new.email.rpartition("@")[2].lower()
+    if domain in _EXAMPLE_DOMAINS and (urlsplit(new.directory).hostname or "").endswith(".letsencrypt.org"):
+        raise ValueError(f"{named('acme.email')}: Let's Encrypt refuses addresses at {domain}; give your own address")
 
 
 def _directory_problem(text: str) -> str:

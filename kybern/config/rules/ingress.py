@@ -57,7 +57,7 @@ def check_acme(acme: Acme, named: Callable[[str], str]) -> None:
         ValueError: naming the field and the rule.
     """
     if acme.email and not re.fullmatch(r"[\w.+=-]{1,64}@[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})+", acme.email, re.A | re.I):
-        raise ValueError(f"{named('acme.email')}: {acme.email!r} is not an address such as admin@example.org")
+        raise ValueError(f"{named('acme.email')}: {acme.email!r} is not an address of the form NAME@DOMAIN")
     if not re.fullmatch(r"https://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?(/[!-~]*)?", acme.directory, re.A):
         raise ValueError(f"{named('acme.directory')}: {acme.directory!r} is not a URL that starts with https://")
     if "PRIVATE KEY" in acme.ca:

@@ -38,6 +38,17 @@ _ABSENT = ("no such file or directory", "key does not exist", "bucket does not e
 SSH_SAYS = "subprocess ssh: "
 _CONTAINS_ERRORS = "repository contains errors"
 _RETRY = " returned error, retrying after "
+# restic retries these for a quarter of an hour, although only a person can mend them.
+_MISTAKES = (
+    "access key",
+    "signature",
+    "bucket does not exist",
+    "x509: ",
+    "http response to https",
+    "token has expired",
+)
+# A server that is starting may refuse a good key for a moment.
+_MAX_MISTAKES = 3
 _DAMAGED = ("ciphertext verification failed", "invalid data returned", "not found in repository", "<data/", "<index/")
 # Nothing of the host's own configuration, keys or known hosts counts.
 _SSH_OPTIONS = (
@@ -46,7 +57,7 @@ _SSH_OPTIONS = (
     "ServerAliveInterval=15", "ServerAliveCountMax=8",
 )  # fmt: skip
 
-# Gets the reasons for which restic has retried requests, also if restic is cancelled.
+# Gets what ssh has said and the reasons for which restic has retried requests, also if restic is cancelled.
 _Retried = Callable[[list[str]], None]
 
 
@@ -108,6 +119,10 @@ class Options(TypedDict, total=False):
     progress: Callable[[Progress], None] | None
     inside: Confinement
     cwd: Path
+
+
+class _MistakeError(Exception):
+    """The reason for which restic retries a request that cannot succeed."""
 
 
 class _Message(msgspec.Struct):
@@ -249,8 +264,7 @@ class Restic:
         except TimeoutError:
             problem = f"does not answer within {timeout:g} s"
             if retries:
-                # restic also retries what cannot succeed, such as a request with a wrong key.
-                problem = f"cannot be used: {retries[-1][:_MAX_ERROR_LENGTH]}"
+                problem = f"cannot be used: {retries[-1]}"
             raise from_words(f"{self._repository.location} {problem}") from None
         if code != 0:
             raise failure(errors or f"exit code {code}", code)
@@ -293,10 +307,19 @@ class Restic:
                 stderr=errors, env=variables, cwd=options.get("cwd"), pass_fds=[inside.namespace] if inside else [],
             )  # fmt: skip
             try:
-                code = await (stalls.wait(process) if inside and not progress else _wait(process, output, progress))
+                if inside and not progress:
+                    code = await stalls.wait(process)
+                else:
+                    code = await _wait(process, output, errors, progress)
+            except _MistakeError as error:
+                raise BackupError(f"{self._repository.location} cannot be used: {error}") from None
+            except BackupError as error:
+                if complaints := _complaints(ssh_log, errors):
+                    raise from_words(f"{error}; restic's last complaint: {complaints[-1]}") from error
+                raise
             finally:
                 if retried is not None:
-                    retried(_retry_reasons(_tail(errors)))
+                    retried(_complaints(ssh_log, errors))
                 await _stop(process)
             ssh_output = "".join(f"{SSH_SAYS}{line}\n" for line in _text(ssh_log, _MAX_STATUS_BYTES).splitlines())
             return code, _text(output, -1), ssh_output + _text(errors, _MAX_STDERR_BYTES) + _end_of_rest(errors)
@@ -352,13 +375,18 @@ def _program() -> Path:
 
 
 async def _wait(
-    process: asyncio.subprocess.Process, output: IO[bytes], progress: Callable[[Progress], None] | None
+    process: asyncio.subprocess.Process,
+    output: IO[bytes],
+    errors: IO[bytes],
+    progress: Callable[[Progress], None] | None,
 ) -> int:
-    while progress is not None and process.returncode is None:
+    while process.returncode is None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_PROGRESS_INTERVAL):
                 await process.wait()
-        if statuses := [message for message in _messages(_tail(output)) if message.message_type == "status"]:
+        if process.returncode is None and (mistake := _mistake(_tail(errors))):
+            raise _MistakeError(mistake)
+        if progress and (statuses := [m for m in _messages(_tail(output)) if m.message_type == "status"]):
             progress(Progress(statuses[-1].bytes_done or statuses[-1].bytes_restored, statuses[-1].total_bytes))
     return await process.wait()
 
@@ -374,7 +402,20 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
 
 
 def _retry_reasons(errors: str) -> list[str]:
-    return [line.partition(_RETRY)[2].partition(": ")[2] for line in errors.splitlines() if _RETRY in line]
+    retries = (line.partition(_RETRY)[2] for line in errors.splitlines() if _RETRY in line)
+    return [retry.partition(": ")[2][:_MAX_ERROR_LENGTH] for retry in retries]
+
+
+def _mistake(errors: str) -> str:
+    """Why restic cannot open the repository, if waiting will not help. Work that has begun is never given up."""
+    last = [line for line in errors.splitlines()[-_MAX_MISTAKES:] if "(<config/" in line]
+    reasons = [reason for reason in _retry_reasons("\n".join(last)) if any(m in reason.lower() for m in _MISTAKES)]
+    return reasons[-1] if len(reasons) == _MAX_MISTAKES else ""
+
+
+def _complaints(ssh_log: IO[bytes], errors: IO[bytes]) -> list[str]:
+    of_ssh = [line[:_MAX_ERROR_LENGTH] for line in _tail(ssh_log).splitlines() if line.strip()]
+    return of_ssh + _retry_reasons(_tail(errors))
 
 
 def _tail(file: IO[bytes]) -> str:

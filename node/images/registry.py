@@ -24,11 +24,22 @@ from node.images.failures import PullError, pull_error
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=10.0, connect=20.0, sock_read=60.0)
 # What containerd takes of a manifest.
 _MAX_DOCUMENT_BYTES = 4 << 20
+_MAX_COMPLAINT_LENGTH = 200
+_COMPLAINT_TIMEOUT = 5.0
 _MAX_REDIRECTS = 10
 _REDIRECTS = (301, 302, 303, 307, 308)
 # OpenSSL's codes: not yet valid, expired, for another host name, for another address.
 _WRONG_TIME_OR_NAME = (9, 10, 62, 64)
 _PARAMETER = re.compile(r'\b(\w{1,20})=(?:"([^"]*)"|([^,\s]*))')
+
+
+class _Error(msgspec.Struct):
+    code: str
+    message: str
+
+
+class _Errors(msgspec.Struct):
+    errors: list[_Error]
 
 
 class _Token(msgspec.Struct):
@@ -113,7 +124,7 @@ class RegistrySource:
                 await self._authenticate(response.headers.get("WWW-Authenticate", ""))
                 response = await self._follow(url, self._authorization)
             async with response:
-                self._check(response)
+                await self._check(response)
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:
             why = getattr(error.certificate_error, "verify_message", error.certificate_error)
@@ -152,21 +163,36 @@ class RegistrySource:
         query = {"scope": parameters.get("scope") or f"repository:{self._repository}:pull"}
         query |= {"service": parameters["service"]} if "service" in parameters else {}
         async with await self._follow(realm.update_query(query), self._basic) as response:
-            self._check(response)
+            await self._check(response)
             answer = msgspec.json.decode(await _document(response), type=_Token)
         self._authorization = f"Bearer {answer.token or answer.access_token or ''}"
 
-    def _check(self, response: aiohttp.ClientResponse) -> None:
+    async def _check(self, response: aiohttp.ClientResponse) -> None:
+        if response.status == 200:
+            return
+        complaint = await _complaint(response)
+        for credential in filter(None, (self._basic, self._authorization)):
+            complaint = complaint.replace(credential.split()[-1], "***")
+        reason = f": {complaint[:_MAX_COMPLAINT_LENGTH]}" if complaint else ""
         if response.status in (401, 403):
             what = "the login is refused" if self._basic else "a login is needed"
-            raise pull_error(f"{self._origin}: unauthorized: {what} (HTTP {response.status})", "Denied")
+            raise pull_error(f"{self._origin}: unauthorized: {what} (HTTP {response.status}){reason}", "Denied")
         if response.status == 404:
-            raise pull_error(f"{self._origin}: not found", "Missing")
-        if response.status != 200:
-            text = f"{self._origin} answers with HTTP {response.status}"
-            if response.status == 429:
-                raise pull_error(text, "RateLimited")
-            raise pull_error(text, "Unreachable" if response.status >= 500 else "Other")
+            raise pull_error(f"{self._origin}: not found{reason}", "Missing")
+        text = f"{self._origin} answers with HTTP {response.status}{reason}"
+        if response.status == 429:
+            raise pull_error(text, "RateLimited")
+        raise pull_error(text, "Unreachable" if response.status >= 500 else "Other")
+
+
+async def _complaint(response: aiohttp.ClientResponse) -> str:
+    """The message of a registry's error. No other body is quoted, since a tenant can name any server as a registry."""
+    try:
+        async with asyncio.timeout(_COMPLAINT_TIMEOUT):
+            errors = msgspec.json.decode(await _document(response), type=_Errors).errors
+    except (aiohttp.ClientError, OSError, PullError, msgspec.MsgspecError, ValueError, RecursionError):
+        return ""
+    return "".join(filter(str.isprintable, errors[0].message)) if errors else ""
 
 
 async def _document(response: aiohttp.ClientResponse) -> bytes:
@@ -182,4 +208,6 @@ def _describe(error: Exception) -> str:
     """Without URLs, which may be signed or hold a proxy's password."""
     if isinstance(error, aiohttp.ClientConnectorError):
         return str(error.os_error.strerror or error.os_error)
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"the proxy answers with HTTP {error.status}"
     return "timeout" if isinstance(error, TimeoutError) else type(error).__name__

@@ -170,9 +170,9 @@ async def _log_in(
                     return shell, words[1]
                 said.append(" ".join(words))
     except TimeoutError:
-        raise HostError(
-            f"{name}: the login timed out", "does the user's shell wait for input when it starts?"
-        ) from None
+        last = _last_words([*said, *errors.read_text(errors="replace").splitlines()])
+        hint = "does the user's shell wait for input when it starts?"
+        raise HostError(f"{name}: the login timed out: {last}", hint) from None
     await process.wait()
     raise _login_error(name, destination, login, [*said, *errors.read_text(errors="replace").splitlines()])
 
@@ -190,6 +190,10 @@ async def _hostname(destination: Destination) -> str:
     return match[1] if match else destination.host
 
 
+def _last_words(lines: list[str]) -> str:
+    return "; ".join([line.strip() for line in lines if line.strip()][-2:]) or "no answer"
+
+
 def _login_error(name: str, destination: Destination, login: Login, lines: list[str]) -> HostError:
     text, typed = " ".join(lines), shlex.join(destination.arguments())
     if "HAS CHANGED" in text:
@@ -203,10 +207,9 @@ def _login_error(name: str, destination: Destination, login: Login, lines: list[
     if "Host key verification failed" in text:
         remedy = f"check it with `ssh {typed}`, or trust new keys with --accept-host-keys"
         return HostError(f"{name}: its host key is not known", remedy)
-    last = "; ".join([line.strip() for line in lines if line.strip()][-2:]) or "no answer"
     remedy = "--identity names a key file, and `ssh-copy-id` installs one" if "Permission denied" in text else ""
     kind = UnreachableError if any(words in text for words in _NO_ANSWER) else HostError
-    return kind(f"{name}: cannot log in: {last}", remedy or f"`ssh {typed} true` must work")
+    return kind(f"{name}: cannot log in: {_last_words(lines)}", remedy or f"`ssh {typed} true` must work")
 
 
 async def _become_root(shell: Shell, privilege: str, login: Login, password: str) -> str:

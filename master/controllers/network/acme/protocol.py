@@ -54,6 +54,8 @@ class _Connection:
         self.network.verify_ssl = ca_file or True  # type: ignore[assignment]
         self.network.session.hooks["response"].append(self._note)
         self._last: requests.Response | None = None
+        # Why the last validation has failed. Some CAs keep trying, so that the order only times out.
+        self.complaint = ""
 
     def _note(self, response: requests.Response, **_: Any) -> None:
         self._last = response
@@ -83,6 +85,9 @@ class _Connection:
             except requests.RequestException as error:
                 raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
             except (errors.Error, JoseError, AttributeError, LookupError, TypeError, ValueError) as error:
+                # The library turns some errors of the connection into a ValueError.
+                if isinstance(error.__context__, requests.ConnectionError):
+                    raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
                 raise self._error(f"the CA's answer is not understood: HTTP {self._status()}, {error!r}") from error
         raise AcmeError("the CA refuses every nonce")
 
@@ -121,7 +126,8 @@ class Account:
                     await _authorize(connection, api, order.authorizations, solver)
                     chain = await _finalize(connection, api, order)
         except TimeoutError as error:
-            raise AcmeError(f"the CA has not issued the certificate within {timeout:.0f} s") from error
+            reason = f": {connection.complaint}" if connection.complaint else ""
+            raise AcmeError(f"the CA has not issued the certificate within {timeout:.0f} s{reason}") from error
         try:
             leaf = x509.load_pem_x509_certificates(chain)[0]
         except ValueError as error:
@@ -196,6 +202,7 @@ async def _await_validation(
     while state.body.status in (messages.STATUS_PENDING, messages.STATUS_PROCESSING):
         await connection.pause()
         state, _ = await connection.call(api.poll, state)
+        connection.complaint = next((_problem(c.error) for c in state.body.challenges if c.error), "")
     if state.body.status != messages.STATUS_VALID:
         why = next((_problem(c.error) for c in state.body.challenges if c.error), state.body.status.name)
         raise AcmeError(f"the CA cannot validate it ({hint}): {why}")
@@ -219,7 +226,8 @@ async def _finalize(connection: _Connection, api: client.ClientV2, order: messag
 
 
 def _problem(error: messages.Error) -> str:
-    return f"{str(error.typ).removeprefix(_PREFIX)}: {error.detail or error.title or error.description}"
+    text = f"{str(error.typ).removeprefix(_PREFIX)}: {error.detail or error.title or error.description}"
+    return "; ".join([text, *map(_problem, error.subproblems or ())])
 
 
 def _innermost(error: BaseException) -> BaseException:

@@ -34,3 +34,13 @@ async def test_a_timeout_quotes_the_reason_of_the_last_retry(tmp_path, monkeypat
     monkeypatch.setattr(restic, "_wait", time_out)
     with pytest.raises(BackupError, match=message):
         await restic.Restic(pb.BackupRepository(location="/backup"), tmp_path).snapshots()
+
+
+async def test_a_wrong_key_ends_a_call_that_has_no_timeout(tmp_path, monkeypatch):
+    retry = "Stat(<config/>) returned error, retrying after 1s: The Access Key Id does not exist.\n"
+    program = tmp_path / "restic"
+    program.write_text(f"#!/bin/sh\nprintf '{retry * 3}' >&2; exec sleep 30\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(restic, "_program", lambda: program)
+    with pytest.raises(BackupError, match="cannot be used: The Access Key Id does not exist"):
+        await restic.Restic(pb.BackupRepository(location="/backup"), tmp_path).check()

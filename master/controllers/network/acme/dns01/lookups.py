@@ -43,14 +43,23 @@ class Lookups:
             with contextlib.suppress(dns.exception.DNSException):
                 self._resolver.read_resolv_conf("/etc/resolv.conf")
         self._resolver.lifetime = 2 * QUERY_TIMEOUT
+        # By name, why the last lookup got no answer.
+        self._failures: dict[str, str] = {}
 
     async def _resolve(self, name: str, kind: str) -> list[str]:
         """Empty if there is no such record, or no answer."""
+        self._failures.pop(name, None)
         try:
             answer = await self._resolver.resolve(f"{name}.", kind, search=False)
-        except (dns.exception.DNSException, OSError):
+        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+            return []
+        except (dns.exception.DNSException, OSError) as error:
+            self._failures[name] = str(error)
             return []
         return sorted(each.to_text().lower().removesuffix(".") for each in answer)
+
+    def _reason(self, name: str) -> str:
+        return f" ({self._failures[name]})" if name in self._failures else ""
 
     async def record(self, domain: str, value: str) -> Record:
         """The record for a domain's challenge, at the end of its CNAMEs.
@@ -67,7 +76,7 @@ class Lookups:
             name = target
         zone = self._settings.zone_of(name)
         if target or not zone or not all(char.isalnum() or char in "._-" for char in name):
-            found = "no CNAME is found" if name == own else f"it leads to {name}"
+            found = f"no CNAME is found{self._reason(own)}" if name == own else f"it leads to {name}"
             raise AcmeError(f"{own} must be a CNAME of a name in acme.dns.zones, but {found}")
         return Record(zone, name, value)
 
@@ -97,7 +106,7 @@ class Lookups:
     async def _lacking(self, record: Record) -> str:
         servers = (await self._resolve(record.zone, "NS"))[:_MAX_NAME_SERVERS]
         if not servers:
-            return f"no name server of {record.zone} is found"
+            return f"no name server of {record.zone} is found{self._reason(record.zone)}"
         served = await asyncio.gather(*(self._serves(server, record) for server in servers))
         return next(
             (f"{name} does not show the record" for name, ok in zip(servers, served, strict=True) if not ok), ""

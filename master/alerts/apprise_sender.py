@@ -1,6 +1,6 @@
 """The program that `transport.send` runs: sends one message through Apprise, and prints the outcome as JSON.
 
-It is the only module that imports Apprise. It prints only fixed phrases, because Apprise's own may quote the URL.
+It is the only module that imports Apprise. Apprise's messages may quote the URL, so they are redacted.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from typing import Any
 import apprise
 from apprise.plugins import N_MGR, url_to_dict
 
+from master.alerts import failures, urls
+
 # Plugins that use the master's own programs, devices, log or desktop, or need a file of keys.
 LOCAL_PLUGINS = frozenset(
     {"blink1", "cups", "dbus", "fcm", "glib", "gnome", "growl", "macosx", "syslog", "vapid", "windows"}
@@ -30,18 +32,11 @@ _ACTIVE = re.compile(r"(?<![A-Za-z0-9])@|@(?=(?i:all|channel|everyone|here|room)
 _ZERO_WIDTH_SPACE = "\u200b"
 # A receiver that is slower than Apprise's 4 s would get each message again and again.
 _READ_TIMEOUT = 20
-_STATUS = re.compile(r"error=([1-5][0-9]{2})")
-_CAUSES = {
-    "CERTIFICATE_VERIFY_FAILED": "its certificate is not trusted",
-    "Connection refused": "it refuses the connection",
-    "timed out": "it does not answer",
-    "Name or service not known": "its name cannot be resolved",
-    "name resolution": "its name cannot be resolved",
-    "unreachable": "there is no route to it",
-    "(535,": "it refuses the login",
-    "was refused": "it refuses a recipient",
-    "onnection error": "the connection fails",
-}
+_WEBHOOK_PLUGINS = frozenset({"custom_form", "custom_json", "custom_xml"})
+# Options that every plugin takes without listing them.
+_LOGIN_OPTIONS = ("user", "pass", "password", "port")
+_SMTP_TLS_PORT = "465"
+_MAIL_FORM = "write mailtos://USER:PASSWORD@HOST?from=ADDRESS&to=ADDRESS, with the password percent-encoded"
 
 
 class RefusedError(Exception):
@@ -54,17 +49,25 @@ def load(url: str) -> Any:
     Raises:
         RefusedError: saying why, without any part of the URL.
     """
+    url = urls.with_encoded_login(url)
     if len(url.split()) != 1:
         raise RefusedError("it must be one URL, without spaces")
     options: dict[str, Any] | None = url_to_dict(url)  # type: ignore[no-untyped-call]
     if options is None:
         raise RefusedError("Apprise does not know this URL; a webhook begins with jsons:// or json://")
-    if _name_of(N_MGR[options["schema"]]) in LOCAL_PLUGINS:
+    kind = N_MGR[options["schema"]]
+    if _name_of(kind) in LOCAL_PLUGINS:
         raise RefusedError("this service would use programs, files or devices of the master")
     if any(_FILE_OPTION.fullmatch(name.lower()) for name in options.get("qsd") or ()):
         raise RefusedError("options that name files, such as `template` and `pgpprv`, are not allowed")
     for name in _IGNORED_OPTIONS:
         options.pop(name, None)
+    is_mail = _name_of(kind) == "email"
+    if is_mail and str(options.get("port")) == _SMTP_TLS_PORT:
+        options.setdefault("secure_mode", "ssl")
+    if _name_of(kind) in _WEBHOOK_PLUGINS:
+        known = {*kind.template_args, *_LOGIN_OPTIONS, *_IGNORED_OPTIONS}
+        options["params"] = urls.other_parameters(url, known) | options["params"]
     options = {"rto": _READ_TIMEOUT, **options, "overflow": "truncate"}
     # Without images, a reader's client fetches nothing from Apprise's site.
     asset = apprise.AppriseAsset(
@@ -77,9 +80,18 @@ def load(url: str) -> Any:
         http_redirects=False,
     )
     plugin = apprise.Apprise.instantiate(options, asset=asset)
+    if is_mail:
+        _check_mail(plugin)
     if plugin is None:
         raise RefusedError("Apprise cannot use this URL: a part of it is wrong, or the service needs another package")
     return plugin
+
+
+def _check_mail(plugin: Any) -> None:
+    if plugin is None or not plugin.smtp_host or not plugin.targets:
+        raise RefusedError(f"its server, sender, recipient or mode is not valid; {_MAIL_FORM}")
+    if plugin.password and not f"{plugin.user}{plugin.password}".isascii():
+        raise RefusedError("Python's mail client takes only ASCII characters in a login and a password")
 
 
 def deliver(plugin: Any, message: Mapping[str, str]) -> str:
@@ -100,13 +112,8 @@ def deliver(plugin: Any, message: Mapping[str, str]) -> str:
         log_level=logging.DEBUG,
     ):
         return ""
-    # The payload is logged too, and must not be taken for the cause.
-    text = "\n".join(line for line in logged if "payload" not in line.lower())
-    if (status := _STATUS.search(text)) and status[1].startswith("3"):
-        return f"it redirects with HTTP status {status[1]}; use the URL that it leads to"
-    if status:
-        return f"it answers with HTTP status {status[1]}"
-    return next((cause for sign, cause in _CAUSES.items() if sign in text), "it does not take the message")
+    url = plugin.url(privacy=False)
+    return failures.describe(logged, lambda text: urls.redact(text, url, plugin.user or "", plugin.password or ""))
 
 
 def _name_of(plugin: type) -> str:

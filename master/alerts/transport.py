@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
+import socket
+import ssl
 import sys
 from collections.abc import Awaitable, Callable
 
@@ -60,10 +62,18 @@ async def ping(url: str) -> str:
             session.get(address, allow_redirects=False) as response,
         ):
             return "" if response.status < 300 else f"it answers with HTTP status {response.status}"
-    except ValueError as error:
-        bad_certificate = isinstance(error, aiohttp.ClientSSLError)
-        return "its certificate is not trusted" if bad_certificate else "its URL is not valid"
+    except aiohttp.ClientConnectorCertificateError as error:
+        return f"its certificate is not trusted: {getattr(error.certificate_error, 'verify_message', 'it is invalid')}"
+    except ValueError:
+        return "its URL is not valid"
     except TimeoutError:
         return f"it did not answer within {_PING_TIMEOUT:g} s"
-    except (aiohttp.ClientError, OSError):
-        return "it cannot be reached"
+    except (aiohttp.ClientError, OSError) as error:
+        return f"it cannot be reached: {_system_reason(getattr(error, 'os_error', error))}"
+
+
+def _system_reason(error: Exception) -> str:
+    """The system's words for an error. Those of aiohttp and asyncio quote the URL or the address."""
+    if isinstance(error, socket.gaierror | ssl.SSLError):
+        return str(error.strerror)
+    return os.strerror(error.errno) if isinstance(error, OSError) and error.errno else type(error).__name__

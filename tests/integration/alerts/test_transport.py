@@ -1,5 +1,6 @@
 """Messages through the real Apprise, to receivers on loopback."""
 
+import base64
 import inspect
 import re
 import socket
@@ -37,6 +38,13 @@ def delivered(hook, plugin):
 def test_json_gets_the_text_as_it_is_whatever_the_url_asks_for(hook):
     body = delivered(hook, apprise_sender.load(f"json://{hook.address}/?format=html&emojis=yes")).body
     assert (body["title"], body["message"], body["type"]) == tuple(MESSAGE.values())
+
+
+def test_a_webhook_gets_its_query_without_the_options_of_apprise(hook):
+    url = f"json://me@a.example:a/b@{hook.address}/hook?apiKey=a%2Bb&verify=no&rto=9&method=post&+X-A=b&-format=c"
+    request = delivered(hook, apprise_sender.load(url))
+    assert request.path == "/hook?apiKey=a%2Bb&format=c"
+    assert request.headers["Authorization"] == f"Basic {base64.b64encode(b'me@a.example:a/b').decode()}"
 
 
 def test_ntfy_gets_plain_text_and_no_header_of_it(hook):
@@ -119,7 +127,7 @@ async def test_the_process_sends_and_says_why_not_without_the_url(hook, capfd):
     assert await transport.send(url, message) == transport.Outcome()
     assert [request.body["message"] for request in hook.requests] == ["Body"]
     hook.status = 403
-    assert await transport.send(url, message) == transport.Outcome("it answers with HTTP status 403")
+    assert await transport.send(url, message) == transport.Outcome("it answers with HTTP status 403: ok")
     assert (await transport.send("hunter2://127.0.0.1/", None)).refused
     assert "hunter2" not in "".join(capfd.readouterr())
 
@@ -129,7 +137,7 @@ async def test_a_receiver_that_is_down_and_one_that_hangs(hook, monkeypatch):
         listener.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         assert apprise_sender.deliver(apprise_sender.load(f"json://{address}"), MESSAGE) == "it refuses the connection"
-        assert await transport.ping(f"http://{address}/hunter2") == "it cannot be reached"
+        assert await transport.ping(f"http://{address}/hunter2") == "it cannot be reached: Connection refused"
         listener.listen()
         monkeypatch.setattr(transport, "SEND_TIMEOUT", 1)
         outcome = await transport.send(f"json://{address}", Message("Title", "Body", "info"))

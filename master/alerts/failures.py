@@ -1,0 +1,70 @@
+"""Says why a message has not arrived, from Apprise's log. Pure."""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import json
+import re
+from collections.abc import Callable, Iterable
+
+_MAX_QUOTE_LENGTH = 200
+_BYTES = r"""(b'(?:[^'\\\n]|\\.)*'|b"(?:[^"\\\n]|\\.)*")"""
+_HTTP_STATUS = re.compile(r"error=([1-5][0-9]{2})")
+_HTTP_BODY = re.compile(rf"Response Details:\s*{_BYTES}")
+_SMTP_REPLY = re.compile(rf"\b([45][0-9]{{2}}),? {_BYTES}")
+_CERTIFICATE = re.compile(r"certificate verify failed: ([\w -]+)")
+_EXCEPTION = re.compile(r"Exception: (.+)")
+_CAUSES = {
+    "WRONG_VERSION_NUMBER": "it does not speak TLS on this port",
+    "STARTTLS extension not supported": "it offers no STARTTLS on this port",
+    "AUTH extension not supported": "it offers no login; most servers do only with mailtos://",
+    "Connection refused": "it refuses the connection",
+    "unexpectedly closed: timed out": "it does not answer; if its port expects TLS at once, add mode=ssl to the URL",
+    "timed out": "it does not answer",
+    "Name or service not known": "its name cannot be resolved",
+    "name resolution": "its name cannot be resolved",
+    "unreachable": "there is no route to it",
+    "No route to host": "there is no route to it",
+}
+
+
+def describe(logged: Iterable[str], redact: Callable[[str], str]) -> str:
+    """The cause, with the receiver's own words if it has given any. Those pass through `redact`."""
+
+    def quoting(cause: str, words: str) -> str:
+        words = "".join(filter(str.isprintable, " ".join(redact(words).split())))
+        return f"{cause}: {words[:_MAX_QUOTE_LENGTH]}" if words else cause
+
+    # The payload is logged too, and must not be taken for the cause.
+    text = "\n".join(entry for entry in logged if _HTTP_BODY.match(entry) or "payload" not in entry.lower())
+    if (status := _HTTP_STATUS.search(text)) and status[1].startswith("3"):
+        return f"it redirects with HTTP status {status[1]}; use the URL that it leads to"
+    if status:
+        body = _HTTP_BODY.search(text)
+        return quoting(f"it answers with HTTP status {status[1]}", _complaint(_decode(body[1])) if body else "")
+    if reply := _SMTP_REPLY.search(text):
+        verb = "refuses the login" if reply[1] in ("534", "535") else "answers"
+        return quoting(f"it {verb} with SMTP status {reply[1]}", _decode(reply[2]))
+    if certificate := _CERTIFICATE.search(text):
+        return quoting("its certificate is not trusted", certificate[1])
+    if cause := next((cause for sign, cause in _CAUSES.items() if sign in text), ""):
+        return cause
+    exception = _EXCEPTION.search(text)
+    return quoting("it does not take the message", exception[1] if exception else "")
+
+
+def _decode(literal: str) -> str:
+    try:
+        return bytes(ast.literal_eval(literal)).decode(errors="replace")
+    except (SyntaxError, ValueError):
+        return ""
+
+
+def _complaint(body: str) -> str:
+    """The error in an HTTP answer. Whole pages and documents are left out: they may repeat the request."""
+    with contextlib.suppress(ValueError, RecursionError):
+        if isinstance(document := json.loads(body), dict):
+            values = (document.get(field) for field in ("description", "error", "message"))
+            return next((value for value in values if isinstance(value, str)), "")
+    return "" if "<" in body or len(body) > _MAX_QUOTE_LENGTH else body

@@ -22,6 +22,7 @@ from master.alerts.delivery import Receiver
 from master.alerts.election import Access, Report
 from master.alerts.ledger import LOCK_TTL, Ledger
 from master.alerts.local_copy import LocalCopy, Saved
+from master.alerts.messages import probe_message
 from master.alerts.model import Alert, key_of
 from master.alerts.relations import planned_nodes
 from master.alerts.setup import Setup
@@ -107,6 +108,8 @@ class Alerter:
         world, ledger = self._world, self._ledger
         back_at = world.clock.monotonic() + 2 * rules.interval(self._setup.settings)
         while (setup := world.setup() or self._setup).settings.secret:
+            # Whoever names another Secret gets the test message from `kybern config`.
+            edited = setup.secret == self._setup.secret and setup.receivers != self._setup.receivers
             self._setup = setup
             started = world.clock.monotonic()
             self._access, others = await asyncio.gather(ledger.campaign(), world.others())
@@ -116,21 +119,22 @@ class Alerter:
             if sends != self._sending:
                 log.info("this master sends the alerts" if sends else "another master sends the alerts")
             self._sending_until = started + LOCK_TTL if sends else -math.inf
-            self._follow_receivers(tasks)
+            self._follow_receivers(tasks, try_new=edited and sends)
             self._spread()
             # Not at once: the sender, which may be this master, must have seen that the absence was planned.
             if world.name in ledger.absent and started >= back_at and world.setup() is not None:
                 await ledger.announce_return()
             await asyncio.sleep(min(_CAMPAIGN_INTERVAL, rules.interval(setup.settings)))
 
-    def _follow_receivers(self, tasks: asyncio.TaskGroup) -> None:
-        urls = self._setup.receivers
+    def _follow_receivers(self, tasks: asyncio.TaskGroup, *, try_new: bool) -> None:
+        urls, cluster = self._setup.receivers, self._setup.cluster
+        probe = probe_message(cluster, self._world.name, drill=False) if try_new else None
         for name, (receiver, task) in list(self._receivers.items()):
             if urls.get(name) != receiver.url:
                 task.cancel()
                 del self._receivers[name]
         for name in urls.keys() - self._receivers.keys():
-            receiver = Receiver(name, urls[name], self._setup.cluster, self._world.send, self._due, self._delivered)
+            receiver = Receiver(name, urls[name], cluster, self._world.send, self._due, self._delivered, probe)
             self._receivers[name] = receiver, tasks.create_task(supervise("alerts", receiver.run), name="receiver")
 
     def _due(self) -> Iterable[Alert] | None:

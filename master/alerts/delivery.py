@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from kybern.backoff import Backoff
 from kybern.findings import Severity
 from master.alerts.budget import tenant_of
-from master.alerts.messages import companions, message_of
+from master.alerts.messages import Message, companions, message_of
 from master.alerts.model import Alert
 from master.alerts.transport import Send
 
@@ -31,6 +31,7 @@ class Receiver:
         send: the transport.
         alerts: gives the alerts while this master sends, and otherwise None.
         delivered: is called with each alert whose notice has arrived.
+        probe: a test message for a new URL. It is tried until any message has arrived.
     """
 
     def __init__(
@@ -41,12 +42,14 @@ class Receiver:
         send: Send,
         alerts: Callable[[], Iterable[Alert] | None],
         delivered: Callable[[Alert, str], None],
+        probe: Message | None = None,
     ) -> None:
         self.name, self.url = name, url
         self._cluster = cluster
         self._send = send
         self._alerts = alerts
         self._delivered = delivered
+        self._probe = probe
         # Why it does not get its messages; empty while it does.
         self.problem = ""
         self._wake = asyncio.Event()
@@ -71,15 +74,24 @@ class Receiver:
         while True:
             due = self._due()
             self._failures = Counter({a.key: self._failures[a.key] for a in due if a.key in self._failures})
-            if not self._failures:
+            if self._alerts() is None:
+                # Another master has taken over, and a test message would be stale by this one's next turn.
+                self._probe = None
+            if not self._failures and self._probe is None:
                 self.problem = ""
-            if not due:
+            if not due and self._probe is None:
                 self._served.clear()
                 await self._woken()
-            elif await self._finishing(min(due, key=self._urgency)):
+            elif await (self._finishing(min(due, key=self._urgency)) if due else self._send_probe()):
+                self._probe = None
                 backoff.reset()
             else:
                 await asyncio.sleep(backoff.next())
+
+    async def _send_probe(self) -> bool:
+        if problem := (await self._send(self.url, self._probe)).problem:
+            self._fail(problem)
+        return not problem
 
     def _due(self) -> list[Alert]:
         return [alert for alert in self._alerts() or () if alert.is_due(self.name)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -17,8 +17,9 @@ from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.editor import edit_text
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.settings_notes import try_settings
 from kybern.client.kubeconfig import KubeconfigError
-from kybern.client.rest import Api
+from kybern.client.objects import ObjectsClient
 from kybern.config import paths, settings
 from kybern.document import Document
 from kybern.errors import UserError
@@ -72,7 +73,7 @@ def set_values(
             stored = paths.with_value(stored, path, value)
         return stored
 
-    _report(_call(settings_editor.update(_api(kubeconfig, context, folder), change, dry_run=dry_run)), dry_run=dry_run)
+    _update(_api(kubeconfig, context, folder), change, dry_run=dry_run)
 
 
 @config.command("unset")
@@ -91,7 +92,7 @@ def unset(
             stored = paths.without(stored, path)
         return stored
 
-    _report(_call(settings_editor.update(_api(kubeconfig, context, folder), change, dry_run=dry_run)), dry_run=dry_run)
+    _update(_api(kubeconfig, context, folder), change, dry_run=dry_run)
 
 
 @config.command("edit")
@@ -105,11 +106,21 @@ def edit(
         # As with `kubectl edit`, an empty file cancels.
         unchanged = text == (before.text or _EMPTY) or not text.strip()
         _report([] if unchanged else _call(settings_editor.write(api, before, text)), dry_run=False)
+    if not unchanged:
+        try_settings(api, before.effective(), before.effective(text))
 
 
-def _api(kubeconfig: Path | None, context: str, folder: Path) -> Api:
+def _update(api: ObjectsClient, change: Callable[[Document], Document], *, dry_run: bool) -> None:
+    before = _call(settings_editor.read(api))
+    changed = _call(settings_editor.update(api, change, dry_run=dry_run))
+    _report(changed, dry_run=dry_run)
+    if changed and not dry_run:
+        try_settings(api, before.effective(), settings.merge(before.file, change(settings.parse(before.text))))
+
+
+def _api(kubeconfig: Path | None, context: str, folder: Path) -> ObjectsClient:
     try:
-        return Api(load_access(kubeconfig, context, folder))
+        return ObjectsClient(load_access(kubeconfig, context, folder))
     except KubeconfigError as error:
         raise UserError(str(error)) from error
 

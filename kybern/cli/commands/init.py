@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
+import msgspec
 import typer
 
 from kybern.admin.host.identity import check_api_address
@@ -12,7 +13,10 @@ from kybern.admin.host.systemd import service_manager, start_command
 from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import ClusterFile, Ports, check_name, parse_settings
 from kybern.cli.util.host_setup import can_start_alone, host_layout, join_instructions, set_up_master
+from kybern.cli.util.kubeconfig import load_access
 from kybern.cli.util.options import ApiAddressOption, DataOption, FolderOption, NodeOption, was_given
+from kybern.cli.util.settings_notes import try_settings
+from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.pki import utc_now
 from kybern.struct import replace
@@ -86,6 +90,8 @@ def init(
             service_manager(layout).stop(daemons[::-1])
         service_manager(layout).start(daemons)
         typer.echo("\n".join(join_instructions(layout, node="kybern-node" in daemons)) if tokens else "It is running.")
+        api = ObjectsClient(load_access(layout.folder / "admin.kubeconfig", "", layout.folder))
+        try_settings(api, {}, msgspec.to_builtins(cluster))
         return
     typer.echo("Next:")
     for peer in (m for m in members if m != name):

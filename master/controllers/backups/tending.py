@@ -105,6 +105,7 @@ class Tending:
         before = backup_state.status_of(data)
         same = before is not None and (before.destination, before.schedule) == (settings.destination, settings.schedule)
         status = Status(settings.destination, settings.schedule, before.since if before and same else now)
+        status = _replace(status, credentials_secret=settings.credentials_secret)
         try:
             status = await self._look(status)
         except WrongPasswordError as error:

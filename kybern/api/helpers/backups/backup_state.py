@@ -47,6 +47,8 @@ class Status(Record, frozen=True):
     # What keeps the cluster's own state from being backed up.
     password_exposed: bool = False
     through_nodes: bool = False
+    # The Secret with which it was tried; empty if the leader has not recorded that.
+    credentials_secret: str = ""
 
 
 class Tended(Record, frozen=True):

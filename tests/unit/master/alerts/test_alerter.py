@@ -346,3 +346,14 @@ async def test_machines_that_fail_alike_at_about_one_time_share_a_message(world)
     ]
     assert "node/n2, node/n3." in messages[0].body
     assert len(world.inbox["phone"]) == len(messages) + 4
+
+
+@scenario
+async def test_a_url_that_is_added_to_the_secret_is_tried_until_a_message_arrives(world):
+    world.down.add("mail")
+    world.setup = Setup("c", Alerts("alerts"), {"phone": "url-of-phone", "mail": "url-of-mail"})
+    assert await world.after(20) == []
+    assert "mail (it does not answer)" in next(iter(world.problems.current())).cause
+    world.down.clear()
+    assert await world.after(300, "mail") == ["Test"]
+    assert not world.problems.current()

@@ -1,0 +1,67 @@
+"""Has the cluster try a backup destination or alert receivers that were just set.
+
+A failure undoes nothing, because a script may set them before they can be reached.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from kybern.admin.backups import backup_requests
+from kybern.api.errors import StatusError
+from kybern.api.helpers.alerts import ALERTS_TEST_PATH, Probe
+from kybern.api.helpers.backups import backup_state
+from kybern.client.objects import ObjectsClient
+from kybern.config.models import Alerts, VolumeBackup
+from kybern.document import Document
+from kybern.formatting import printable
+
+# Longer than restic gets to open a repository.
+_DESTINATION_TIMEOUT = 60.0
+_POLL_INTERVAL = 0.25
+
+
+async def try_changes(api: ObjectsClient, before: Document, after: Document) -> list[str]:
+    """Try what is new in the settings `after`; returns a sentence for each thing that is wrong."""
+    trials = []
+    destination, secret = _backup_access(after)
+    if destination and (destination, secret) != _backup_access(before):
+        trials.append(_try_destination(api, destination, secret))
+    if _alert_secret(after) not in ("", _alert_secret(before)):
+        trials.append(_try_receivers(api))
+    return [printable(problem) for problems in await asyncio.gather(*trials) for problem in problems]
+
+
+def _backup_access(settings: Document) -> tuple[str, str]:
+    section = settings.get("volume_backup") or {}
+    return section.get("destination", ""), section.get("credentials_secret", VolumeBackup().credentials_secret)
+
+
+def _alert_secret(settings: Document) -> str:
+    return str((settings.get("alerts") or {}).get("secret", Alerts().secret))
+
+
+async def _try_destination(api: ObjectsClient, destination: str, secret: str) -> list[str]:
+    """The leading master tries every new destination by itself, so this only waits for its verdict."""
+    try:
+        async with asyncio.timeout(_DESTINATION_TIMEOUT):
+            while True:
+                status = backup_state.status_of(await backup_requests.state(api))
+                if status and status.destination == destination and status.credentials_secret in ("", secret):
+                    return [f"backups do not work yet: {status.message}"] if status.problem else []
+                await asyncio.sleep(_POLL_INTERVAL)
+    except TimeoutError:
+        return ["the cluster is still trying the backups' destination; `kybern status` will show a failure"]
+    except StatusError as error:
+        return [f"it is not known whether the backups' destination works: {error.message}"]
+
+
+async def _try_receivers(api: ObjectsClient) -> list[str]:
+    try:
+        probe = msgspec.json.decode(await api.ask("POST", ALERTS_TEST_PATH, {}), type=Probe)
+    except StatusError as error:
+        return [f"the test of the alerts has failed: {error.message}"]
+    problems = [f"the test message to {name} has failed: {why}" for name, why in probe.problems.items() if why]
+    return [*problems, probe.warning] if probe.warning else problems

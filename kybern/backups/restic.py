@@ -307,7 +307,7 @@ class Restic:
                 stderr=errors, env=variables, cwd=options.get("cwd"), pass_fds=[inside.namespace] if inside else [],
             )  # fmt: skip
             try:
-                if inside and not progress:
+                if not progress and (inside or arguments[0] == "backup"):
                     code = await stalls.wait(process)
                 else:
                     code = await _wait(process, output, errors, progress)
@@ -381,11 +381,11 @@ async def _wait(
     progress: Callable[[Progress], None] | None,
 ) -> int:
     while process.returncode is None:
+        if mistake := _mistake(_tail(errors)):
+            raise _MistakeError(mistake)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_PROGRESS_INTERVAL):
                 await process.wait()
-        if process.returncode is None and (mistake := _mistake(_tail(errors))):
-            raise _MistakeError(mistake)
         if progress and (statuses := [m for m in _messages(_tail(output)) if m.message_type == "status"]):
             progress(Progress(statuses[-1].bytes_done or statuses[-1].bytes_restored, statuses[-1].total_bytes))
     return await process.wait()

@@ -128,6 +128,9 @@ def env_file(path: Path, variables: Mapping[str, str], *, raw: bool = False) -> 
         ComposeError: when it cannot be read, or a line is not of the form NAME=VALUE.
     """
     content = yaml_tags.read(path).replace("\r\n", "\n")
+    # Otherwise, a file whose lines end in CR would be one comment or one value.
+    if "\n" not in content:
+        content = content.replace("\r", "\n")
     result: dict[str, str | None] = {}
     if raw:
         lines = (line.lstrip() for line in content.splitlines() if line.strip() and not line.lstrip().startswith("#"))

@@ -67,6 +67,7 @@ def test_numbers_in_variables(tmp_path: Path) -> None:
         ),
         ("export A=1\nB[0]=2\nC : 3\nUNSET\nD='a\\'b'E=4", {"A": "1", "B[0]": "2", "C": "3", "D": "a'b", "E": "4"}),
         ("A=${OWN}x", {"A": "ownx"}),
+        ("# Lines that end in CR\rA=1\rB=2\r", {"A": "1", "B": "2"}),
     ],
 )
 def test_env_files(tmp_path: Path, text: str, expected: dict[str, str]) -> None:

@@ -67,6 +67,11 @@ class History:
         """The last apply that succeeded before the current one."""
         return _unpack(self._previous.get("revision", b""))
 
+    @property
+    def unfinished(self) -> Revision | None:
+        """The last apply, if it has failed or is still going on."""
+        return None if "succeeded" in self._current else self.current
+
     def before(self, revision: Revision) -> Revision | None:
         """What `previous` is once a revision has been recorded."""
         return self.current if "succeeded" in self._current and self.current != _as_stored(revision) else self.previous

@@ -9,10 +9,14 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import rollout
+from kybern.admin.compose.applying.history import History
 from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
+from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import did_you_mean
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import docker_network
 from kybern.errors import UserError
 from kybern.explain.model import State
 from kybern.findings import Finding
@@ -30,6 +34,8 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     # The claims and the folders of nodes that it mounts.
     data: list[str]
     finding: Finding | None
+    # The host names that lead to it through an Ingress.
+    hosts: list[str]
 
 
 async def find_services(client: ProjectClient, names: Sequence[str]) -> dict[str, Document]:
@@ -54,7 +60,9 @@ async def find_services(client: ProjectClient, names: Sequence[str]) -> dict[str
 
 async def project_status(client: ProjectClient, names: Sequence[str]) -> list[ServiceStatus]:
     """The state of these services, or of all. It raises what `find_services` does."""
-    services, addresses = await asyncio.gather(find_services(client, names), client.labelled("Service"))
+    services, addresses, ingresses = await asyncio.gather(
+        find_services(client, names), client.labelled("Service"), client.labelled("Ingress")
+    )
     result = []
     for service, workload in services.items():
         explanation = await rollout.explain(client, name := name_of(workload))
@@ -64,16 +72,55 @@ async def project_status(client: ProjectClient, names: Sequence[str]) -> list[Se
             detail, finding = explanation.chain[0].says, explanation.finding
         locations = locations_of(workload)[service].values()
         data = {each.claim or f"{each} (no backup)" for each in locations if each.kind is not Kind.FILES}
-        ports = _published_ports(service, addresses)
-        result.append(ServiceStatus(service, format_name(name), state, detail, ports, sorted(data), finding))
-    return result
+        ports = [*_published_ports(service, addresses), *_host_ports(service, workload)]
+        hosts = _hosts(service, ingresses)
+        result.append(ServiceStatus(service, format_name(name), state, detail, ports, sorted(data), finding, hosts))
+    return result if names else result + [each for each in await _awaited(client) if each.service not in services]
+
+
+async def _awaited(client: ProjectClient) -> list[ServiceStatus]:
+    """The services of an apply that has not finished, each with the state that it has without a workload."""
+    try:
+        revision = History(client, await read_state(client)).unfinished
+    except StatusError as error:
+        # The history is in Secrets, which the role `view` may not read.
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return []
+    return [
+        ServiceStatus(container["name"], "", State.WAITING, "the last apply has not created it", [], [], None, [])
+        for workload in (revision.workloads if revision is not None else ())
+        for container in containers_of(workload.document)
+    ]
 
 
 def _published_ports(service: str, addresses: Sequence[Document]) -> list[str]:
-    outer = {"LoadBalancer": "port", "NodePort": "nodePort"}
-    return [
-        f"{port[outer[spec['type']]]}:{port['targetPort']}/{port['protocol'].lower()}".removesuffix("/tcp")
-        for spec in (address["spec"] for address in addresses)
-        if spec["type"] in outer and spec.get("selector", {}).get(naming.SERVICE) == service
-        for port in spec["ports"]
-    ]
+    ports = []
+    for address in addresses:
+        spec = address["spec"]
+        is_inner = spec["type"] == "ClusterIP"
+        is_published = not is_inner or docker_network.LOCALHOST in address["metadata"].get("annotations", ())
+        if is_published and spec.get("selector", {}).get(naming.SERVICE) == service:
+            host, outer = "127.0.0.1:" if is_inner else "", "nodePort" if spec["type"] == "NodePort" else "port"
+            ports += [host + _mapping(port, outer, "targetPort") for port in spec["ports"]]
+    return ports
+
+
+def _host_ports(service: str, workload: Document) -> list[str]:
+    ports = (port for each in containers_of(workload) if each["name"] == service for port in each.get("ports", ()))
+    return [_mapping(port, "hostPort", "containerPort") for port in ports if port.get("hostPort")]
+
+
+def _mapping(port: Document, outer: str, inner: str) -> str:
+    return f"{port[outer]}:{port[inner]}/{port['protocol'].lower()}".removesuffix("/tcp")
+
+
+def _hosts(service: str, ingresses: Sequence[Document]) -> list[str]:
+    hosts = {
+        rule.get("host", "*")
+        for ingress in ingresses
+        for rule in ingress["spec"].get("rules", ())
+        for path in rule.get("http", {}).get("paths", ())
+        if path["backend"].get("service", {}).get("name") == service
+    }
+    return sorted(hosts)

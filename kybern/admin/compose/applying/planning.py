@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import re
+import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -38,6 +39,7 @@ _MAX_PARALLEL_REQUESTS = 8
 _IMMUTABLE = re.compile("immutable|updates to statefulset spec|may not change once set")
 # Refusals that may end when this apply has removed or changed another object.
 _IN_USE = re.compile("already allocated|exceeded quota")
+_NO_EXPANSION = "must support resize"
 
 
 class Action(StrEnum):
@@ -98,6 +100,8 @@ async def make_plan(client: ProjectClient, converted: ConvertedProject, state: S
                     return f"it was changed by others, and --force-conflicts overwrites that: {error.message}"
                 if _IN_USE.search(error.message) and (plan.outdated or plan.orphans):
                     return Step(Action.CHANGE if name_of(document) in state.owned else Action.CREATE)
+                if document["kind"] == CLAIM and _NO_EXPANSION in error.message:
+                    return _cannot_grow(state.claims[document["metadata"]["name"]])
                 return error.message
 
     manifests, files = converted.manifests(), _changed_files(converted, state)
@@ -152,6 +156,15 @@ async def _try(client: ProjectClient, document: Document, present: Document | No
         present = await client.find(name_of(document)) or present
     details = differences(present, result)
     return Step(Action.CHANGE if details else Action.KEEP, details)
+
+
+def _cannot_grow(claim: Document) -> str:
+    size = claim["spec"]["resources"]["requests"]["storage"]
+    text = f"its storage class does not let volumes grow. Leave `size` or --volume-size at {size}"
+    if not (storage_class := claim["spec"].get("storageClassName")):
+        return text
+    command = shlex.join(["kubectl", "patch", "storageclass", storage_class, "-p", '{"allowVolumeExpansion":true}'])
+    return f"{text}, or allow growth: {command}"
 
 
 def _invalid_fields(document: Document) -> str:

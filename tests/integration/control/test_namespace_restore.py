@@ -87,6 +87,15 @@ async def test_an_existing_namespace_gets_its_pod_security_level_back(cluster, t
     assert "team=a" in said
 
 
+async def test_a_new_namespace_gets_its_field_managers_back(cluster):
+    fields = {"fieldsType": "FieldsV1", "fieldsV1": {"f:metadata": {"f:labels": {"f:team": {}}}}}
+    manager = {"manager": "deployer", "operation": "Apply", "apiVersion": "v1", **fields}
+    saved = stored("namespaces/shop", "Namespace", meta={"labels": {"team": "a"}, "managedFields": [manager]})
+    await cluster.restore(saved)
+    meta = json.loads(await cluster.api.read(resources.NAMESPACES, "shop"))["metadata"]
+    assert [entry["manager"] for entry in meta["managedFields"]] == ["deployer"]
+
+
 async def test_another_pod_security_level_stays_with_a_warning(cluster):
     await cluster.client.create(resources.NAMESPACES, {"metadata": {"name": "shop", "labels": {ENFORCE: "privileged"}}})
     assert f"warning: namespace shop does not get these labels of the backup: {ENFORCE}=base" in await cluster.restore()

@@ -220,6 +220,10 @@ class _Restorer:
             if error.reason != Reason.ALREADY_EXISTS:
                 raise
             await self._complete_namespace(stored)
+        else:
+            # The field managers say whose namespace this is, such as a Compose project's.
+            if relations := namespace_objects.relations(stored, {}):
+                await self._api.patch(resources.NAMESPACES, target, {"metadata": relations})
 
     async def _complete_namespace(self, stored: Stored) -> None:
         """Give a namespace that exists its labels and annotations back, before its users get their rights back."""

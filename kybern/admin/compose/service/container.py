@@ -12,7 +12,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields, describe_value, quantity, text_of
 from kybern.admin.compose.loader import shell_words
 from kybern.admin.compose.loader.interpolation import env_file
-from kybern.admin.compose.service import devices, gpus, process_limits
+from kybern.admin.compose.service import devices, gpus, lost_variables, process_limits
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.placement import ARCHITECTURES
 from kybern.admin.compose.service.pod_builder import PodBuilder
@@ -128,6 +128,7 @@ def _environment(pod: PodBuilder) -> None:
     variables = pod.building.project.variables
     values: dict[str, str | None] = {}
     own = fields.pairs("environment")
+    absent_files = []
     for entry in fields.sections("env_file"):
         path = Path(entry.text("path") or "")
         required = "required" not in entry or entry.flag("required")
@@ -136,8 +137,10 @@ def _environment(pod: PodBuilder) -> None:
             values |= env_file(path, known, raw=entry.text("format") == "raw")
         elif required:
             pod.note("env_file", f"{path} does not exist, so its variables are missing")
+            absent_files.append(str(path))
     values |= own
     filled = {n: variables.get(n) if v is None else v for n, v in values.items()}
+    lost_variables.check(pod, filled, absent_files)
     secret_names = _secret_names({name: value for name, value in filled.items() if value})
     secret: dict[str, str] = {}
     result: list[Document] = []

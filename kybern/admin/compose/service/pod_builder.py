@@ -43,6 +43,8 @@ class ConvertOptions:
     # What nodes have reported about the images, by the DNS label of the service.
     images: Mapping[str, InspectedImage] = field(default_factory=dict)
     https: HttpsChoices = field(default_factory=HttpsChoices)
+    # The project's objects in the cluster, by kind and name.
+    applied: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
 
 
 @dataclass

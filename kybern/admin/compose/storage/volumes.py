@@ -15,7 +15,7 @@ from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
 from kybern.admin.compose.notes import Blocker, Remark
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import anonymous, tmpfs
-from kybern.admin.compose.service.config_objects import content_object
+from kybern.admin.compose.service.config_objects import content_object, content_of
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
 from kybern.admin.compose.storage import claims
 from kybern.admin.compose.storage.claims import declared_name
@@ -248,6 +248,9 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
         contents, missing = value.encode() if value is not None else None, f"the variable {variable} is not set"
     elif file is not None:
         contents, missing = _small_file(Path(file))
+    # Secrets are rarely in git, so a colleague's checkout lacks them.
+    if contents is None and (contents := content_of(building.settings.applied.get((kind, label), {}), key)) is not None:
+        building.notes.add("", f"{part}.{name}", f"{missing}; the {kind} keeps the contents that it has in the cluster")
     if contents is None:
         way = f"kubectl create {'secret generic' if kind == 'Secret' else 'configmap'} {label} --from-file={key}=FILE"
         text = f"{missing}; its services wait until it exists: {way} --namespace={building.namespace}"

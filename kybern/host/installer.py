@@ -100,6 +100,8 @@ class HostFacts:
     firewall: str = ""
     docker_snap: bool = False
     python_prerelease: bool = False
+    # On such a Python, the package comes without the daemons' libraries.
+    python_too_new: bool = False
     # Whether this host is already in a cluster, in which case its own daemons hold the ports.
     member: bool = False
     taken_ports: Sequence[int] = ()
@@ -158,6 +160,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         firewall=firewalls.active(),
         docker_snap=Path("/snap/docker/current").exists(),
         python_prerelease=sys.version_info.releaselevel != "final",
+        python_too_new=sys.version_info >= (3, 15),
         memory_accounted=Path("/sys/fs/cgroup/memory").is_dir() or "memory" in _unified_controllers(),
         member=Path("/etc/kybern/cluster.yaml").exists(),
         taken_ports=[port for port in ports if _is_port_in_use(port)],
@@ -203,6 +206,9 @@ def preflight_checks(host: HostFacts, *, node: bool) -> list[PreflightProblem]:
         )
     if host.firewall and not host.member:
         failures.append(_firewall_problem(host.firewall, node=node))
+    if host.python_too_new:
+        remedy = "install Kybern with Python 3.11 to 3.14"
+        failures.append(PreflightProblem("only the client runs on this version of Python", remedy, fatal=True))
     if host.python_prerelease:
         remedy = "set PYTHON to a final release for deploy/install.sh"
         failures.append(PreflightProblem("this Python is a pre-release, which lacks later security fixes", remedy))
@@ -303,7 +309,7 @@ def _install(packages: Sequence[str]) -> None:
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
     command = ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0"]
     # One unreachable repository must not stop the installation.
-    _apt([*command, "update"], environment)
+    update_errors = _apt([*command, "-o", "APT::Update::Error-Mode=any", "update"], environment)
     # Debian 13 has the `docker` command in a package that the engine only recommends.
     if "docker.io" in packages and "Recommends: docker-cli" in _output_of(
         "env", "LC_ALL=C", "apt-cache", "depends", "docker.io"
@@ -311,7 +317,7 @@ def _install(packages: Sequence[str]) -> None:
         packages = [*packages, "docker-cli"]
     install = [*command, "-y", "install", "--no-install-recommends", *packages]
     if errors := _apt(install, environment):
-        raise OSError(errors)
+        raise OSError(f"{errors}; before that, `apt-get update` said: {update_errors}" if update_errors else errors)
     if "haproxy" in packages and shutil.which("systemctl"):
         # The package starts a service of its own. The node starts HAProxy itself, and only when it is needed.
         now = ["--now"] if SYSTEMD_RUN_DIR.is_dir() else []
@@ -326,7 +332,9 @@ def _apt(command: Sequence[str], environment: Mapping[str, str]) -> str:
 
     def errors_of(*words: str) -> str:
         done = subprocess.run(words, env={**environment, "LC_ALL": "C"}, input="", capture_output=True, text=True)  # noqa: PLW1510
-        return " ".join(done.stderr.split()[-80:]) or f"exit code {done.returncode}" if done.returncode else ""
+        # dpkg gives its reasons on the standard output.
+        last_words = [*done.stdout.split()[-80:], *done.stderr.split()[-80:]]
+        return " ".join(last_words) or f"exit code {done.returncode}" if done.returncode else ""
 
     for attempt in range(_APT_ATTEMPTS):
         errors = errors_of(*command)

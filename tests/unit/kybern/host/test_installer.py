@@ -109,6 +109,7 @@ def test_name_length_limits_match_validation() -> None:
         (replace(READY, firewall="ufw"), "ufw", False),
         (replace(READY, firewall="firewalld"), "firewalld", False),
         (replace(READY, python_prerelease=True), "pre-release", False),
+        (replace(READY, python_too_new=True), "only the client", True),
         (replace(READY, memory_accounted=False), "kubectl top pods", False),
         (HostFacts(docker_snap=True), "snap", True),
         (replace(READY, swap=True), "swap", False),
@@ -159,6 +160,15 @@ def test_a_host_keeps_the_runtime_that_it_has_until_a_node_names_one(
     assert installer.runtime_in_use() == runtime
     (tmp_path / "node.yaml").write_text("runtime:\n  kind: docker\n")
     assert installer.runtime_in_use() == "docker"
+
+
+def test_a_failed_installation_has_the_reasons_of_dpkg_and_of_the_update(tmp_path, monkeypatch) -> None:
+    script = 'case "$*" in *update) echo E: no route >&2 ;; *) echo dpkg: no space ;; esac; exit 100'
+    (tmp_path / "apt-get").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "apt-get").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(OSError, match=r"dpkg: no space.*E: no route"):
+        installer._install(["conntrack"])
 
 
 def test_apt_is_waited_for_while_it_is_locked_and_repaired_when_it_was_interrupted(tmp_path, monkeypatch) -> None:

@@ -91,7 +91,7 @@ class Applier:
         client, options = self._client, self._options
         state, _ = await asyncio.gather(self._settled_state(project, settings), self._inspector.read_nodes())
         settings = replace(settings, mounted=state.mounted(), images=inspected.recorded(state.workloads))
-        settings = replace(settings, https=settings.https.on_top_of(state.owned))
+        settings = replace(settings, https=settings.https.on_top_of(state.owned), applied=state.owned)
         unpinned = convert(project, settings, namespace)
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = self._protect(pinning.pinned(unpinned, digests), state)
@@ -139,6 +139,7 @@ class Applier:
             added = set(map(name_of, current.as_project(client.project, client.namespace).manifests()))
             plan.outdated += [name for name in plan.orphans if name in added]
             plan.orphans = [name for name in plan.orphans if name not in added]
+        self._output.notes(await pinning.moved_tags(client, converted))
         if self._options.dry_run:
             self._describe(converted, plan, (), ())
             return

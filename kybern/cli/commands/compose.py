@@ -184,7 +184,7 @@ def delete(
     from kybern.cli.util import compose_project  # noqa: PLC0415 - as above
 
     project = None if project_name and not compose else compose_project.load_project(compose, project_name, ["*"], None)
-    name = project_name if project is None else project.name
+    name = compose_project.project_name(None, project_name) if project is None else project.name
     external = set() if project is None else external_objects(project)
     access = load_access(kubeconfig, context, folder)
     remove = partial(delete_project, volumes=volumes, report=typer.echo, external=external)

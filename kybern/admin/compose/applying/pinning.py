@@ -1,17 +1,27 @@
-"""Names built images by their digests, so that a changed image replaces its pods and a rollback finds the old one."""
+"""Names built images by their digests, so that a changed image replaces its pods and a rollback finds the old one.
+
+An image that the user has pushed keeps its name, so that `kubectl rollout restart` gets the last push. Its digest goes
+into an annotation of the pods, which replaces them all the same.
+"""
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from kybern.admin.compose.applying.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.notes import Note
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import StatusError
+from kybern.images import references
 from kybern.images.manifests import PREVIOUS_IMAGE, ListedImage
 from kybern.images.push import list_images
+
+# The key ends with the number of the container.
+_PUSHED_DIGEST = "compose.kybern.io/pushed-digest."
 
 
 def built_images(workloads: Iterable[Document], namespace: str) -> dict[str, str]:
@@ -30,23 +40,59 @@ async def pushed_images(client: ProjectClient) -> list[ListedImage] | None:
         return None
 
 
-async def last_digests(client: ProjectClient, new: ConvertedProject, present: Iterable[Document]) -> dict[str, str]:
-    """By name, the digests that built images have unless this apply pushes others. Raises StatusError."""
+async def last_digests(client: ProjectClient, new: ConvertedProject, present: Sequence[Document]) -> dict[str, str]:
+    """By name, the digests that the cluster's images have unless this apply pushes others. Raises StatusError."""
     pins = (image.partition("@") for image in built_images(present, client.namespace).values())
     running = {name: digest for name, _, digest in pins if digest}
-    needed = set(built_images((workload.document for workload in new.workloads), client.namespace).values())
+    needed = {container["image"] for workload in new.workloads for container in containers_of(workload.document)}
     unbuilt = needed - {build.image for build in new.builds}
     pushed = await pushed_images(client) if unbuilt else None
     kept = {name: digest for name, digest in running.items() if name not in unbuilt}
-    return kept | {image.name: image.digest for image in pushed or () if image.name in unbuilt}
+    # The apply of a user who may not list images must not restart the pods.
+    return kept | _annotated_digests(present) | _digests_of(unbuilt, pushed or ())
+
+
+async def moved_tags(client: ProjectClient, earlier: ConvertedProject) -> list[Note]:
+    """A note for each image that the user has pushed again since an earlier apply. Raises StatusError."""
+    before = _annotated_digests(workload.document for workload in earlier.workloads)
+    now = _digests_of(before, await pushed_images(client) or ()) if before else {}
+    return [
+        Note("", "image", f"{name} does not go back, because it was pushed again. Push the earlier image, and apply")
+        for name, digest in now.items()
+        if digest != before[name]
+    ]
+
+
+def _digests_of(images: Iterable[str], pushed: Iterable[ListedImage]) -> dict[str, str]:
+    """The digests of those images that name a pushed tag, however they spell it."""
+    listed = {image.name: image.digest for image in pushed}
+    digests = {}
+    for image in images:
+        with suppress(ValueError, KeyError):
+            digests[image] = listed[references.parse_tagged(image).familiar]
+    return digests
+
+
+def _annotated_digests(workloads: Iterable[Document]) -> dict[str, str]:
+    return {
+        container["image"]: digest
+        for workload in workloads
+        for number, container in enumerate(containers_of(workload))
+        if (digest := workload["spec"]["template"]["metadata"].get("annotations", {}).get(f"{_PUSHED_DIGEST}{number}"))
+    }
 
 
 def pinned(converted: ConvertedProject, digests: Mapping[str, str]) -> ConvertedProject:
-    """The project, with a digest after each image that `digests` has. Pure."""
+    """The project, with the digest of each image that `digests` has. Pure."""
     workloads = copy.deepcopy(converted.workloads)
-    for container in (container for workload in workloads for container in containers_of(workload.document)):
-        if digest := digests.get(container["image"]):
-            container["image"] += f"@{digest}"
+    for document in (workload.document for workload in workloads):
+        built = built_images([document], converted.namespace)
+        for number, container in enumerate(containers_of(document)):
+            digest = digests.get(container["image"])
+            if digest and container["name"] in built:
+                container["image"] += f"@{digest}"
+            elif digest:
+                document["spec"]["template"]["metadata"]["annotations"][f"{_PUSHED_DIGEST}{number}"] = digest
     return replace(converted, workloads=workloads)
 
 

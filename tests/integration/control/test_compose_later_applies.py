@@ -1,0 +1,94 @@
+"""Later applies of a project: from a checkout without its secrets, after a push, and with a larger volume."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.applying import pinning
+from kybern.admin.compose.applying.objects import CLAIM, RESOURCES
+from kybern.admin.compose.applying.status import project_status
+from kybern.api import resources
+from kybern.errors import UserError
+from kybern.explain.model import State
+from tests.integration.control.compose_shop import Shop, open_shop
+from tests.waiting import eventually_async
+
+
+@pytest.fixture
+async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+async def test_a_checkout_without_the_file_of_a_secret_or_config_changes_nothing(shop: Shop) -> None:
+    project = ("secrets: [s], configs: [c, b]", "secrets: {s: {file: s}}\nconfigs: {c: {file: c}, b: {file: b}}")
+    files = {"s": b"secret", "c": b"text", "b": b"\xff"}
+    for name, content in files.items():
+        (shop.folder / name).write_bytes(content)
+    await shop.apply(*project)
+    for name in files:
+        (shop.folder / name).unlink()
+    await shop.apply(*project, ApplyOptions(dry_run=True))
+    assert "Nothing would change." in shop.said
+    assert shop.said.count("keeps the contents") == 3
+
+
+async def test_a_checkout_without_its_variables_does_not_take_them_from_a_service(shop: Shop) -> None:
+    service = "env_file: db.env, environment: [PASSWORD=$WORD, TOKEN, DEBUG=$DEBUG]"
+    variables, own = shop.folder / ".env", shop.folder / "db.env"
+    variables.write_text("WORD=a\nTOKEN=b\nDEBUG=1")
+    own.write_text("MODE=live")
+    await shop.apply(service)
+    variables.unlink()
+    with pytest.raises(UserError, match="would lose PASSWORD and TOKEN"):
+        await shop.apply(service)
+    variables.write_text("WORD=\nTOKEN=\nDEBUG=")
+    own.unlink()
+    with pytest.raises(UserError, match="would lose MODE"):
+        await shop.apply(service)
+    own.touch()
+    await shop.apply(service)
+    assert "deployment/db changed" in shop.said
+
+
+async def test_an_image_that_is_pushed_again_is_rolled_out(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    digest = ""
+
+    async def pushed_images(_: object) -> list[SimpleNamespace] | None:
+        return [SimpleNamespace(name="a:latest", digest=digest)] if digest else None
+
+    monkeypatch.setattr(pinning, "pushed_images", pushed_images)
+    # The third apply is that of a user who may not list images.
+    for pushed, outcome in (("1", "created"), ("1", "unchanged"), ("", "unchanged"), ("2", "changed")):
+        digest = pushed
+        await shop.apply("")
+        assert f"deployment/db {outcome}" in shop.said
+    assert shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["image"] == "a"
+    await shop.roll_back()
+    assert "a does not go back" in shop.said
+
+
+async def test_a_volume_that_cannot_grow_is_explained_in_terms_of_the_file(shop: Shop) -> None:
+    service, volumes = "volumes: ['v:/v'], scale: 0", "volumes: {v: {x-kybern: {size: 2g}}}"
+    await shop.apply(service, volumes)
+    volume = {"capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}}
+    reserved = {**volume, "storageClassName": "local", "claimRef": {"namespace": "shop", "name": "v"}}
+    await shop.world.client.create(RESOURCES["PersistentVolume"], {"metadata": {"name": "v"}, "spec": reserved})
+    await eventually_async(lambda: shop.read(RESOURCES[CLAIM], "v")["status"]["phase"] == "Bound", "the claim is bound")
+    with pytest.raises(UserError, match=r"Leave `size` .* at 2Gi.*kubectl patch storageclass local"):
+        await shop.apply(service, volumes.replace("2g", "3g"))
+
+
+async def test_status_shows_every_way_in_and_the_services_that_an_apply_did_not_reach(shop: Shop) -> None:
+    ports = "ports: ['127.0.0.1:81:80', {target: 80, published: 82, mode: host}], x-kybern: {https: a.example.org}"
+    waiting = "  web: {image: a, depends_on: {db: {condition: service_completed_successfully}}}"
+    with pytest.raises(UserError, match="stops before web"):
+        await shop.apply(ports, waiting, ApplyOptions(timeout=0))
+    db, web = await project_status(shop.client, [])
+    assert (db.ports, db.hosts) == (["127.0.0.1:81:80", "82:80"], ["a.example.org"])
+    assert (web.service, web.state) == ("web", State.WAITING)

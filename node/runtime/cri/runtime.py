@@ -23,7 +23,7 @@ from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
 from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from kybern.tasks import spawn_supervised
-from node.runtime import cdi, confinement, pod_cgroups
+from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import containerd_api, convert, ctr, log_rotation, setup, streams
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
@@ -240,15 +240,27 @@ class CriRuntime(Runtime, ImageExporter):
                 await asyncio.to_thread(pod_cgroups.limit, group, config.pod_limits)
             if cdi.requested(config) and not (await self._read_settings()).cdi:
                 config = await asyncio.to_thread(cdi.inject, config)
+            if self._name == "containerd":
+                config = open_files.with_raised_limit(config, await self._sandbox_pid(sandbox.id))
             logs = self._config.log_directory
             request = pb.CreateContainerRequest(
                 pod_sandbox_id=sandbox.id,
                 config=cri_config.container_config(sandbox, shared, config, confinement.masked_paths()),
                 sandbox_config=cri_config.existing_sandbox_config(sandbox, shared, config, group, logs),
             )
+            if setup.has_oom_groups():
+                request.config.linux.resources.unified["memory.oom.group"] = "1"
             await asyncio.to_thread(log_rotation.create, pod_logs(logs, sandbox.pod) / request.config.log_path)
             response = await self._client.call(self._client.runtime.CreateContainer, request, seconds=_START_TIMEOUT)
+        # CRI-O has made the scope by now.
+        if self._name == "containerd" and group.endswith(".slice") and not config.security.privileged:
+            await asyncio.to_thread(drop_ins.set_oom_policy, f"cri-containerd-{response.container_id}.scope")
         return response.container_id
+
+    async def _sandbox_pid(self, sandbox_id: str) -> int:
+        request = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id, verbose=True)
+        inspected = await self._client.call(self._client.runtime.PodSandboxStatus, request, seconds=REQUEST_TIMEOUT)
+        return int(convert.document(inspected.info, "info").get("pid") or 0)
 
     @override
     async def start_container(self, container_id: str) -> None:

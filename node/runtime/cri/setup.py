@@ -65,6 +65,11 @@ def cgroup_version() -> int:
     return 2 if (CGROUPS / "cgroup.controllers").exists() else 1
 
 
+def has_oom_groups() -> bool:
+    """Whether the kernel can kill all of a container's processes together: cgroup v2, with its memory controller."""
+    return cgroup_version() == 2 and "memory" in (CGROUPS / "cgroup.controllers").read_text().split()
+
+
 def settings_of(config: Mapping[str, Any], runtime: str) -> CriSettings:
     """Read the document `config` of a verbose Status."""
     cni = config.get("cni") or {}

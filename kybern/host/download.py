@@ -23,22 +23,13 @@ def download(url: str, checksum: str, hint: str) -> bytes:
         UnreachableError: when it cannot be fetched.
         UserError: when it has another checksum.
     """
-    content = fetch(url, hint)
-    verify(url, content, checksum, hint)
-    return content
-
-
-def fetch(url: str, hint: str) -> bytes:
-    """The file at a URL, not verified.
-
-    Raises:
-        UnreachableError: when it cannot be fetched.
-    """
     try:
         with urllib.request.urlopen(url, timeout=_TIMEOUT) as response:  # noqa: S310 - callers pass constants
-            return bytes(response.read())
+            content = bytes(response.read())
     except (OSError, http.client.HTTPException) as error:
         raise UnreachableError(f"cannot download {url}: {error}", f"check the network, {hint}") from error
+    verify(url, content, checksum, hint)
+    return content
 
 
 def verify(name: str, content: bytes, checksum: str, hint: str) -> None:

@@ -1,6 +1,6 @@
 """Installs restic beside Kybern's commands, since that of most distributions is too old.
 
-On x86-64 it is conda-forge's static build, with a pinned checksum; on other machines restic's own release.
+On x86-64 it is conda-forge's static build, and on arm64 restic's own release. Both are pinned by checksum.
 
     python -m kybern.host.restic [FOLDER]
 """
@@ -22,13 +22,13 @@ import zstandard
 
 from kybern.backups.restic_program import MIN_VERSION, find, version_of
 from kybern.errors import UserError
-from kybern.host.download import download, fetch
+from kybern.host.download import download
 
 VERSION = "0.18.1"
 PACKAGE = f"https://conda.anaconda.org/conda-forge/linux-64/restic-{VERSION}-ha8f183a_0.conda"
 PACKAGE_CHECKSUM = "sha256:1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c"
-RELEASE = f"https://github.com/restic/restic/releases/download/v{VERSION}"
-_ARCHITECTURES = {"aarch64": "arm64", "armv7l": "arm"}
+ARM64_RELEASE = f"https://github.com/restic/restic/releases/download/v{VERSION}/restic_{VERSION}_linux_arm64.bz2"
+ARM64_CHECKSUM = "sha256:87f53fddde38764095e9c058a3b31834052c37e5826d2acf34e18923c006bd45"
 
 
 def ensure_restic(folder: Path = Path(sys.prefix) / "bin") -> Path:
@@ -83,12 +83,9 @@ def _from_package(hint: str) -> bytes:
 
 
 def _from_release(machine: str, hint: str) -> bytes:
-    name = f"restic_{VERSION}_linux_{_ARCHITECTURES.get(machine, machine)}.bz2"
-    lines = fetch(f"{RELEASE}/SHA256SUMS", hint).decode(errors="replace").splitlines()
-    sha256 = next((line.split()[0] for line in lines if line.endswith(f" {name}")), None)
-    if sha256 is None:
-        raise UserError(f"restic has no release for {machine}", hint.removeprefix("or "))
-    return bz2.decompress(download(f"{RELEASE}/{name}", f"sha256:{sha256}", hint))
+    if machine != "aarch64":
+        raise UserError(f"Kybern knows no restic for {machine}", hint.removeprefix("or "))
+    return bz2.decompress(download(ARM64_RELEASE, ARM64_CHECKSUM, hint))
 
 
 def main(arguments: list[str]) -> int:

@@ -28,9 +28,9 @@ def test_an_old_restic_of_the_system_is_refused_and_a_new_one_is_used(tmp_path, 
 
 def test_arm64_gets_restics_release_if_it_matches_its_checksum(tmp_path, monkeypatch):
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
-    monkeypatch.setattr(restic, "RELEASE", tmp_path.as_uri())
     name, packed = f"restic_{restic.VERSION}_linux_arm64.bz2", bz2.compress(program(restic.VERSION))
-    (tmp_path / "SHA256SUMS").write_text(f"{'0' * 64}  other\n{hashlib.sha256(packed).hexdigest()}  {name}\n")
+    monkeypatch.setattr(restic, "ARM64_RELEASE", (tmp_path / name).as_uri())
+    monkeypatch.setattr(restic, "ARM64_CHECKSUM", f"sha256:{hashlib.sha256(packed).hexdigest()}")
     (tmp_path / name).write_bytes(packed[:-1])
     with pytest.raises(UserError, match="does not match its checksum"):
         restic.ensure_restic(tmp_path / "prefix/bin")

@@ -30,6 +30,9 @@ _STALL_TIMEOUT = 300.0
 _NOT_SYNCED_TIMEOUT = 10.0
 # With these errors, nothing has been sent.
 _NOT_CONNECTED = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.ClientHttpProxyError)
+_IF_CAS_WERE_REPLACED = (
+    "If the cluster's CAs have been replaced, run `kybern cluster up`, or ask an administrator for a new kubeconfig"
+)
 
 
 def context_of(access: Access) -> ssl.SSLContext:
@@ -236,10 +239,12 @@ class Api:
 
 def _summary(failures: list[errors.StatusError]) -> errors.StatusError:
     """One error for all servers. A server that is not synced is worth asking again, so its error wins."""
-    if len(failures) == 1:
+    message = "; ".join(failure.message for failure in failures)
+    if any(isinstance(failure.__cause__, aiohttp.ClientConnectorCertificateError) for failure in failures):
+        message = f"{message}. {_IF_CAS_WERE_REPLACED}"
+    elif len(failures) == 1:
         return failures[0]
-    all_of_them = errors.unavailable("; ".join(failure.message for failure in failures))
-    return next((failure for failure in failures if failure.not_synced), all_of_them)
+    return next((failure for failure in failures if failure.not_synced), errors.unavailable(message))
 
 
 def _error_text(error: Exception) -> str:

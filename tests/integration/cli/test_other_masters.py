@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import ssl
 
 import pytest
 import yaml
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from kybern import pki
 from kybern.api import errors
 from kybern.client.kubeconfig import Access, read_access
 from kybern.client.rest import Api
@@ -58,6 +61,19 @@ async def test_no_master_gets_a_part_of_an_upload(first, receiver):
         with contextlib.suppress(errors.StatusError):
             await api.upload("/", {}, body())
     assert received == [(receiver, b"ab")]
+
+
+async def test_a_kubeconfig_with_a_replaced_ca_is_told_once_how_to_get_the_new_ca(tmp_path):
+    old, new = (pki.new_ca(name, pki.utc_now()) for name in ("old", "new"))
+    (file := tmp_path / "server.pem").write_bytes(new.cert_pem + new.key_pem)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(file)
+    async with await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1", 0, ssl=context) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        for others in ((), (("m2", f"{url}/m2"),)):
+            with pytest.raises(errors.StatusError, match="does not trust") as raised:
+                await Api(Access(url, authority=old.cert_pem, direct=True, masters=others)).get("/", {})
+            assert raised.value.message.count("`kybern cluster up`") == 1
 
 
 def test_a_drill_or_a_tunnel_is_no_other_master(tmp_path):

@@ -47,6 +47,7 @@ from kybern.client.objects import ObjectsClient
 from kybern.config.models import VolumeBackup
 from kybern.errors import UserError
 from kybern.formatting import printable
+from kybern.host.restic import provide_restic
 
 # The options that only one kind of restore has, by parameter.
 _FOR_CLUSTER = {
@@ -73,7 +74,9 @@ class _Given:
         """With these, unless the user has named others."""
         check_destination(self.location)
         credentials = read_credentials(self.location, self.credentials, credentials)
-        return Source(self.location, read_password(self.password_file, password), credentials, self.cache)
+        password = read_password(self.password_file, password)
+        provide_restic(lambda line: typer.echo(line, err=True))
+        return Source(self.location, password, credentials, self.cache)
 
 
 def restore(

@@ -6,6 +6,7 @@ import hashlib
 import pytest
 
 from kybern.backups import restic_program
+from kybern.cli.main import run
 from kybern.errors import UserError
 from kybern.host import restic
 
@@ -49,3 +50,16 @@ def test_a_laptop_without_restic_fetches_it_once(tmp_path, monkeypatch):
     restic.provide_restic(lines.append)
     restic.provide_restic(lines.append)
     assert (len(lines), restic_program.find(tmp_path)) == (1, tmp_path / "bin/restic")
+
+
+def test_a_restore_on_a_laptop_downloads_restic(tmp_path, monkeypatch, capsys):
+    def offline(*_):
+        raise UserError("there is no network")
+
+    monkeypatch.setattr(restic, "download", offline)
+    monkeypatch.setattr("sys.prefix", str(tmp_path))
+    monkeypatch.setenv("PATH", "")
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "password").write_text("secret")
+    assert run(["backup", "restore", str(tmp_path), "--list", f"--password-file={tmp_path}/password"]) == 1
+    assert "Downloading restic" in capsys.readouterr().err

@@ -34,7 +34,7 @@ async def recover(
             f"most masters are there ({', '.join(left)}), so there is nothing to recover; nothing was changed",
             "`kybern cluster up` starts their daemons, and `kybern cluster remove NAME --gone` takes a lost one out",
         )
-    reasons = [f"  {connections.failures.get(name) or f'{name}: no master with data was found'}" for name in lost]
+    reasons = [f"  {_why_lost(name, connections)}" for name in lost]
     confirm([
         f"The cluster {wanted.name} will go on with {', '.join(left)}, and give up these masters:",
         *reasons,
@@ -59,6 +59,12 @@ async def recover(
     report(f"The cluster {wanted.name} works again. Take the lost machines out, and then add new ones:")
     for name in lost:
         report(f"  kybern cluster remove {name}{'' if name in shells else ' --gone'}")
+
+
+def _why_lost(name: str, connections: Connections) -> str:
+    if name in connections.shells:
+        return f"{name}: no master with data was found"
+    return str(connections.failures.get(name) or f"{name}: the cluster file lacks it, and it was not reached")
 
 
 async def _position(master: Shell) -> tuple[int, int]:

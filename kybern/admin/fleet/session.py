@@ -50,6 +50,8 @@ async def connect(
         # The record has a colleague's way to each machine, which may lead elsewhere from this computer.
         added = {n: others.hosts[n] for n, each in (await _look(more.shells)).items() if _name_in(own, each) == n}
         notes += [f"{name} is in the cluster too, at {host.ssh}." for name, host in added.items()]
+        for name, error in more.failures.items():
+            notes.append(f"The cluster lists {name} at {others.hosts[name].ssh}, where ssh fails. {error}")
         wanted = replace(wanted, hosts=wanted.hosts | added)
         shells = reached.shells | {name: more.shells[name] for name in added}
         shells = {name: shells[name] for name in wanted.hosts if name in shells}

@@ -10,7 +10,7 @@ import pytest
 from kybern.admin.fleet import configuring, facts, inventory, lock, maintenance, masters, network, ssh, up
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.record import Record
-from kybern.admin.fleet.shell import Shell
+from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.cli.commands import cluster
@@ -28,6 +28,7 @@ class Team:
         self.settings = parse_settings(["event_ttl=7200"])
         self.record = Record("abc")
         self.joined = []
+        self.failures = {}
         self.endpoint = "https://10.0.0.1:6443"
         hosts = {f"m{n}": Host(f"root@h{n}", "master" if n <= 3 else "node") for n in self.members}
         # As earlier versions wrote it, without an id.
@@ -36,7 +37,9 @@ class Team:
 
     @contextlib.asynccontextmanager
     async def connect(self, destinations, _login):
-        yield ssh.Connections({name: Shell(name, hostname=at.host) for name, at in destinations.items()}, {})
+        failures = {name: error for name, error in self.failures.items() if name in destinations}
+        shells = {name: Shell(name, hostname=at.host) for name, at in destinations.items() if name not in failures}
+        yield ssh.Connections(shells, failures)
 
     async def look(self, shell, _report=None):
         if (number := int(shell.hostname[1])) not in self.members:
@@ -145,6 +148,13 @@ def test_one_master_is_enough_to_get_the_file(team):
     team.bob.unlink()
     cluster.up(["root@h2"], file=team.bob)
     assert inventory.parse(team.bob.read_bytes()).hosts == inventory.parse(team.ada.read_bytes()).hosts
+
+
+def test_a_machine_of_the_record_that_ssh_does_not_reach_is_named_with_the_reason(team, capsys):
+    cluster.add(["root@h5"], file=team.ada)
+    team.failures["m5"] = HostError("m5: its host key is unknown")
+    cluster.up(file=team.bob)
+    assert "m5: its host key is unknown" in capsys.readouterr().err
 
 
 def test_a_machine_of_the_record_that_is_no_member_is_left_alone(team):

@@ -24,7 +24,7 @@ from tests.lab.machines import earlier, packages, stand_ins
 from tests.lab.machines.from_laptop import kill, next_version, output_of, start
 from tests.lab.machines.hosts import CHECKOUT, Host, admit, hosts, make_key, wait_for
 from tests.lab.machines.laptop import Laptop
-from tests.manual import typed
+from tests.manual import session, typed
 
 ADDRESSES = {
     "outside": "203.0.113.254",
@@ -35,7 +35,6 @@ ADDRESSES = {
 ENDPOINT = "https://api.example.org:6443"
 BUCKET = "s3:http://203.0.113.254:9000/backups"
 KEYS = "AWS_ACCESS_KEY_ID=team AWS_SECRET_ACCESS_KEY=team-secret"
-PASSWORD = "kubectl -n kube-system get secret volume-backup-password -o jsonpath='{.data.password}' | base64 -d"
 SQL = "kubectl exec db-0 -- psql --username=postgres --tuples-only --no-align --command"
 CI = "kubectl --kubeconfig ci.kubeconfig get statefulset db"
 AUDIT = """
@@ -122,7 +121,7 @@ def a_new_client_and_an_upgrade(team: Team) -> None:
     for laptop in (team.ada, team.bob):
         team.install(laptop, "current")
     assert "nothing was changed" in shown(team.ada, "kybern cluster up")
-    shown(team.ada, "kybern cluster upgrade")
+    shown(team.ada, typed("kybern cluster upgrade"))
     team.check_rows("--kubeconfig released.kubeconfig")
 
 
@@ -150,7 +149,7 @@ def an_audit_log_and_a_colleague_who_leaves(team: Team) -> None:
     for name in ("ci", "eve"):
         shown(ada, f"kybern user add {name} --role edit -n default --out {name}.kubeconfig")
     ada.wait_until(eve := CI.replace("ci.", "eve."))
-    shown(ada, "kybern user remove eve --yes")
+    shown(ada, typed("kybern user remove ada --yes", ada="eve"))
     ada.wait_until(f"! {eve}")
     events = map(json.loads, ada(typed("kybern cluster logs --of audit")).splitlines())
     assert any("eve" in event["user"].get("username", "") for event in events)
@@ -159,10 +158,10 @@ def an_audit_log_and_a_colleague_who_leaves(team: Team) -> None:
 
 def the_first_master_is_replaced(team: Team) -> None:
     ada, bob = team.ada, team.bob
-    literals = " ".join(f"--from-literal={pair}" for pair in KEYS.split())
-    ada(f"kubectl -n kube-system create secret generic volume-backup-credentials {literals}")
+    (secret,) = session("docs/backup.md", "Destinations")
+    ada(secret.replace("=ID", "=team").replace("=KEY", "=team-secret"))
     shown(ada, f"kybern config set volume_backup.destination={BUCKET}")
-    assert "moving default/data-db-0" in shown(ada, "kybern cluster remove m1 --yes")
+    assert "moving default/data-db-0" in shown(ada, f"{typed('kybern cluster remove m3', m3='m1')} <<<m1")
     ada(CI)
     assert "m1 has left the cluster" in shown(bob, "kybern cluster up")
     assert bob("kubectl get nodes --output name").split() == ["node/m2", "node/m3"]
@@ -171,10 +170,13 @@ def the_first_master_is_replaced(team: Team) -> None:
 
 def the_cas_are_replaced(team: Team) -> None:
     ada, bob = team.ada, team.bob
-    shown(ada, "kybern cluster replace-ca --yes --pause 60")
+    shown(ada, f"{typed('kybern cluster replace-ca')} --pause 60 <<<kybern")
     shown(ada, "kubectl --kubeconfig released.kubeconfig --insecure-skip-tls-verify get nodes", fails=True)
     assert "context kybern into" in shown(bob, "kybern cluster up")
     bob("kubectl get nodes")
+    assert "logged in" in shown(ada, f"{CI} --insecure-skip-tls-verify", fails=True)
+    shown(ada, f"{typed('kybern user renew NAME', NAME='ci')} --force")
+    ada(CI)
 
 
 def the_quorum_is_lost(team: Team) -> None:
@@ -190,7 +192,8 @@ def the_quorum_is_lost(team: Team) -> None:
 
 def a_drill(team: Team) -> None:
     ada = team.ada
-    shown(ada, f"kybern backup run && {PASSWORD} >password")
+    shown(ada, typed("kybern cluster encrypt"))
+    shown(ada, f"{typed('kybern backup run')} && {typed('kybern backup password')} >password")
     team.rent("m1", 9)
     drill = typed("kybern cluster restore /mnt/backup root@203.0.113.9 --file drill.yaml")
     drill = f"{KEYS} {drill.replace('/mnt/backup', BUCKET)}"
@@ -204,7 +207,8 @@ def a_drill(team: Team) -> None:
 def all_machines_are_lost(team: Team) -> None:
     ada = team.ada
     shown(ada, "kybern backup run")
-    restore = f"{KEYS} kybern cluster restore {BUCKET} root@203.0.113.9 --take-over <password"
+    restore = typed("kybern cluster restore /mnt/backup root@192.168.1.22 --take-over")
+    restore = f"{KEYS} {restore.replace('/mnt/backup', BUCKET).replace('192.168.1.22', '203.0.113.9')} <password"
     assert "still has the master" in shown(ada, restore, fails=True)
     team.servers["m3"].switch_off()
     team.rent("m2", 10)
@@ -213,6 +217,7 @@ def all_machines_are_lost(team: Team) -> None:
     team.set_dns(9)
     # Kubeconfigs with the endpoint work on.
     team.bob("kubectl get nodes")
+    ada(CI)
     ada("kubectl config use-context kybern-2; kubectl --server https://203.0.113.9:6443 get nodes")
     shown(team.bob, "rm kybern-cluster.yaml; " + typed("kybern cluster up root@203.0.113.1").replace("113.1", "113.9"))
 

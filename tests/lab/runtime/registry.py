@@ -23,6 +23,7 @@ REPOSITORY, TAG = "team/app", "v1"
 AUTH = {"username": "someone", "password": "secret"}
 # The same image, behind an index of platforms.
 INDEX_TAG = "platforms"
+_TLS_HANDSHAKE = b"\x16"
 _INDEX = "application/vnd.docker.distribution.manifest.list.v2+json"
 _MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 
@@ -71,6 +72,14 @@ class _Handler(BaseHTTPRequestHandler):
     content: _Content
     # The URL that gives out tokens; empty to take the password itself.
     realm: str
+
+    def handle(self) -> None:
+        """Runtimes try TLS first, and turn to HTTP only if the answer begins with a status line."""
+        assert isinstance(self.rfile, io.BufferedReader)
+        if self.rfile.peek(1).startswith(_TLS_HANDSHAKE):
+            self.wfile.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
+        else:
+            super().handle()
 
     def do_GET(self) -> None:
         expected_header = "Basic " + base64.b64encode(f"{AUTH['username']}:{AUTH['password']}".encode()).decode()

@@ -35,18 +35,23 @@ async def pull(runtime, url, ca, login, image):
 async def test_an_image_keeps_only_the_names_that_it_is_asked_for(runtime: Runtime, mirror) -> None:
     url, ca, digest = mirror
     names = [f"reg.example/{REPOSITORY}:{INDEX_TAG}", f"reg.example/{REPOSITORY}@{digest}"]
-    (image_id,) = {(await pull(runtime, url, ca, AUTH, name)).id for name in (*names, names[0])}
+    # In Docker with containerd's image store, an index and its manifest are two images.
+    image_ids = {(await pull(runtime, url, ca, AUTH, name)).id for name in (*names, names[0])}
     expected = {relayed_name(parse(name)) for name in names}
 
     async def is_clean() -> bool:
-        image = await runtime.image(image_id)
-        return image is not None and {*image.tags, *image.digests} == expected
+        images = [image for image_id in image_ids if (image := await runtime.image(image_id))]
+        # Some runtimes list a digest for each repository that has a tag.
+        repositories = {name.partition("@")[0] for image in images for name in image.digests}
+        tags = {tag for image in images for tag in image.tags}
+        return tags == expected and repositories <= {tag.rpartition(":")[0] for tag in tags}
 
     try:
         await eventually_async(is_clean, "the relay's names are gone")
     finally:
-        await runtime.remove_image(image_id)
-    assert await runtime.image(image_id) is None
+        for image_id in image_ids:
+            await runtime.remove_image(image_id)
+    assert not [image_id for image_id in image_ids if await runtime.image(image_id)]
 
 
 async def test_a_wrong_ca_is_told_from_a_wrong_password(runtime: Runtime, mirror, tmp_path: Path) -> None:
@@ -65,12 +70,13 @@ async def test_a_wrong_ca_is_told_from_a_wrong_password(runtime: Runtime, mirror
 async def test_a_failing_layer_ends_the_pull_with_the_sources_error(runtime: Runtime, mirror) -> None:
     url, ca, _ = mirror
 
-    async def broken(_digest):
-        yield b"x"
+    async def broken(digest):
+        # The true first byte, because containerd's store goes on from there in the next pull.
+        yield b"".join([chunk async for chunk in whole(digest)])[:1]
         raise pull_error("the transfer broke off")
 
     async with connect(url, ca, AUTH, parse(f"reg.example/{REPOSITORY}:{TAG}")) as source:
-        vars(source)["blob"] = broken
+        whole, vars(source)["blob"] = source.blob, broken
         with pytest.raises(ContainerRuntimeError, match="the transfer broke off"):
             await relay.pull(runtime, source, "reg.example/broken:1")
     assert await runtime.image("reg.example/broken:1") is None

@@ -13,7 +13,9 @@ from urllib.parse import quote, urlencode
 from kybern.errors import UserError
 
 
-class _Connection(http.client.HTTPConnection):
+class UnixConnection(http.client.HTTPConnection):
+    """HTTP over a Unix socket."""
+
     def __init__(self, path: Path, timeout: float) -> None:
         super().__init__("localhost", timeout=timeout)
         self._path = path
@@ -65,7 +67,7 @@ class Engine:
                 raise UserError(f"the Docker engine cannot import {reference}: {error}")
 
     def _call(self, method: str, path: str, *, body: bytes | None = None, absent: bool = False) -> bytes:
-        connection = _Connection(self._path, self._timeout)
+        connection = UnixConnection(self._path, self._timeout)
         try:
             connection.request(method, path, body, {"Content-Type": "application/x-tar"} if body else {})
             response = connection.getresponse()

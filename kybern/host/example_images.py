@@ -20,6 +20,7 @@ from pathlib import Path
 from kybern.command import run
 from kybern.errors import UserError
 from kybern.formats.image_archive import config_of, image_archive
+from kybern.host import crio
 from kybern.host.docker_engine import Engine
 
 # POD and NODE come from the Pod's own fields (examples/hello.yaml). The first process of a container gets no default
@@ -32,7 +33,7 @@ printf 'hello %s from %s on %s\\n' "$VERSION" "${POD:-$(hostname)}" "${NODE:-som
 httpd -f -v -p "${PORT:-8080}" -h /www &
 wait
 """
-_SOCKETS = (Path("/run/docker.sock"), Path("/run/containerd/containerd.sock"))
+_SOCKETS = (Path("/run/docker.sock"), Path("/run/containerd/containerd.sock"), Path("/run/crio/crio.sock"))
 _USERS = "root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n"
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -95,14 +96,21 @@ def load_containerd(socket: Path) -> None:
             raise UserError(f"containerd cannot import {image.reference}: {result.stderr.strip()}")
 
 
+def _load_crio(socket: Path) -> None:
+    config = crio.read_config(socket)
+    for image in images():
+        name = f"docker.io/{image.reference}"
+        crio.import_image(config, image_archive([name], image.layer, config_of(image.changes)), name)
+
+
 def load_into(socket: Path) -> None:
-    """Load the images into containerd or a Docker engine, as the socket's name suggests.
+    """Load the images into containerd, CRI-O or a Docker engine, as the socket's name suggests.
 
     Raises:
         UserError: when busybox is not installed, or the runtime refuses.
     """
     try:
-        (load_containerd if "containerd" in socket.name else load)(socket)
+        (load_containerd if "containerd" in socket.name else _load_crio if "crio" in socket.name else load)(socket)
     except OSError as error:
         raise UserError(f"the example images cannot be made: {error}") from error
 
@@ -149,7 +157,7 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes, mode: int) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Load the images into the engine that listens at a socket: `python -m kybern.host.example_images [SOCKET]`.
 
-    Without a socket: into the Docker engine, or into containerd where there is none.
+    Without a socket: into the Docker engine, or into containerd or CRI-O where there is none.
     """
     argv = sys.argv[1:] if arguments is None else arguments
     socket = Path(argv[0]) if argv else next((s for s in _SOCKETS if s.exists()), _SOCKETS[0])

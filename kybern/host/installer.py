@@ -141,7 +141,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
     ports = MASTER_PORTS | (NODE_PORTS if node else {})
     path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
     engines = (*_ENGINES[DOCKER], *_ENGINES[CONTAINERD])
-    programs = (*_NODE_PROGRAMS, *_OPTIONAL_PROGRAMS, *engines, "apparmor_parser", "wireguard-go")
+    programs = (*_NODE_PROGRAMS, *_OPTIONAL_PROGRAMS, *engines, "crio", "skopeo", "apparmor_parser", "wireguard-go")
     memory = next(int(x.split()[1]) for x in _read("/proc/meminfo").splitlines() if x.startswith("MemTotal")) * 1024
     systemd = SYSTEMD_RUN_DIR.is_dir()
     return HostFacts(
@@ -172,7 +172,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         docker_settings=_docker_settings(),
         disabled_runtimes=frozenset(
             name
-            for name in (DOCKER, CONTAINERD)
+            for name in (DOCKER, CONTAINERD, "crio")
             if systemd and _output_of("systemctl", "is-enabled", name) == "disabled"
         ),
     )
@@ -260,12 +260,18 @@ def missing_kernel_options(kernel_config: str) -> list[str]:
     return [f"CONFIG_{option}" for option in _KERNEL_OPTIONS if present and option not in present]
 
 
+def _runtime_service(host: HostFacts) -> str:
+    return "crio" if host.runtime == CRI and "crio" in host.programs else host.runtime
+
+
 def missing_packages(host: HostFacts, *, node: bool) -> list[str]:
     """The packages to install. Pure."""
     if not node:
         return []
     programs = _ENGINES[host.runtime] | _NODE_PROGRAMS | ({} if host.wireguard else {"wireguard-go": "wireguard-go"})
     programs |= _OPTIONAL_PROGRAMS if host.apt else {}
+    # The agent puts images into CRI-O's store with skopeo.
+    programs |= {"skopeo": "skopeo"} if host.apt and _runtime_service(host) == "crio" else {}
     packages = [package for program, package in programs.items() if program not in host.programs]
     # With AppArmor in the kernel, engines need its parser, but their packages only recommend it.
     return packages + (["apparmor"] if host.apparmor and "apparmor_parser" not in host.programs else [])
@@ -280,8 +286,8 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
     if docker and host.docker_settings is not None and "live-restore" not in host.docker_settings:
         text = f"keep pods running when Docker restarts (live-restore in {DOCKER_SETTINGS})"
         steps.append(Step(text, lambda: _live_restore(host)))
-    if node and host.runtime in host.disabled_runtimes:
-        steps.append(Step(f"enable and start {host.runtime}.service", lambda: _enable(f"{host.runtime}.service")))
+    if node and (service := _runtime_service(host)) in host.disabled_runtimes:
+        steps.append(Step(f"enable and start {service}.service", lambda: _enable(f"{service}.service")))
     if node and host.networkd:
         text = f"keep systemd-networkd off the pods' links and routes ({', '.join(map(str, NETWORKD_SETTINGS))})"
         steps.append(Step(text, lambda: _configure_networkd(units.parent / "networkd")))

@@ -20,7 +20,8 @@ _KNOWN = re.compile(
     r"|manifest unknown|name unknown|not found|does not exist|no matching manifest|no match for platform"
     r"|toomanyrequests|too many requests|internal server error|bad gateway|service unavailable"
     r"|connection refused|connection reset|no such host|server misbehaving|no route to host|unreachable"
-    r"|timeout|timed out|deadline exceeded|no progress|unexpected EOF|no space left on device",
+    r"|timeout|timed out|deadline exceeded|no progress|unexpected EOF|no space left on device"
+    r"|CRI-O needs skopeo|source image rejected",
     re.IGNORECASE,
 )
 

@@ -35,7 +35,8 @@ class PushedSource:
 
     def is_same(self, image: Image) -> bool:
         """Whether an image of the runtime is this one. Docker with containerd's image store goes by the manifest."""
-        return image.id in (self._manifest.config.digest, self.digest)
+        # CRI-O's ids lack the algorithm.
+        return f"sha256:{image.id.removeprefix('sha256:')}" in (self._manifest.config.digest, self.digest)
 
     async def manifest(self, digest: str) -> tuple[str, bytes]:
         """The only one."""

@@ -1,7 +1,7 @@
 """Hands one image to the runtime, as a registry on loopback that exists for one pull.
 
-Docker and containerd pull from 127.0.0.1 without configuration or TLS. They skip the layers that they have and verify
-the others. The repository's name is random, so other programs on the host cannot read the image.
+Docker and containerd pull from 127.0.0.1 without configuration or TLS, and skopeo pulls for CRI-O. They skip the layers
+that they have and verify the others. The repository's name is random, so other programs cannot read the image.
 """
 
 from __future__ import annotations
@@ -19,9 +19,8 @@ from aiohttp import web
 from kybern.images.manifests import digest_of, is_digest
 from node.images.failures import PullError, pull_error
 from node.images.names import RELAYED
-from node.runtime.interface import ContainerRuntimeError, Image, ImageRenamer, Runtime
+from node.runtime.interface import ContainerRuntimeError, Image, ImageReceiver, Runtime
 
-_TAG = "image"
 # Runtimes try TLS first, which is no news.
 _quiet = logging.getLogger(f"{__name__}.http")
 _quiet.disabled = True
@@ -45,16 +44,17 @@ async def pull(runtime: Runtime, source: Source, name: str) -> Image:
     Raises:
         ContainerRuntimeError: when the source or the runtime fails.
     """
-    if not isinstance(runtime, ImageRenamer):
-        raise pull_error("pushed images, mirrors and private CAs need Docker or containerd")
-    relay = _Relay(source, await source.manifest(""))
+    if not isinstance(runtime, ImageReceiver):
+        raise pull_error("pushed images, mirrors and private CAs need Docker, containerd or CRI-O")
+    tag = name.rpartition(":")[2]
+    relay = _Relay(source, tag, await source.manifest(""))
     server = web.Server(relay.handle, access_log=None, logger=_quiet, handler_cancellation=True)
     try:
         listener = await asyncio.get_running_loop().create_server(server, "127.0.0.1", 0)
     except OSError as error:
         raise pull_error(f"cannot listen on 127.0.0.1: {error}") from error
     repository = f"127.0.0.1:{listener.sockets[0].getsockname()[1]}/{relay.repository}"
-    pulling = asyncio.create_task(runtime.pull_image(f"{repository}:{_TAG}", None))
+    pulling = asyncio.create_task(runtime.receive_image(f"{repository}:{tag}", name))
     try:
         # The runtime would retry for a minute, and then say less than the source does.
         ends: list[asyncio.Future[Any]] = [pulling, relay.failure]
@@ -72,16 +72,15 @@ async def pull(runtime: Runtime, source: Source, name: str) -> Image:
         listener.close()
         server.pre_shutdown()
         await asyncio.gather(pulling, server.shutdown(0.1), return_exceptions=True)
-    await runtime.rename_image(f"{repository}:{_TAG}", name)
     return replace(image, tags=(name,), digests=())
 
 
 class _Relay:
     """The read-only part of the OCI's distribution API, for one image."""
 
-    def __init__(self, source: Source, top: tuple[str, bytes]) -> None:
+    def __init__(self, source: Source, tag: str, top: tuple[str, bytes]) -> None:
         self._source = source
-        self._manifests = {_TAG: top, digest_of(top[1]): top}
+        self._manifests = {tag: top, digest_of(top[1]): top}
         self.repository = RELAYED + secrets.token_hex(16)
         self.failure: asyncio.Future[ContainerRuntimeError] = asyncio.get_running_loop().create_future()
 
@@ -91,7 +90,7 @@ class _Relay:
         head, _, rest = request.path.partition(f"/{self.repository}/")
         kind, _, name = rest.partition("/") if head == "/v2" else ("", "", "")
         try:
-            if kind == "manifests" and (name == _TAG or is_digest(name)):
+            if kind == "manifests" and (name in self._manifests or is_digest(name)):
                 media_type, body = self._manifests.get(name) or await self._source.manifest(name)
                 headers = {"Content-Type": media_type, "Docker-Content-Digest": digest_of(body)}
                 return web.Response(body=body, headers=headers)

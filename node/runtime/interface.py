@@ -406,11 +406,11 @@ class ImageReader(Protocol):
 
 
 @runtime_checkable
-class ImageRenamer(Protocol):
+class ImageReceiver(Protocol):
     """Implemented by runtimes that can take images from the agent: pushed ones, and those from mirrors."""
 
-    async def rename_image(self, current: str, new: str) -> None:
-        """Give an image the full name and tag `new` in place of `current`. Raises ContainerRuntimeError."""
+    async def receive_image(self, source: str, name: str) -> Image:
+        """Pull `source` from loopback, and keep it as `name`, which has its tag. Raises ContainerRuntimeError."""
         ...
 
 

@@ -25,7 +25,7 @@ from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
-from node.runtime.cri import containerd_api, convert, ctr, log_rotation, setup, streams
+from node.runtime.cri import containerd_api, convert, crio_store, ctr, log_rotation, setup, streams
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
@@ -77,6 +77,9 @@ _KILLED = 137
 # A command's output that is kept (probes show a line of it).
 _MAX_EXEC_OUTPUT_BYTES = 1024 * 1024
 _CANNOT_RUN = 126
+_CRIO = "cri-o"
+# CRI-O's exit code and output for a command that it has killed. No process can exit with that code.
+_CRIO_TIMED_OUT = (-1, b"command timed out")
 # Not /tasks/exit, which also follows every command of a probe.
 _TASK_DELETE_EVENTS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/delete"'])
 
@@ -208,6 +211,10 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
+        if self._name == _CRIO:
+            for container in await self._list_containers():
+                if container.pod_sandbox_id == sandbox_id:
+                    await self._kill_for_crio(container)
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
         with _ignore_not_found():
             await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
@@ -306,13 +313,20 @@ class CriRuntime(Runtime, ImageExporter):
     @override
     async def remove_container(self, container_id: str) -> None:
         with _ignore_not_found():
-            path = Path((await self._status(container_id)).log_path)
+            status = await self._status(container_id)
+            await self._kill_for_crio(status)
+            path = Path(status.log_path)
             request = pb.RemoveContainerRequest(container_id=container_id)
             await self._client.end(self._client.runtime.RemoveContainer, request, seconds=_START_TIMEOUT)
             # The runtime leaves its log.
             if path.is_absolute():
                 await asyncio.to_thread(log_rotation.remove, path)
         self._status_cache.pop(container_id, None)
+
+    async def _kill_for_crio(self, container: pb.Container | pb.ContainerStatus) -> None:
+        """Where the CRI asks for a kill, CRI-O takes the call's whole deadline as a grace period."""
+        if self._name == _CRIO and container.state != pb.CONTAINER_EXITED:
+            await self.stop_container(container.id, 0)
 
     @override
     async def update_container(self, container_id: str, limits: ContainerResources) -> None:
@@ -363,7 +377,10 @@ class CriRuntime(Runtime, ImageExporter):
             request.auth.identity_token = auth.get("identitytoken", "")
         with _with_reason("ErrImagePull", gone=False):
             await self._client.call(self._client.images.PullImage, request, seconds=None)
-        image = await self.image(name)
+        return await self._pulled(reference)
+
+    async def _pulled(self, reference: str) -> Image:
+        image = await self.image(reference)
         if image is None:
             raise ContainerRuntimeError(f"{reference} is missing after a successful pull", reason="ErrImagePull")
         return image
@@ -379,20 +396,22 @@ class CriRuntime(Runtime, ImageExporter):
         with _ignore_not_found():
             await self._client.call(self._client.images.RemoveImage, request, seconds=_START_TIMEOUT)
 
-    async def rename_image(self, current: str, new: str) -> None:
-        """See `ImageRenamer`. The CRI has no call for it, and learns of the new name a moment later."""
+    async def receive_image(self, source: str, name: str) -> Image:
+        """See `ImageReceiver`. The CRI has no call that names an image."""
+        if (config := (await self._cached_settings()).crio) is not None:
+            await crio_store.pull_image(config, source, name)
+            return await self._pulled(name)
         if self._name != "containerd":
-            raise ContainerRuntimeError(f"this needs Docker or containerd; this node runs {self._name}")
-        image = await self.image(current)
-        if image is None:
-            raise ContainerRuntimeError(f"the image {current} is not on this node", reason="ErrImagePull")
-        digests = [name for name in image.digests if name.startswith(f"{current.rpartition(':')[0]}@")]
-        await ctr.rename_image(self._socket, current, new, digests)
+            raise ContainerRuntimeError(f"this needs Docker, containerd or CRI-O; this node runs {self._name}")
+        image = await self.pull_image(source)
+        digests = [digest for digest in image.digests if digest.startswith(f"{source.rpartition(':')[0]}@")]
+        await ctr.rename_image(self._socket, source, name, digests)
+        # The CRI plugin learns of the new name a moment later.
         for _ in range(int(REQUEST_TIMEOUT / _RENAME_INTERVAL)):
-            if (renamed := await self.image(new)) is not None and renamed.id == image.id:
-                return
+            if (renamed := await self.image(name)) is not None and renamed.id == image.id:
+                return image
             await asyncio.sleep(_RENAME_INTERVAL)
-        raise ContainerRuntimeError(f"containerd does not show the new name {new}", reason="ErrImagePull")
+        raise ContainerRuntimeError(f"containerd does not show the new name {name}", reason="ErrImagePull")
 
     async def image_config(self, image_id: str) -> bytes:
         """See `ImageReader`."""
@@ -417,6 +436,7 @@ class CriRuntime(Runtime, ImageExporter):
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
         """The runtime kills a command that takes too long."""
         seconds = max(1, cri_config.whole_seconds(timeout))
+        too_slow = f"the command has not ended after {timeout:g} s"
         request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=seconds)
         try:
             # Not the call's deadline, whose code is also the runtime's answer for a command that took too long.
@@ -425,13 +445,15 @@ class CriRuntime(Runtime, ImageExporter):
         except TimeoutError as error:
             raise unavailable_error(f"at {self._config.endpoint} has not answered in time") from error
         except DeadlineError as failure:
-            raise ContainerRuntimeError(f"the command has not ended after {timeout:g} s", reason="Timeout") from failure
+            raise ContainerRuntimeError(too_slow, reason="Timeout") from failure
         except ContainerRuntimeError as failure:
-            if failure.unavailable or failure.gone:
+            if failure.unavailable:
                 raise
-            # The runtime answers and the container runs, so it is the command that cannot be started.
+            # If the container exists and runs, it is the command that cannot be started.
             await self._running(container_id)
             return ExecResult(_CANNOT_RUN, str(failure).encode())
+        if (response.exit_code, response.stderr) == _CRIO_TIMED_OUT:
+            raise ContainerRuntimeError(too_slow, reason="Timeout")
         return ExecResult(response.exit_code, (response.stdout + response.stderr)[:_MAX_EXEC_OUTPUT_BYTES])
 
     @override
@@ -508,7 +530,10 @@ class CriRuntime(Runtime, ImageExporter):
         response = await self._client.call(
             self._client.runtime.Status, pb.StatusRequest(verbose=True), seconds=REQUEST_TIMEOUT
         )
-        settings = setup.settings_of(convert.document(response.info, "config"), self._name)
+        if self._name == _CRIO:
+            settings = setup.settings_of_crio(await crio_store.read_config(self._socket))
+        else:
+            settings = setup.settings_of(convert.document(response.info, "config"), self._name)
         return replace(
             settings,
             recursive_read_only=convert.recursive_read_only(response),
@@ -541,9 +566,12 @@ class CriRuntime(Runtime, ImageExporter):
             await asyncio.sleep(0.1)
 
     async def _ensure_pause(self) -> None:
-        name = (await self._cached_settings()).sandbox_image
-        # CRI-O gets its own; our image cannot be put into its store by a call.
-        if name and self._name == "containerd" and await self._image(name) is None:
+        settings = await self._cached_settings()
+        if not (name := settings.sandbox_image) or await self._image(name) is not None:
+            return
+        if settings.crio is not None:
+            await crio_store.import_pause(settings.crio)
+        elif self._name == "containerd":
             await setup.import_pause(self._socket, name)
 
     # Sandboxes and containers.

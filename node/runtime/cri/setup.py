@@ -15,6 +15,7 @@ from typing import Any
 
 from kybern import atomic_file
 from kybern.formats.image_archive import image_archive
+from kybern.host.crio import CrioConfig
 from node.runtime import pause
 from node.runtime.cri import ctr
 from node.runtime.interface import ContainerRuntimeError
@@ -46,7 +47,7 @@ esac
 
 @dataclass(frozen=True, slots=True)
 class CriSettings:
-    """The configuration that a runtime reports. CRI-O reports little, and has these defaults."""
+    """The configuration that a runtime reports."""
 
     sandbox_image: str
     cni_configurations: Path = Path("/etc/cni/net.d")
@@ -58,6 +59,8 @@ class CriSettings:
     user_namespaces: frozenset[str] = frozenset()
     # Whether it resolves CDI devices itself.
     cdi: bool = False
+    # None for other runtimes.
+    crio: CrioConfig | None = None
 
 
 def cgroup_version() -> int:
@@ -82,9 +85,20 @@ def settings_of(config: Mapping[str, Any], runtime: str) -> CriSettings:
         sandbox_image=config.get("sandboxImage") or "",
         cni_configurations=Path(cni.get("confDir") or "/etc/cni/net.d"),
         cni_plugins=tuple(Path(folder) for folder in folders),
-        # CRI-O's default is systemd.
         systemd_cgroups=bool(systemd_cgroup) if systemd_cgroup is not None else runtime != "containerd",
         cdi=bool(config.get("enableCDI", runtime != "containerd")),
+    )
+
+
+def settings_of_crio(config: CrioConfig) -> CriSettings:
+    """The same for CRI-O, whose Status says little."""
+    return CriSettings(
+        sandbox_image=config.image.pause_image,
+        cni_configurations=Path(config.network.network_dir),
+        cni_plugins=tuple(map(Path, config.network.plugin_dirs or ["/opt/cni/bin"])),
+        systemd_cgroups=config.runtime.cgroup_manager == "systemd",
+        cdi=True,
+        crio=config,
     )
 
 
@@ -131,12 +145,16 @@ def _write(path: Path, text: str, mode: int) -> None:
     atomic_file.write(path, text.encode(), mode=mode)
 
 
+def pause_archive(reference: str) -> bytes:
+    """Our pause image under a name, as runtimes import it."""
+    return image_archive([normalize(reference)], pause.image_tar(), {"Entrypoint": [pause.PAUSE_COMMAND]})
+
+
 async def import_pause(socket: Path, reference: str) -> None:
     """Give containerd our pause image, under the name by which its configuration asks for one.
 
     Raises:
         ContainerRuntimeError: when its tool `ctr` is missing or fails.
     """
-    archive = image_archive([normalize(reference)], pause.image_tar(), {"Entrypoint": [pause.PAUSE_COMMAND]})
-    await ctr.import_image(socket, archive)
+    await ctr.import_image(socket, pause_archive(reference))
     log.info("made the sandboxes' image %s", reference)

@@ -78,7 +78,7 @@ class Images:
         self._image_groups = {key: ids for key, ids in self._image_groups.items() if key[0] != image_id}
 
     async def rename(self, current: str, new: str) -> None:
-        """See `ImageRenamer`."""
+        """Give an image the full name and tag `new` in place of `current`."""
         images, (repository, _, tag) = await self._client.versioned("/images"), new.rpartition(":")
         await self._client.http.call("POST", f"{images}/{current}/tag", {"repo": repository, "tag": tag})
         await self._client.http.call("DELETE", f"{images}/{current}", {"noprune": 1}, seconds=timeouts.START)

@@ -238,9 +238,11 @@ class DockerRuntime(Runtime):
     async def remove_image(self, image_id: str) -> None:
         await self._images.remove(image_id)
 
-    async def rename_image(self, current: str, new: str) -> None:
-        """See `ImageRenamer`."""
-        await self._images.rename(current, new)
+    async def receive_image(self, source: str, name: str) -> Image:
+        """See `ImageReceiver`."""
+        image = await self.pull_image(source)
+        await self._images.rename(source, name)
+        return image
 
     async def image_config(self, image_id: str) -> bytes:
         """See `ImageReader`."""

@@ -27,7 +27,7 @@ class Site:
         self.status, self.host = 503, ""
         self.endpoints = pb.RegistryEndpointsResponse(registry=pb.RegistryEndpoint(url="https://reg.example"))
         self.runtime: Any = FakeRuntime(SystemClock(), pull_seconds=0)
-        vars(self.runtime)["rename_image"] = lambda *_: None
+        vars(self.runtime)["receive_image"] = lambda *_: None
         itself: Any = self
         self.images = ClusterImages(itself, self.runtime, itself)
 

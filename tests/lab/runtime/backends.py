@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shutil
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 from kybern.config.models import CriRuntime as CriConfig
@@ -9,10 +12,17 @@ from kybern.config.models import DockerRuntime as DockerConfig
 from node.runtime.cri.runtime import CriRuntime
 from node.runtime.docker.runtime import DockerRuntime
 from node.runtime.interface import Runtime
-from tests.lab.containerd import Containerd
-from tests.lab.engine import Engine
+from tests.lab.containerd import Containerd, containerd
+from tests.lab.crio import Crio, crio
+from tests.lab.engine import Engine, engine
 
-Backend = Engine | Containerd
+Backend = Engine | Containerd | Crio
+# Debian has no package of CRI-O, so it takes part only where somebody has put it on the PATH.
+BACKENDS: dict[str, Callable[[], AbstractContextManager[Backend]]] = {
+    "docker": engine,
+    "containerd": containerd,
+    **({"crio": crio} if shutil.which("crio") else {}),
+}
 
 
 def config_of(backend: Backend, logs: Path) -> DockerConfig | CriConfig:

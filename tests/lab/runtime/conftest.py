@@ -1,4 +1,4 @@
-"""One engine and one containerd for all tests of the folder that do not break them; every test runs on both."""
+"""One runtime of each kind for all tests of the folder that do not break it; every test runs on each."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ import pytest
 import uvloop
 
 from node.runtime.interface import Runtime
-from tests.lab.containerd import containerd
-from tests.lab.engine import engine
-from tests.lab.runtime.backends import Backend, runtime_on
+from tests.lab.runtime.backends import BACKENDS, Backend, runtime_on
 from tests.lab.runtime.pods import Pods
 
 
@@ -21,10 +19,10 @@ def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEv
     return {"uvloop": uvloop.new_event_loop}
 
 
-@pytest.fixture(scope="package", params=["docker", "containerd"])
+@pytest.fixture(scope="package", params=list(BACKENDS))
 def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
     assert os.geteuid() == 0, "containers need root"
-    with engine() if request.param == "docker" else containerd() as runtime_backend:
+    with BACKENDS[request.param]() as runtime_backend:
         runtime_backend.load_busybox()
         yield runtime_backend
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from node.runtime.interface import (
     SandboxConfig,
 )
 from tests.lab.containerd import Containerd
+from tests.lab.crio import Crio
 from tests.lab.engine import Engine
 from tests.lab.runtime.backends import Backend, runtime_on
 from tests.lab.runtime.pods import TIMEOUT, Pods
@@ -30,8 +32,8 @@ FOLLOW = LogOptions(follow=True)
 POD = PodIdentity("shop", "web", "uid-web")
 
 
-def link(path: Path) -> str:
-    return str(path.readlink())
+def namespace_name(path: Path) -> str:
+    return f"net:[{path.stat().st_ino}]"
 
 
 def open_for_all(folder: Path) -> None:
@@ -42,7 +44,7 @@ async def test_a_sandbox_has_a_network_of_its_own_that_its_containers_share(pods
     sandbox = await pods.sandbox(hostname="web-1")
     assert sandbox.ready
     assert sandbox.network_namespace is not None
-    theirs = link(sandbox.network_namespace)
+    theirs = namespace_name(sandbox.network_namespace)
     assert theirs != OWN_NETWORK
     output = await pods.says("hostname; readlink /proc/self/ns/net; ip -o link | wc -l", sandbox=sandbox)
     assert output.split() == ["web-1", theirs, "1"]
@@ -77,7 +79,13 @@ async def test_a_container_over_its_memory_limit_is_oom_killed(pods: Pods) -> No
     assert (ended.reason, ended.exit_code) == ("OOMKilled", 137)
 
 
-async def test_a_command_that_is_not_there(pods: Pods) -> None:
+async def test_a_command_that_is_not_there(backend: Backend, pods: Pods) -> None:
+    if isinstance(backend, Crio):
+        # CRI-O calls runc when it creates a container, and the others when they start it.
+        with pytest.raises(ContainerRuntimeError, match="no such file") as refused:
+            await pods.create("", command=("/no/such/program",))
+        assert refused.value.reason == "CreateContainerError"
+        return
     container = await pods.create("", command=("/no/such/program",))
     with pytest.raises(ContainerRuntimeError, match="no such file") as refused:
         await pods.runtime.start_container(container)
@@ -90,7 +98,7 @@ async def test_a_command_that_is_not_there(pods: Pods) -> None:
 
 
 async def test_an_image_that_is_not_there(pods: Pods) -> None:
-    with pytest.raises(ContainerRuntimeError, match=r"No such image|not found") as refused:
+    with pytest.raises(ContainerRuntimeError, match=r"No such image|not found|not known|does not resolve") as refused:
         await pods.create("", image="absent:1")
     assert refused.value.reason == "CreateContainerError"
 
@@ -111,14 +119,19 @@ async def test_stopping_with_and_without_a_grace_period(pods: Pods) -> None:
     await pods.runtime.stop_container(polite, 1)
 
 
-async def test_a_pods_attempt_exists_once(pods: Pods) -> None:
+async def test_a_pods_attempt_exists_once(backend: Backend, pods: Pods) -> None:
+    def repeating(reason: str) -> AbstractContextManager[object]:
+        # CRI-O answers with what exists.
+        if isinstance(backend, Crio):
+            return nullcontext()
+        return pytest.raises(ContainerRuntimeError, check=lambda error: error.reason == reason)
+
     sandbox = await pods.sandbox(pod=POD)
-    with pytest.raises(ContainerRuntimeError) as refused:
+    with repeating("CreatePodSandboxError"):
         await pods.runtime.run_sandbox(SandboxConfig(POD))
-    assert refused.value.reason == "CreatePodSandboxError"
     assert [s.id for s in await pods.runtime.sandboxes()] == [sandbox.id]
     await pods.create("exit", sandbox=sandbox)
-    with pytest.raises(ContainerRuntimeError):
+    with repeating("CreateContainerError"):
         await pods.create("exit", sandbox=sandbox)
     await pods.create("exit", sandbox=sandbox, attempt=1)
     assert sorted(c.attempt for c in await pods.runtime.containers()) == [0, 1]
@@ -246,7 +259,7 @@ async def test_events_name_the_pod_and_miss_nothing_since_the_call(pods: Pods) -
 
 
 async def test_a_handler_that_is_not_there_is_refused(backend: Backend, pods: Pods) -> None:
-    with pytest.raises(ContainerRuntimeError, match='no runtime for "missing" is configured') as refused:
+    with pytest.raises(ContainerRuntimeError, match=r'no runtime for "missing"|runtime handler missing') as refused:
         await pods.sandbox(runtime_handler="missing")
     assert refused.value.reason == "CreatePodSandboxError"
     if isinstance(backend, Containerd):

@@ -9,17 +9,16 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from node.runtime.interface import ContainerRuntimeError, ContainerState, PodIdentity, Runtime, SandboxConfig
-from tests.lab.containerd import containerd
-from tests.lab.engine import Engine, engine
-from tests.lab.runtime.backends import Backend, runtime_on
+from tests.lab.engine import Engine
+from tests.lab.runtime.backends import BACKENDS, Backend, runtime_on
 from tests.lab.runtime.pods import TIMEOUT, Pods
 
 pytestmark = pytest.mark.lab
 
 
-@pytest.fixture(params=["docker", "containerd"])
+@pytest.fixture(params=list(BACKENDS))
 def fragile(request: pytest.FixtureRequest) -> Iterator[Backend]:
-    with engine() if request.param == "docker" else containerd() as runtime_backend:
+    with BACKENDS[request.param]() as runtime_backend:
         runtime_backend.load_busybox()
         yield runtime_backend
 

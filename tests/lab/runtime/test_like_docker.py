@@ -1,4 +1,4 @@
-"""Both runtimes show what is in an image, and set the limits that Kubernetes does not have."""
+"""Docker and containerd show what is in an image, and set the limits that Kubernetes does not have."""
 
 from __future__ import annotations
 
@@ -9,16 +9,21 @@ import subprocess
 import tarfile
 from pathlib import Path
 
+import pytest
+
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.formats.image_archive import image_archive
 from node.agent.like_docker import image_config
 from node.runtime.cri.config import PROCESS_LIMITS
 from node.runtime.interface import Device, ImageReader, ProcessLimits, Runtime
 from node.volumes import filling
+from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine, layer_of
 from tests.lab.runtime.backends import Backend
 from tests.lab.runtime.pods import TIMEOUT, Pods
 
+# CRI-O has no calls for this.
+pytestmark = pytest.mark.parametrize("backend", ["docker", "containerd"], indirect=True)
 IMAGE = "docker.io/library/declares:1"
 
 
@@ -42,6 +47,7 @@ def load(backend: Backend) -> None:
     if isinstance(backend, Engine):
         subprocess.run(["docker", "--host", backend.endpoint, "load"], input=archive, check=True, capture_output=True)
     else:
+        assert isinstance(backend, Containerd)
         backend.ctr("images", "import", "-", stdin=archive)
 
 

@@ -183,6 +183,13 @@ def test_apt_is_waited_for_while_it_is_locked_and_repaired_when_it_was_interrupt
     assert (tmp_path / "repaired").exists()
 
 
+def test_a_node_on_crio_gets_skopeo_and_a_running_crio() -> None:
+    host = replace(READY, runtime="cri", programs=READY.programs | {"crio"}, disabled_runtimes=frozenset({"crio"}))
+    assert missing_packages(host, node=True) == ["skopeo"]
+    assert "enable and start crio.service" in [step.text for step in plan(host, InstallPaths(), Path(), node=True)]
+    assert missing_packages(replace(host, runtime="docker"), node=True) == []
+
+
 def test_a_kernel_without_wireguard_gets_the_program() -> None:
     assert missing_packages(replace(READY, wireguard=False), node=True) == ["wireguard-go"]
 

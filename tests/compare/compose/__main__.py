@@ -50,9 +50,18 @@ def install_compose() -> Path:
     return program
 
 
+def impossible_keys() -> list[str]:
+    """The keys with which Docker starts no container here. `privileged` needs every capability of the kernel."""
+    bounds = Path("/proc/self/status").read_text().partition("CapBnd:")[2].split()[0]
+    last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
+    return [] if int(bounds, 16).bit_count() > last else ["privileged"]
+
+
 def play(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Match:
     """Compare the project of a seed, and report it."""
-    project, edited = (generate(seed, options.feature, edited=edited) for edited in (False, True))
+    project, edited = (
+        generate(seed, options.feature, edited=edited).without(impossible_keys()) for edited in (False, True)
+    )
     match = Match(sides, project, edited, options.patience)
     match.play()
     if options.results:
@@ -82,6 +91,8 @@ def main() -> int:
     subjects = Counter(subject for match in matches for subject in set(match.verdict.known.values()))
     for subject, count in subjects.most_common():
         print(f"known, in {count} projects: {subject}")
+    for key in impossible_keys():
+        print(f"not compared, because this machine does not allow it: {key}")
     differing = sum(bool(match.verdict.unexplained) for match in matches)
     whole = sum(len(match.steps) == len(STEPS) for match in matches)
     print(f"{len(matches)} projects, of which {whole} were compared to their end: {differing} differ")

@@ -3,6 +3,7 @@
 #   subject, compose, kybern: the columns of that table
 #   line:     a regular expression for the lines that it explains: `STEP.SERVICE.FACT: KYBERN != COMPOSE`
 #   service, project: it holds only if this expression is found in the JSON of that service, or of the whole file
+#   peer:     the same for the service that is to be reached
 #   unchanged: it does not hold for the service that the edit changes, in that step
 #   endless:  the service is restarted for ever
 #   diverges: the service now has other runs on the two sides, which explains what depends on them (verdict.py)
@@ -118,7 +119,26 @@
   compose: Such a service resolves no service's name, and its own name does not resolve.
   kybern: The names resolve. With `none`, the service still reaches no other pod.
   line: '\.reaches\..*: "yes" != ""'
-  project: '"network_mode": "host"'
+  service: '"network_mode": "host"'
+
+- subject: Names with `network_mode` `host` or `none`
+  compose: Such a service resolves no service's name, and its own name does not resolve.
+  kybern: The names resolve. With `none`, the service still reaches no other pod.
+  line: '\.reaches\..*: "yes" != ""'
+  peer: '"network_mode": "host"'
+
+- subject: '`aliases`'
+  compose: An alias resolves only on its network.
+  kybern: A pod has one address, so the alias works for every service that may reach the pod.
+  line: '\.reaches\.\w+\.alias: "yes" != ""'
+  service: '"networks": \["back"\]|"service:'
+
+- subject: A port that is published on all addresses, from another network
+  compose: It answers at the host's address, and not by the service's name.
+  kybern: It also answers by the name, because a NetworkPolicy opens the pod's port to all clients.
+  line: '\.reaches\..*: "yes" != ""'
+  service: '^(?!.*("inner"|"network_mode": "none"))'
+  peer: '^(?!.*"inner").*"ports": \[(?!"127)'
 
 - subject: '`network_mode: service:`'
   compose: Each container is replaced alone, and the guest loses its network when the other one restarts.

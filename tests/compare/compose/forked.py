@@ -38,6 +38,9 @@ def pool(width: int) -> Pool:
 
 def kybern(arguments: Sequence[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, str]:
     """Turn this process into the command. Returns the exit code and the output."""
+    # Linux shares the processors between sessions. On a busy machine, all commands in one session would get so little
+    # time that their TLS handshakes time out.
+    os.setsid()
     os.chdir(folder)
     os.environ.update(variables)
     sys.argv = ["kybern", *arguments]

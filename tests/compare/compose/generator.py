@@ -7,7 +7,7 @@ import json
 import random
 import re
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +46,11 @@ class Generated:
     @property
     def services(self) -> dict[str, Document]:
         return dict(self.document["services"])
+
+    def without(self, keys: Collection[str]) -> Generated:
+        """The project without these keys of its services."""
+        services = {name: {k: v for k, v in each.items() if k not in keys} for name, each in self.services.items()}
+        return replace(self, document={**self.document, "services": services})
 
     def network_sharers(self, service: str) -> set[str]:
         """The service, and those that have the same network namespace because of `network_mode: service:`."""

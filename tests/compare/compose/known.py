@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 import yaml
 
+from kybern.document import Document
 from tests.compare.compose.generator import Generated
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "compose-differences.md"
@@ -25,6 +26,7 @@ class Known(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     line: str
     service: str = ""
     project: str = ""
+    peer: str = ""
     unchanged: bool = False
     diverges: bool = False
     endless: bool = False
@@ -41,7 +43,15 @@ def explanation(line: str, project: Generated) -> Known | None:
     service, whole = json.dumps(project.services.get(line.split(".")[1], {})), json.dumps(project.document)
     is_changed = line.startswith(f"edit.{project.changing}.")
     matching = (entry for entry in entries() if re.search(entry.line, line) and not (entry.unchanged and is_changed))
+    peer = json.dumps(_peer(line, project))
+    matching = (entry for entry in matching if re.search(entry.peer, peer))
     return next((e for e in matching if re.search(e.service, service) and re.search(e.project, whole)), None)
+
+
+def _peer(line: str, project: Generated) -> Document:
+    """The service that a line with the fact `reaches.HOST` is about. `linked` is a name of the first service."""
+    host = line.partition(": ")[0].partition(".reaches.")[2]
+    return next((service for name, service in project.services.items() if name in host or host == "linked"), {})
 
 
 def page() -> str:

@@ -23,6 +23,7 @@ _CONFLICTS = (
     ("network_mode", '"(ports|expose|hostname|links|dns|extra_hosts|mac_address|sysctls)"'),
     ("REPLICATED", '"(ports|container_name|network_mode|mac_address)"'),
     ('"read_only": true', '"(configs|secrets|volumes_from)"'),
+    ("volumes_from", '"content"|"environment": "WORD"'),
     ("EXIT", "post_start"),
     ('"user": "(1000|app)|declaring', '"uid"'),
 )

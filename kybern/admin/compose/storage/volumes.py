@@ -47,13 +47,19 @@ _SOURCE_NOTES = {
 def read(pod: PodBuilder, storage: Storage) -> None:
     """Read the fields that mount something. Files and folders of the host are only collected in `storage`."""
     mounts = dict(pod.fields.named("volumes"))
-    for source_service in pod.fields.texts("volumes_from"):
-        mounts = {**_mounts_of(pod, source_service), **mounts}
+    lenders = _lenders(pod)
+    for name, read_only in lenders.items():
+        mounts = {**_mounts_of(pod, name, read_only=read_only), **mounts}
+    own_files = {target for part in ("configs", "secrets") for target in pod.definition.get(part) or ()}
+    for target in own_files.difference(pod.definition.get("volumes") or ()):
+        mounts.pop(target, None)
     for target in sorted(mounts):
         _mount(pod, mounts[target], target, storage)
     tmpfs.read(pod)
     for part, kind in (("configs", "ConfigMap"), ("secrets", "Secret")):
-        for target, reference in pod.fields.named(part).items():
+        lent = {target: entry for name in reversed(lenders) for target, entry in _files_of(pod, name, part).items()}
+        references = {target: entry for target, entry in lent.items() if target not in (*mounts, *own_files)}
+        for target, reference in (references | pod.fields.named(part)).items():
             _reference(pod, reference, target, part, kind)
     anonymous.mount_image_volumes(pod, mounts)
 
@@ -68,15 +74,35 @@ def external_objects(project: Project) -> set[tuple[str, str]]:
     return result
 
 
-def _mounts_of(pod: PodBuilder, source_service: str) -> Mapping[str, Fields]:
-    name, _, mode = source_service.partition(":")
+def _lenders(pod: PodBuilder) -> dict[str, bool]:
+    """The services whose mounts `volumes_from` brings, also through other services, and whether read-only."""
     services = pod.building.project.services
-    if name not in services:
-        pod.note(
-            "volumes_from", Blocker(f"{source_service}: name a service of this file; other containers are not known")
-        )
-        return {}
-    more = {"read_only": True} if mode == "ro" else {}
+    lenders: dict[str, bool] = {}
+    entries = [(entry, False) for entry in pod.fields.texts("volumes_from")]
+    while entries:
+        entry, read_only = entries.pop(0)
+        name, _, mode = entry.partition(":")
+        if name not in services:
+            pod.note("volumes_from", Blocker(f"{entry}: name a service of this file; other containers are not known"))
+        elif name not in lenders:
+            lenders[name] = read_only or mode == "ro"
+            entries += [(further, lenders[name]) for further in services[name].get("volumes_from") or ()]
+    return lenders
+
+
+def _files_of(pod: PodBuilder, name: str, part: str) -> Mapping[str, Fields]:
+    """A service's configs or secrets that come from `file:`. To Docker these are mounts, and the others are copies."""
+    project = pod.building.project
+    return {
+        target: Fields(entry, f"services.{name}.{part}.{target}")
+        for target, entry in (project.services[name].get(part) or {}).items()
+        if "file" in Fields(getattr(project, part).get(entry["source"]), f"{part}.{entry['source']}")
+    }
+
+
+def _mounts_of(pod: PodBuilder, name: str, *, read_only: bool) -> Mapping[str, Fields]:
+    services = pod.building.project.services
+    more = {"read_only": True} if read_only else {}
     image = pod.building.settings.images.get(pod.building.labels[name])
     in_memory = {str(entry).partition(":")[0].rstrip("/") for entry in services[name].get("tmpfs") or ()}
     volumes: dict[str, Document] = {

@@ -170,3 +170,19 @@ def test_old_pod_frees_its_host_ports_for_the_new_pod(
 def test_old_pod_frees_its_node_with_max_replicas_per_node(tmp_path: Path) -> None:
     text = "services: {web: {image: a, deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}}}"
     assert specs(converted(tmp_path, text), "Deployment")["web"]["strategy"]["rollingUpdate"]["maxSurge"] == 0
+
+
+def test_volumes_from_passes_on_inherited_volumes_and_mounted_configs(tmp_path: Path) -> None:
+    (tmp_path / "app.conf").write_text("setting")
+    text = """
+    services:
+      first: {image: a, volumes: ['data:/data'], configs: [mounted, copied]}
+      second: {image: a, volumes_from: [first]}
+      third: {image: a, volumes_from: ['second:ro']}
+    volumes: {data: }
+    configs: {mounted: {file: app.conf}, copied: {content: text}}
+    """
+    [third] = specs(converted(tmp_path, text), "Deployment")["third"]["template"]["spec"]["containers"]
+    assert {m["mountPath"]: m["readOnly"] for m in third["volumeMounts"]} == {"/data": True, "/mounted": True}
+    with pytest.raises(ComposeError, match="wait for each other"):
+        converted(tmp_path, text.replace("first: {", "first: {volumes_from: [third], "))

@@ -93,8 +93,7 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
             if has_folders and not error.is_stopped:
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
             elif names := several(sorted({*volumes, *unnamed})):
-                remedy = "Start Docker" if error.is_stopped else "Apply as a user for whom `docker ps` works"
-                notes.append(_blocker(f"Docker may have the data of {names}. {remedy}; {_NO_DATA}. The error: {error}"))
+                notes.append(_docker_is_silent(names, error, state))
     if with_data and all(note.weight is not Weight.BLOCKS for note in notes):
         lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_only_here}
         for claim in sorted(lacking):
@@ -115,7 +114,7 @@ def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]
     try:
         containers = local_docker.containers() if mounted and has_docker() else []
     except DockerError as error:
-        return [_blocker(f"Docker may have data in the VOLUMEs of the images; {_NO_DATA}. The error: {error}")]
+        return [_docker_is_silent("the images' VOLUMEs", error, state)]
     notes = []
     for container in containers:
         service = container.service_in(converted.project)
@@ -125,6 +124,15 @@ def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]
                 text = f"Docker has data for {mount.destination}. Add that bare path to `volumes:`; {_NO_DATA}"
                 notes.append(Note(service, "volumes", text, Weight.BLOCKS))
     return notes
+
+
+def _docker_is_silent(volumes: str, error: DockerError, state: State) -> Note:
+    """This stops only a project's first apply. Later applies often come from CI, whose `docker` has no engine."""
+    if state.workloads:
+        text = f"Docker cannot be asked for the data of {volumes}, so none is copied: {error}"
+        return Note("", "volumes", text, Weight.DATA)
+    remedy = "Start Docker" if error.is_stopped else "Apply as a user for whom `docker ps` works"
+    return _blocker(f"Docker may have the data of {volumes}. {remedy}; {_NO_DATA}. The error: {error}")
 
 
 def _blocker(text: str) -> Note:

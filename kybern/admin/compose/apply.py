@@ -96,7 +96,7 @@ class Applier:
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = self._protect(pinning.pinned(unpinned, digests), state)
         plan, copies = await self._plan(converted, state)
-        updates, notes = await following.plan_updates(client, converted, state) if options.with_data else ([], [])
+        updates, notes = await following.plan_updates(client, converted, state, with_data=options.with_data)
         self._output.notes([*plan.notes, *notes])
         if options.dry_run:
             self._describe(converted, plan, copies, updates)

@@ -1,8 +1,9 @@
 """Sends the files that a user has changed into the claim of a writable folder.
 
 A Compose file does not say whether a service writes to such a folder, but the claim does. Once a service has added or
-changed a file there, the folder is data, and gets nothing more: parts of two databases must never be mixed. A Secret
-for each claim records the files that were sent. Nothing is ever deleted.
+changed a file there, the folder is data, and gets nothing more: parts of two databases must never be mixed. A service
+may also have written the files that the folder had before it moved in, so such a claim gets only what git tracks, until
+the user says otherwise. A Secret for each claim records the files that were sent. Nothing is ever deleted.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import asyncio
 import base64
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -20,12 +21,14 @@ import msgspec
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import FOLLOW, Kind
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import RECORD, ROLE
 from kybern.admin.compose.service.config_objects import content_object
-from kybern.admin.compose.storage import local_files
+from kybern.admin.compose.storage import local_docker, local_files
+from kybern.admin.compose.storage.local_docker import DockerError
 from kybern.admin.compose.storage.model import DataFolder
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_files import FILES_PATH
@@ -33,6 +36,7 @@ from kybern.errors import UserError
 from kybern.formats import small_folders
 from kybern.formats.tar import PIECE_BYTES
 from kybern.formatting import several
+from kybern.struct import replace
 
 _KEY = "sent.json"
 
@@ -51,6 +55,8 @@ class Sent(msgspec.Struct, frozen=True):
     # The computer and folder that it follows. The files of another checkout are not newer just because they differ.
     checkout: str
     files: dict[str, Version]
+    # Whether a service may have written some of these files, on this computer or in the cluster.
+    may_be_data: bool = True
 
 
 @dataclass(frozen=True)
@@ -89,7 +95,7 @@ def files_to_send(sent: Mapping[str, str], local: Mapping[str, str], stored: Map
 
 
 async def plan_updates(
-    client: ProjectClient, converted: ConvertedProject, state: State
+    client: ProjectClient, converted: ConvertedProject, state: State, *, with_data: bool
 ) -> tuple[list[Update], list[Note]]:
     """What there is to send and to record, and which changes stay on this computer."""
     updates, notes = [], []
@@ -98,12 +104,16 @@ async def plan_updates(
         if claim not in claims:
             continue
         sent = _recorded(state, claim)
+        is_outdated = folder.choice == Kind.DATA or claim not in state.claims
+        if not with_data:
+            if is_outdated and sent is not None:
+                updates.append(Update(claim, folder.path, None))
+            continue
         try:
             update, left = await _plan(client, claim, folder, sent, is_new=claim not in state.claims)
         except (NotFollowingError, OSError, StatusError) as error:
             reason = error.message if isinstance(error, StatusError) else getattr(error, "strerror", error)
             notes.append(f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}")
-            is_outdated = folder.choice == Kind.DATA or claim not in state.claims
             update, left = Update(claim, folder.path, None if is_outdated else sent), []
         if left:
             notes.append(f"the volume {claim} keeps {several(left)}, which {folder.shown} no longer has")
@@ -117,22 +127,38 @@ async def _plan(
 ) -> tuple[Update, list[str]]:
     """The update, and the files that are gone from this computer and still in the claim."""
     checkout = f"{socket.gethostname()}:{folder.path}"
+    advice = f"for configuration or code, --mount {folder.shown}={FOLLOW} changes that"
     if folder.choice == Kind.DATA:
         raise NotFollowingError("--mount has declared it to be data")
     if not is_new and folder.choice != FOLLOW and (sent is None or sent.checkout != checkout):
         source = f"it follows {sent.checkout}" if sent is not None else "it is filled only once"
-        raise NotFollowingError(f"{source}; for configuration or code, --mount {folder.shown}={FOLLOW} changes that")
+        raise NotFollowingError(f"{source}; {advice}")
     before = sent.files if sent is not None and not is_new else {}
     local = await asyncio.to_thread(_read, folder.path, before)
+    if folder.choice == FOLLOW:
+        may_be_data = False
+    elif sent is None or is_new:
+        may_be_data = not all(map(local_files.is_placeholder, await _untracked(folder, local)))
+    else:
+        may_be_data = sent.may_be_data
     if is_new or _digests(local) == _digests(before):
-        return Update(claim, folder.path, Sent(checkout, local)), []
+        return Update(claim, folder.path, Sent(checkout, local, may_be_data)), []
     stored = await client.api.get(FILES_PATH, {"namespace": client.namespace, "claim": claim})
     paths = files_to_send(_digests(before), _digests(local), stored)
+    # Both sides have a file that no apply has sent, so the user may have fetched a service's data from the claim.
+    if folder.choice != FOLLOW and not stored.items() <= _digests(before).items():
+        may_be_data = True
+    if may_be_data and (untracked := await _untracked(folder, paths)):
+        raise NotFollowingError(f"it may hold a service's data, and git does not track {several(untracked)}; {advice}")
     await asyncio.to_thread(_require_own_files, folder, paths)
     files = {path: version for path, version in before.items() if path in stored}
     files |= {path: version for path, version in local.items() if path not in paths}
     changes = {path: (local[path], stored.get(path, "")) for path in paths}
-    return Update(claim, folder.path, Sent(checkout, files), changes), sorted(files.keys() - local.keys())
+    return Update(claim, folder.path, Sent(checkout, files, may_be_data), changes), sorted(files.keys() - local.keys())
+
+
+async def _untracked(folder: DataFolder, paths: Iterable[str]) -> list[str]:
+    return sorted(set(paths) - await asyncio.to_thread(local_files.tracked_files, folder.path))
 
 
 def _digests(files: Mapping[str, Version]) -> dict[str, str]:
@@ -168,6 +194,14 @@ def _require_own_files(folder: DataFolder, paths: list[str]) -> None:
     for path in paths:
         if (folder.path / path).lstat().st_uid not in (os.geteuid(), folder.path.parent.stat().st_uid):
             raise NotFollowingError(f"{path} belongs to another user, so a local container may have written it")
+    try:
+        containers = local_docker.containers() if paths and has_docker() else []
+    except DockerError as error:
+        if error.is_stopped:
+            return
+        raise NotFollowingError(f"Docker does not say whether containers write to the folder: {error}") from error
+    if writers := local_docker.writers(folder.path, containers):
+        raise NotFollowingError(f"{several(writers)} may be writing to the folder. Run `docker compose stop` first")
 
 
 async def carry_out(client: ProjectClient, update: Update, report: Callable[[str], object]) -> None:
@@ -187,11 +221,12 @@ async def carry_out(client: ProjectClient, update: Update, report: Callable[[str
                 await _send(client, update, path, {"digest": version.digest, "replaces": replaces})
             except (OSError, StatusError) as error:
                 problem = f"{update.folder / path} cannot be copied into the volume {update.claim}: {error}"
-                raise UserError(problem, "the next apply goes on with the files that are still missing") from error
+                hint = "the next apply goes on with the files that are still missing, unless you add --no-data"
+                raise UserError(problem, hint) from error
             files[path] = version
             report(f"{update.claim}/{path} copied")
     finally:
-        document = content_object(*name, {_KEY: msgspec.json.encode(Sent(update.sent.checkout, files))})
+        document = content_object(*name, {_KEY: msgspec.json.encode(replace(update.sent, files=files))})
         document["metadata"]["labels"] = {naming.PROJECT: client.project, ROLE: RECORD}
         await client.apply(document, force=True)
 

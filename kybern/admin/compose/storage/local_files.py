@@ -150,12 +150,13 @@ def readable_size(path: Path) -> int:
 def has_content(path: Path) -> bool:
     """Whether a path is more than what a fresh checkout has in the place of data."""
     if path.is_dir():
-        return any(not _is_placeholder(entry.name) or entry.is_dir() for entry in path.iterdir())
+        return any(not is_placeholder(entry.name) or entry.is_dir() for entry in path.iterdir())
     return path.exists() and path.stat().st_size > 0
 
 
-def _is_placeholder(name: str) -> bool:
-    return name.lower().startswith(_PLACEHOLDERS)
+def is_placeholder(path: str) -> bool:
+    """Whether a file is only there to keep its folder in a checkout."""
+    return PurePosixPath(path).name.lower().startswith(_PLACEHOLDERS)
 
 
 def is_state_file(path: Path) -> bool:
@@ -167,17 +168,22 @@ def is_state_file(path: Path) -> bool:
 
 def is_committed(folder: Path) -> bool:
     """Whether a folder has files and git tracks all of them, so that no service has written there."""
-    return not all(map(_is_placeholder, _git_files(folder) or ())) and is_as_checked_out(folder)
+    return not all(map(is_placeholder, tracked_files(folder))) and is_as_checked_out(folder)
 
 
 def is_as_checked_out(folder: Path) -> bool:
     """Whether a folder is in a git checkout, and has no files that git does not track."""
     others = _git_files(folder, "--others", "--directory", "--no-empty-directory")
-    return others is not None and all(name in _LITTER for name in others)
+    return others is not None and all(PurePosixPath(path).name in _LITTER for path in others)
+
+
+def tracked_files(folder: Path) -> set[str]:
+    """The paths below a folder that git is known to track."""
+    return set(_git_files(folder) or ())
 
 
 def _git_files(folder: Path, *options: str) -> list[str] | None:
-    """The last parts of the paths that `git ls-files` prints. None if git cannot tell."""
+    """The paths that `git ls-files` prints. None if git cannot tell."""
     # A repository's settings can name a program that git would run as its monitor.
     command = ["git", "-c", "core.fsmonitor=", "ls-files", "-z", *options]
     try:
@@ -186,4 +192,4 @@ def _git_files(folder: Path, *options: str) -> list[str] | None:
         return None
     if done.returncode or done.stderr:
         return None
-    return [PurePosixPath(os.fsdecode(name)).name for name in done.stdout.split(b"\0") if name]
+    return [os.fsdecode(name) for name in done.stdout.split(b"\0") if name]

@@ -13,11 +13,12 @@ import pytest
 from kybern.admin.compose.applying import following
 from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, name_of
 from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.storage import local_files
 from kybern.formats.small_folders import opened
 from kybern.formats.tar import PIECE_BYTES
 from master.rest.volume_files import _Writing
 from node.backup import single_files
-from tests.unit.kybern.admin.compose.test_storage import claims, project, write
+from tests.unit.kybern.admin.compose.test_storage import claims, fake_docker, project, write
 
 
 class Cluster:
@@ -46,23 +47,28 @@ class Cluster:
     async def delete(self, name: ObjectName) -> None:
         del self.owned[name]
 
-    async def follow(self, choice: str = "") -> str:
+    async def follow(self, choice: str = "", *, with_data: bool = True) -> str:
         """Do that part of an apply. Returns the notes."""
         state, client = State("shop", self.owned, self.claims), cast("ProjectClient", self)
         chosen = {str(self.local): choice} if choice else {}
         converted = project(self.local.parent, "./inbox:/inbox", mounted=state.mounted(), chosen=chosen)
-        updates, notes = await following.plan_updates(client, converted, state)
+        updates, notes = await following.plan_updates(client, converted, state, with_data=with_data)
         for update in updates:
             await following.carry_out(client, update, print)
         self.claims = claims(converted)
         return "\n".join(note.text for note in notes)
 
 
+@pytest.fixture(autouse=True)
+def _without_docker(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+
+
 @pytest.fixture
 async def cluster(tmp_path: Path) -> Cluster:
     cluster = Cluster(tmp_path)
     write(cluster.local, "edited", "consumed", "removed")
-    assert not await cluster.follow()
+    assert not await cluster.follow("follow")
     shutil.copytree(cluster.local, cluster.volume)
     write(cluster.local, "edited", content="new")
     return cluster
@@ -87,6 +93,60 @@ async def test_a_folder_of_data_gets_nothing(cluster: Cluster, tmp_path: Path, n
     before = await cluster.get()
     assert "do not reach" in await cluster.follow("follow")
     assert await cluster.get() == before
+
+
+@pytest.mark.parametrize("name", ["dump.rdb", "journal"])
+async def test_a_local_run_does_not_change_the_data_that_has_moved_in(tmp_path: Path, name: str) -> None:
+    cluster = Cluster(tmp_path)
+    write(tmp_path, "inbox/dump.rdb", "volume/dump.rdb")
+    await cluster.follow()
+    await cluster.follow()
+    before = await cluster.get()
+    write(cluster.local, name, content="rows of a test")
+    notes = await cluster.follow()
+    assert await cluster.get() == before
+    assert "--mount ./inbox=follow" in notes
+
+
+async def test_data_that_was_fetched_from_the_claim_stays_data(cluster: Cluster, tmp_path: Path) -> None:
+    await cluster.follow()
+    write(tmp_path, "volume/rows", "inbox/rows", content="real")
+    await cluster.follow()
+    write(cluster.local, "rows", content="rows of a test")
+    await cluster.follow()
+    assert (cluster.volume / "rows").read_text() == "real"
+
+
+async def test_nothing_is_sent_while_a_local_container_may_write(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_docker(tmp_path, monkeypatch, {"Source": str(cluster.local)})
+    assert "docker compose stop" in await cluster.follow()
+    assert (cluster.volume / "edited").read_text() == "x"
+
+
+@pytest.mark.parametrize("at_first", [[], [".gitkeep"], ["src/main.py", "settings"]])
+async def test_an_empty_folder_and_tracked_files_need_no_option(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_first: list[str]
+) -> None:
+    monkeypatch.setattr(local_files, "tracked_files", lambda _: {"src/main.py"} & set(at_first))
+    cluster = Cluster(tmp_path)
+    for folder in (cluster.local, cluster.volume):
+        folder.mkdir()
+        write(folder, *at_first)
+    await cluster.follow()
+    for content in ("new", "newer"):
+        write(cluster.local, "src/main.py", content=content)
+        assert not await cluster.follow()
+        assert (cluster.volume / "src/main.py").read_text() == content
+
+
+async def test_a_folder_is_declared_to_be_data_with_no_data_too(cluster: Cluster) -> None:
+    await cluster.follow(with_data=False)
+    assert cluster.owned
+    await cluster.follow("data", with_data=False)
+    await cluster.follow()
+    assert (cluster.volume / "edited").read_text() == "x"
 
 
 async def test_only_the_chosen_checkout_is_followed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,6 +39,7 @@ from kybern.formatting import several
 from kybern.struct import replace
 
 _KEY = "sent.json"
+_UNKNOWN_ROUTE = "could not find the requested resource"
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
@@ -112,7 +113,7 @@ async def plan_updates(
         try:
             update, left = await _plan(client, claim, folder, sent, is_new=claim not in state.claims)
         except (NotFollowingError, OSError, StatusError) as error:
-            reason = error.message if isinstance(error, StatusError) else getattr(error, "strerror", error)
+            reason = _reason_of(error) if isinstance(error, StatusError) else getattr(error, "strerror", error)
             notes.append(f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}")
             update, left = Update(claim, folder.path, None if is_outdated else sent), []
         if left:
@@ -120,6 +121,15 @@ async def plan_updates(
         if update.changes or update.sent != sent:
             updates.append(update)
     return updates, [Note("", "volumes", text, Weight.DATA) for text in notes]
+
+
+def _reason_of(error: StatusError) -> str:
+    from kybern.backups.steps import UNKNOWN_STEP  # noqa: PLC0415 - slow, and few applies come here
+
+    # Legacy (0.2.0): neither its masters nor its nodes can list the files of a volume.
+    if _UNKNOWN_ROUTE in error.message or UNKNOWN_STEP in error.message:
+        return "apply again when the masters and the volume's node are upgraded"
+    return error.message
 
 
 async def _plan(

@@ -6,6 +6,7 @@ import shutil
 import socket
 from pathlib import Path
 from typing import Any, cast
+from unittest import mock
 
 import msgspec
 import pytest
@@ -14,6 +15,7 @@ from kybern.admin.compose.applying import following
 from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.storage import local_files
+from kybern.api.errors import Reason, StatusError
 from kybern.formats.small_folders import opened
 from kybern.formats.tar import PIECE_BYTES
 from master.rest.volume_files import _Writing
@@ -147,6 +149,20 @@ async def test_a_folder_is_declared_to_be_data_with_no_data_too(cluster: Cluster
     await cluster.follow("data", with_data=False)
     await cluster.follow()
     assert (cluster.volume / "edited").read_text() == "x"
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        StatusError(400, Reason.BAD_REQUEST, "this node does not know the step 24"),
+        StatusError(404, Reason.NOT_FOUND, "the server could not find the requested resource"),
+    ],
+)
+async def test_changes_wait_for_an_upgrade(cluster: Cluster, error: StatusError) -> None:
+    with mock.patch.object(cluster, "get", side_effect=error):
+        assert "upgraded" in await cluster.follow()
+    assert not await cluster.follow()
+    assert (cluster.volume / "edited").read_text() == "new"
 
 
 async def test_only_the_chosen_checkout_is_followed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""QEMU's command line and the initial file system, for every emulated machine of the tests.
+"""QEMU's command line and the initial file system, for the emulated x86-64 machines of the tests.
 
 There is no boot loader: QEMU starts the kernel directly.
 """
@@ -26,14 +26,9 @@ _KERNEL_OPTIONS = (
     # The kernel would take a busy host for broken hardware.
     "nowatchdog",
     "no_timer_check",
-    "tsc=reliable",
 )
-# The processors are the least that users have: QEMU's plain model, and that of a Raspberry Pi 4.
-_EMULATORS = {
-    "amd64": ("qemu-system-x86_64", "-cpu", "qemu64"),
-    "arm64": ("qemu-system-aarch64", "-cpu", "cortex-a72", "-machine", "virt"),
-}
-_CONSOLES = {"amd64": "ttyS0", "arm64": "ttyAMA0"}
+# QEMU's plain processor lacks x86-64-v2, as in many users' virtual machines.
+_EMULATOR = ("qemu-system-x86_64", "-cpu", "qemu64")
 _INIT_START = """#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /dev /root
 /bin/busybox mount -t proc proc /proc
@@ -53,7 +48,6 @@ class Hardware:
     memory_mib: int
     # Raw images, which become /dev/vda, /dev/vdb and so on.
     disks: Sequence[Path]
-    architecture: str = "amd64"
     # The tap device behind eth0. Without one, the machine has no network.
     tap: str = ""
     mac: str = "02:6d:00:00:00:01"
@@ -64,8 +58,10 @@ class Hardware:
 
     def command(self) -> list[str]:
         """The command that runs the machine. QEMU ends when the machine powers off, reboots or panics."""
-        options = (f"console={_CONSOLES[self.architecture]}", *_KERNEL_OPTIONS, *self.kernel_options)
-        words = [*_EMULATORS[self.architecture], "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none"]
+        # On a busy host, the kernel mismeasures the rate of a time stamp counter that follows real time.
+        counter = "tsc=reliable" if self.counts_instructions else "tsc=unstable"
+        options = ("console=ttyS0", counter, *_KERNEL_OPTIONS, *self.kernel_options)
+        words = [*_EMULATOR, "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none"]
         words += ["-accel", "tcg", "-m", str(self.memory_mib), "-device", "virtio-rng-pci"]
         words += ["-chardev", f"file,id=console,path={self.console},append=on", "-serial", "chardev:console"]
         words += ["-kernel", str(self.kernel.image), "-initrd", str(self.initrd), "-append", " ".join(options)]
@@ -82,17 +78,16 @@ def write_initrd(
     modules: Iterable[Path],
     script: str,
     files: Mapping[str, str] | None = None,
-    busybox: Path = Path("/bin/busybox"),
 ) -> None:
     """Write an initial file system that mounts /proc, loads `modules` in their order, and runs the shell `script`.
 
-    `files` are further files in its root, by name. `busybox` must be static, and for the machine's architecture.
+    `files` are further files in its root, by name.
     """
     with tempfile.TemporaryDirectory() as name, path.open("wb") as archive:
         root = Path(name)
         (root / "bin").mkdir()
         (root / "modules").mkdir()
-        shutil.copy(busybox, root / "bin/busybox")
+        shutil.copy("/bin/busybox", root / "bin/busybox")
         for number, module in enumerate(modules):
             shutil.copy(module, root / f"modules/{number:02}.ko")
         for file, text in {**(files or {}), "init": _INIT_START + script}.items():

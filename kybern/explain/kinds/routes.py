@@ -53,7 +53,7 @@ def behind_firewalls(world: ClusterState, verdict: Diagnosis, addresses: Collect
     ]
     if len(closed) < len(addresses):
         return also(verdict, closed)
-    return broken(verdict.chain[0].object, "is closed to visitors by a firewall", *closed, *verdict.findings)
+    return broken(verdict.chain[0].object, "a firewall keeps its visitors out", *closed, *verdict.findings)
 
 
 def _is_stale(world: ClusterState, event: Event) -> bool:

@@ -19,7 +19,7 @@ _RUNNERS = re.compile(r"make |sudo vagrant/emulate\.sh|sudo \.venv/bin/python -m
 
 def test_every_command_in_a_code_block_is_run_by_a_test() -> None:
     run = set(session("docs/vagrant.md", "Virtual machines with Vagrant"))
-    sources = (path.read_text() for path in (ROOT / "tests/lab").rglob("*.py"))
+    sources = (path.read_text() for folder in ("tests/lab", "tests/vm") for path in (ROOT / folder).rglob("*.py"))
     for source in (source for source in sources if "from tests.manual import" in source):
         for call in ast.walk(ast.parse(source)):
             if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in ("typed", "session"):

@@ -1,0 +1,66 @@
+"""Uses Kybern on an emulated stock Debian with ufw: `cluster up`, HTTPS, an upgrade of Docker, a reboot and a backup.
+
+After a failure, the machine is paused and kept. --resume goes on with the step that has failed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import time
+from collections.abc import Sequence
+
+from tests.vm import kernels
+from tests.vm.machine import Machine
+from tests.vm.stock.steps import FULL, SHORT, Step
+
+
+def run_steps(machine: Machine, steps: Sequence[Step]) -> None:
+    """Run the steps that have not passed on this machine yet."""
+    record = machine.folder / "passed"
+    passed = record.read_text().split() if record.exists() else []
+    if passed:
+        machine.power_on()
+    else:
+        machine.remove()
+        machine.plug_in()
+    for step in (step for step in steps if step.__name__ not in passed):
+        print(f"==> {time.strftime('%X')} {step.__name__.replace('_', ' ')}", flush=True)
+        step(machine)
+        with record.open("a") as file:
+            print(step.__name__, file=file)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.vm.stock", description=__doc__)
+    parser.add_argument("--suite", choices=(kernels.DEBIAN_12, kernels.DEBIAN_13), default=kernels.DEBIAN_13)
+    parser.add_argument("--short", action="store_true", help="only a node's steps, with the master outside the machine")
+    kept = parser.add_mutually_exclusive_group()
+    kept.add_argument("--resume", action="store_true", help="go on with the machine that was kept")
+    kept.add_argument("--run", metavar="SCRIPT", help="run a script beside that machine; `ssh vm` logs in there")
+    kept.add_argument("--remove", action="store_true", help="remove that machine")
+    options = parser.parse_args()
+    if os.geteuid() != 0:
+        parser.error("this needs root")
+    machine = Machine(f"{options.suite}-{'short' if options.short else 'full'}", options.suite)
+    if not options.resume and not options.run:
+        machine.remove()
+    elif not machine.folder.exists():
+        parser.error("no machine was kept with these options")
+    try:
+        if options.run:
+            machine.power_on()
+            print(machine.outside(options.run), end="")
+        elif not options.remove:
+            run_steps(machine, SHORT if options.short else FULL)
+            machine.remove()
+            print("All steps have passed.")
+    finally:
+        if machine.folder.exists():
+            machine.pause()
+            print(f"The machine is kept in {machine.folder}. Use --resume, --run or --remove.", file=sys.stderr)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,243 @@
+"""The steps of a run on stock Debian. Each goes on with the machine as the step before has left it."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import shutil
+from collections.abc import Callable
+from importlib import metadata
+from pathlib import Path
+
+from kybern.admin.fleet import package
+from kybern.formats.image_archive import config_of, image_archive
+from kybern.host.example_images import images
+from tests.lab.machines.packages import LIBRARY
+from tests.manual import session
+from tests.vm import debian
+from tests.vm.machine import ADDRESS, HOST_NAME, NEIGHBOUR, VISITOR, Machine
+
+Step = Callable[[Machine], None]
+
+_MANIFESTS = shlex.quote(str(Path(__file__).parent))
+_RUNTIME_PACKAGES = ("docker.io", "containerd", "runc")
+_VISIT = f"curl --fail --silent --show-error --cacert tls.crt --resolve web.test:443:{ADDRESS} https://web.test/"
+_SLICE = "/sys/fs/cgroup/kybern.slice"
+_WAIT = "kubectl wait --timeout=25m"
+_ENDINGS = ["hook begins", "hook ends", "web gets SIGTERM", "web exits", "critical gets SIGTERM"]
+
+
+def build_server(machine: Machine) -> None:
+    """Boot a server whose ufw lets only ssh in."""
+    with debian.installed(machine.suite) as system:
+        system.install_packages("firewalld")
+        system("systemctl --quiet disable firewalld")
+        system.download_packages(*_RUNTIME_PACKAGES)
+        # `cluster up` then finds its own wheel installed, and compiles nothing on the emulated processor.
+        shutil.copy(_install_client(machine, system), system.root / debian.WHEELS)
+        system(debian.INSTALL)
+        _enable_ufw(system)
+        machine.write_disks(system)
+    machine.power_on()
+
+
+def build_node(machine: Machine) -> None:
+    """Boot a node that has joined while its disk was built. Its master runs beside it, which costs far less."""
+    # The master's clock goes on while the node's falls behind.
+    settings = "--set node_grace_period=900 --set leader_lease=120"
+    machine.outside(f"""kybern init --name m1 --address {NEIGHBOUR} --dir etc --data-dir data {settings}
+        kybern certs node {HOST_NAME} --address {ADDRESS} --dir etc --out bundle.tar
+        cp etc/admin.kubeconfig kubeconfig""")
+    with debian.installed(machine.suite) as system:
+        shutil.copy(machine.folder / "bundle.tar", system.root)
+        system("kybern join node --bundle /bundle.tar; systemctl --quiet enable kybern-node")
+        # The unit of containerd 2 leaves systemd's default.
+        system.write("etc/systemd/system/containerd.service.d/files.conf", "[Service]\nLimitNOFILE=1024:524288\n")
+        system("ufw allow from 192.168.1.0/24; ufw allow from 10.244.0.0/16")
+        _enable_ufw(system)
+        machine.write_disks(system)
+    for daemon in ("store", "master"):
+        machine.outside(f"setsid --fork kybern-{daemon} --config etc/{daemon}.yaml >{daemon}.log 2>&1")
+    machine.power_on()
+
+
+def _install_client(machine: Machine, system: debian.System) -> Path:
+    """Install the system's Kybern beside the machine, and return the wheel that this client sends to machines."""
+    (source,) = (system.root / debian.WHEELS).glob("kybern-*.whl")
+    machine.outside("python -m venv --without-pip client")
+    (library,) = machine.folder.glob("client/lib/*/site-packages")
+    (library / "tested.pth").write_text(f"{LIBRARY}\n")
+    machine.outside(f"client/bin/python -m pip install --no-deps -I --no-compile {shlex.quote(str(source))}")
+    (machine.folder / "bin/kybern").symlink_to("../client/bin/kybern")
+    (distribution,) = metadata.distributions(name="kybern", path=[str(library)])
+    wheel = machine.folder / source.name
+    wheel.write_bytes(package.repack(distribution).data)
+    return wheel
+
+
+def _enable_ufw(system: debian.System) -> None:
+    # `ufw enable` would also load the rules, into this machine's kernel.
+    system("ufw allow 22/tcp; sed -i s/ENABLED=no/ENABLED=yes/ /etc/ufw/ufw.conf")
+
+
+def the_machine_is_stock(machine: Machine) -> None:
+    machine("systemctl start docker")
+    assert machine("stat --file-system --format=%T /sys/fs/cgroup") == "cgroup2fs\n"
+    machine("grep /dev/vdb /proc/swaps; grep 'docker-default (enforce)' /sys/kernel/security/apparmor/profiles")
+    assert "-P INPUT DROP" in machine("iptables --list-rules INPUT")
+
+
+def cluster_up(machine: Machine) -> None:
+    """With the manual's rules, except those for visitors."""
+    machine("; ".join(rule for rule in session("docs/firewall.md", "With ufw") if "80,443" not in rule))
+    machine.set_clock()
+    output = machine.outside(f"kybern cluster up root@{HOST_NAME} 2>&1")
+    print(output)
+    assert "The cluster kybern is up." in output
+
+
+def pods_start(machine: Machine) -> None:
+    image = images()[-1]
+    archive = image_archive([f"docker.io/{image.reference}"], image.layer, config_of(image.changes))
+    (machine.folder / "image.tar").write_bytes(archive)
+    machine.outside(f"ssh {HOST_NAME} docker load <image.tar")
+    machine.wait_outside(f"{_WAIT} --for=condition=Ready node/{HOST_NAME}")
+    # The certificate begins in the past, because the machine's clock is behind.
+    machine.outside(f"""faketime -f -1d openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 \
+            -subj /CN=web.test -addext subjectAltName=DNS:web.test -keyout tls.key -out tls.crt
+        kubectl create secret tls web --cert tls.crt --key tls.key --dry-run=client --output yaml >secret.yaml
+        kubectl apply --validate=false --filename secret.yaml --filename {_MANIFESTS}/pods.yaml
+        {_WAIT} --for=condition=Ready pod/web pod/critical""")
+
+
+def an_early_oom_kill_ends_the_whole_container(machine: Machine) -> None:
+    ended = "jsonpath={.status.containerStatuses[0].state.terminated}"
+    state = json.loads(machine.wait_outside(f"kubectl get pod greedy --output {ended} | grep ."))
+    assert (state["reason"], state["exitCode"]) == ("OOMKilled", 137)
+
+
+def containers_may_open_many_files(machine: Machine) -> None:
+    limits = machine(f"grep 'open files' /proc/$(head -n 1 {_cgroup_of(machine, 'web')}/cgroup.procs)/limits")
+    assert int(limits.split()[3]) >= 524288
+
+
+def limits_survive_a_reload_of_systemd(machine: Machine) -> None:
+    """The agent is frozen meanwhile, so that it repairs nothing."""
+    web = _cgroup_of(machine, "web")
+    values = machine(f"""systemctl kill --kill-whom=main --signal=STOP kybern-node
+        trap 'systemctl kill --kill-whom=main --signal=CONT kybern-node' EXIT
+        systemctl daemon-reload; sleep 1
+        cat {web}/memory.oom.group {web}/memory.max {_SLICE}/memory.swap.max""")
+    assert values.split() == ["1", str(64 << 20), "0"]
+
+
+def changed_settings_are_repaired(machine: Machine) -> None:
+    changes = {
+        f"{_cgroup_of(machine, 'critical')}/memory.oom.group": "0",
+        f"{_SLICE}/memory.swap.max": "max",
+        f"{_SLICE}/cpu.weight": "7",
+        "/proc/sys/net/ipv4/ip_forward": "0",
+    }
+    read = f"cat {' '.join(changes)}; iptables --list-rules FORWARD 1"
+    before = machine(read).strip()
+    machine("; ".join([*(f"echo {value} >{file}" for file, value in changes.items()), "iptables --delete FORWARD 1"]))
+    machine.wait_until(f'[ "$({read})" = {shlex.quote(before)} ]')
+
+
+def https_works_once_ufw_is_opened_as_advised(machine: Machine) -> None:
+    advice = _advice_for_closed_ingress(machine)
+    assert advice in session("docs/firewall.md", "With ufw")
+    machine(advice)
+    _wait_for_open_ingress(machine)
+
+
+def pods_survive_an_upgrade_of_the_runtime(machine: Machine) -> None:
+    """dpkg takes the same steps for a package of the same version as for a newer one."""
+    daemons, processes = "pidof dockerd containerd", f"head -n 1 {_cgroup_of(machine, 'web')}/cgroup.procs"
+    daemons_before, processes_before = machine(daemons).split(), machine(processes)
+    machine(f"""echo docker.io docker.io/restart boolean true | debconf-set-selections
+        DEBIAN_FRONTEND=noninteractive apt-get -qq install --reinstall {" ".join(_RUNTIME_PACKAGES)}""")
+    assert set(machine(daemons).split()).isdisjoint(daemons_before)
+    machine.wait_outside("kubectl exec web -- true")
+    assert machine(processes) == processes_before
+    _wait_for_open_ingress(machine)
+
+
+def a_shutdown_ends_pods_in_order(machine: Machine) -> None:
+    # The connection may break before the command has returned.
+    machine.try_outside(f"ssh {HOST_NAME} 'rm -f /var/log/endings; systemctl reboot'")
+    machine.wait_until_off()
+    endings = machine.read_disk("/var/log/endings").splitlines()
+    assert endings == _ENDINGS, endings
+    assert "Waiting for process" not in machine.console.read_text(errors="replace")
+
+
+def https_works_after_the_reboot(machine: Machine) -> None:
+    machine.power_on()
+    _wait_for_open_ingress(machine)
+
+
+def a_backup_is_made_and_restored(machine: Machine) -> None:
+    machine("mkdir -p /mnt/backup")
+    machine.outside(f"""kubectl apply --validate=false --filename {_MANIFESTS}/volume.yaml
+        {_WAIT} --for=condition=Ready pod/data
+        kybern config set volume_backup.destination=/mnt/backup""")
+    output = machine.outside("kybern backup run 2>&1")
+    print(output)
+    assert "cluster: backup " in output
+    machine.outside("kybern backup volume restore copy --from data")
+    assert machine("cat /var/lib/kybern/volumes/*_copy*/file") == "precious\n"
+
+
+def firewalld_works_with_the_rules_of_the_manual(machine: Machine) -> None:
+    machine("ufw disable; systemctl start firewalld; firewall-cmd --add-port=6443/tcp")
+    assert "firewall-cmd --permanent --add-port=80/tcp --add-port=443/tcp" in _advice_for_closed_ingress(machine)
+    machine("; ".join(session("docs/firewall.md", "With firewalld")))
+    _wait_for_open_ingress(machine)
+    machine.outside(f"setsid --fork busybox httpd -f -p {VISITOR}:8000 -h {_MANIFESTS} >/dev/null 2>&1")
+    for url in ("web.default.svc.cluster.local:8080", f"{VISITOR}:8000/pods.yaml"):
+        machine.wait_outside(f"kubectl exec critical -- wget -qO- http://{url}")
+
+
+def _cgroup_of(machine: Machine, pod: str) -> str:
+    """The folder of the cgroup of a pod's container."""
+    container = machine.outside(f"kubectl get pod {pod} --output jsonpath={{.status.containerStatuses[0].containerID}}")
+    return machine(f"find {_SLICE} -name '*{container.rpartition('/')[2]}*' | grep .").strip()
+
+
+def _advice_for_closed_ingress(machine: Machine) -> str:
+    """Wait until the node reports its firewall, and return the command that `kybern why` then recommends."""
+    machine.wait_outside(f"kubectl get node {HOST_NAME} --output json | grep IngressPortClosed")
+    assert machine.try_outside(f"{_VISIT} --connect-timeout 3").returncode != 0
+    explanation = machine.wait_outside("kybern why ingress/web | grep --after-context=99 'not healthy.*firewall'")
+    print(explanation)
+    return next(line.strip() for line in explanation.splitlines() if "sudo " in line)
+
+
+def _wait_for_open_ingress(machine: Machine) -> None:
+    assert machine.wait_outside(f"{_VISIT} --max-time 120") == "welcome\n"
+    machine.wait_outside(f"! kubectl get node {HOST_NAME} --output json | grep IngressPortClosed")
+    # The machine's clock may need attention.
+    machine.wait_outside("kybern why ingress/web | grep -E 'is healthy|works, but needs attention'")
+
+
+_WITH_PODS = (
+    pods_start,
+    an_early_oom_kill_ends_the_whole_container,
+    containers_may_open_many_files,
+    limits_survive_a_reload_of_systemd,
+    changed_settings_are_repaired,
+    https_works_once_ufw_is_opened_as_advised,
+)
+SHORT: tuple[Step, ...] = (build_node, the_machine_is_stock, *_WITH_PODS, a_shutdown_ends_pods_in_order)
+FULL: tuple[Step, ...] = (
+    build_server,
+    the_machine_is_stock,
+    cluster_up,
+    *_WITH_PODS,
+    pods_survive_an_upgrade_of_the_runtime,
+    a_shutdown_ends_pods_in_order,
+    https_works_after_the_reboot,
+    a_backup_is_made_and_restored,
+    firewalld_works_with_the_rules_of_the_manual,
+)

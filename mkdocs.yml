@@ -160,6 +160,7 @@ nav:
       - design/images.md
       - design/ingress.md
       - design/lab.md
+      - design/vms.md
       - design/legacy.md
       - design/liveness.md
       - design/mutation-testing.md

@@ -45,6 +45,7 @@ jobs:
           - replication-faults
           - replication-guide
           - conformance
+          - stock
           - cgroup2
           - arm64
           - vagrant

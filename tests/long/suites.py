@@ -283,6 +283,13 @@ SUITES = (
         purposes=("run", "conformance"),
     ),
     Suite(
+        "stock",
+        "stock Debian 12 and 13 with ufw, swap and AppArmor: `cluster up`, HTTPS, a reboot and a backup",
+        full="python -m tests.vm.stock && python -m tests.vm.stock --suite bookworm --short",
+        smallest="python -m tests.vm.stock --short",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
         "cgroup2",
         "the node on cgroup v2 with the systemd driver, in an emulated machine",
         full="tests/vm/run.sh",

@@ -1,4 +1,7 @@
-"""What only a node's agent can tell: the ports that a pod listens on, and its settings. Each check asks a few."""
+"""Queries node agents for what only they know: a pod's listening ports, and the node's settings.
+
+The answers are cached, and each health check sends only a few queries.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ _TIMEOUT = 1.0
 
 
 class Agents(Protocol):
-    """Asks nodes with the API server's own rights. Each method raises StatusError when a node does not answer."""
+    """The interface for querying node agents with the API server's own permissions.
+
+    Each method raises StatusError when the node does not answer.
+    """
 
     async def ports(self, question: Ports) -> Mapping[int, bool]:
         """The ports that a pod listens on, and whether each is reachable from outside."""
@@ -37,7 +43,10 @@ class Agents(Protocol):
 
 
 class Answers(Generic[K, V]):
-    """The last answers to some questions. `lasts` says for how many seconds an answer, or None for none, is good."""
+    """A cache of the latest answer to each query to a node agent.
+
+    `lasts` takes an answer, or None if the query failed, and returns the seconds until the query is repeated.
+    """
 
     def __init__(self, clock: Clock, lasts: Callable[[V | None], float]) -> None:
         self._clock = clock
@@ -46,7 +55,10 @@ class Answers(Generic[K, V]):
         self.known: dict[K, V] = {}
 
     async def refresh(self, questions: Sequence[K], ask: Callable[[K], Awaitable[V]]) -> set[K]:
-        """Forget all but these questions, ask those that are due the longest, and return those with a new answer."""
+        """Repeat the most overdue of `questions`, and return the questions whose answers have changed.
+
+        Cached answers to any other questions are dropped.
+        """
         now = self._clock.monotonic()
         self._due = {question: self._due.get(question, -math.inf) for question in questions}
         self.known = {question: answer for question, answer in self.known.items() if question in self._due}

@@ -17,7 +17,7 @@ from master.storage.lookup import Lookup
 
 
 async def check_replacement(pki_folder: Path, lookup: Lookup) -> list[Finding]:
-    """The findings about this master's record.
+    """Read this master's record of a CA replacement, and return a finding if the replacement is incomplete.
 
     Raises:
         UserError: when the record cannot be read.
@@ -30,7 +30,10 @@ async def check_replacement(pki_folder: Path, lookup: Lookup) -> list[Finding]:
 
 
 def replacement_findings(replacement: Replacement, ready: Mapping[str, bool]) -> list[Finding]:
-    """What remains to be done. `ready` says of each Node that was left behind whether it is ready. Pure."""
+    """Return a warning if the CA replacement is unfinished or some nodes have missed it. Pure.
+
+    `ready` maps the name of each Node that the replacement skipped to whether the Node is ready.
+    """
     if replacement.stage is not Stage.FINISHED:
         cause = (
             "The replacement of the CAs has not finished. Until it has, old credentials may still work, "

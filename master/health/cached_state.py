@@ -1,4 +1,4 @@
-"""Answers the explainers' questions from the watch cache, with so few objects that no answer takes long."""
+"""Answers the queries of `kybern.explain` from the watch cache. Lists are truncated to keep every query fast."""
 
 from __future__ import annotations
 
@@ -15,18 +15,19 @@ from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import select
 from master.storage.entry import Entry
 
-# With more nodes, the scheduler's own reason serves; with more of anything else, the first ones do.
+# Lists are truncated to this length. A longer list of nodes is reported as unavailable, so that the explanation falls
+# back on the scheduler's own message.
 _MAX_LISTED = 200
-# A list of pods has so many of those that are suspects, and of the others.
+# A list of pods contains at most this many suspects, and at most this many other pods.
 _SAMPLE = 2
 _MAX_EVENTS = 30
 
 
 class CachedState:
-    """The cluster as the watch cache has it.
+    """A source of cluster state for explanations that reads only the watch cache.
 
-    `events` are the latest first, by their namespace and the uid of their object. `listening` knows ports without
-    asking a node.
+    `events` maps a namespace and an object's UID to the object's events, newest first. `listening` returns a pod's
+    cached listening ports without asking the node.
     """
 
     def __init__(
@@ -46,7 +47,7 @@ class CachedState:
         self._shared = Facts()
 
     def world(self, now: datetime) -> ClusterState:
-        """For one explanation."""
+        """Return the `ClusterState` for one explanation. Only lists of cluster-scoped objects are reused."""
         facts = self._shared
         facts.answers = {q: answer for q, answer in facts.answers.items() if _is_shared(q)}
         facts.views = {key: views for key, views in facts.views.items() if _is_shared(key[0])}
@@ -75,7 +76,7 @@ class CachedState:
             uid = question.fields.partition("=")[2]
             return [entry.raw for entry in self._events.get((question.namespace, uid), ())[:_MAX_EVENTS]]
         if resource == JOBS:
-            # A CronJob's Jobs are suspects of their own.
+            # The Jobs of a CronJob are examined separately.
             return ()
         if resource == resources.NODES and self._cacher.count(resource) > _MAX_LISTED:
             return Unavailable("the nodes: there are too many to read")
@@ -88,4 +89,5 @@ class CachedState:
 
 
 def _is_shared(question: Query) -> bool:
+    """Whether the query lists cluster-scoped objects, so that several explanations can share the answer."""
     return isinstance(question, Find) and not question.resource.namespaced

@@ -1,4 +1,4 @@
-"""What the checks keep of one resource of the watch cache, brought up to date only when they run."""
+"""Summaries of the objects of one resource in the watch cache, updated only when the health checks run."""
 
 from __future__ import annotations
 
@@ -13,22 +13,29 @@ from master.storage.entry import Entry
 
 T = TypeVar("T")
 
-# So much is decoded in one turn of the loop: a millisecond or two.
+# The limits on what is decoded in one iteration of the event loop, which then takes a millisecond or two.
 _BATCH_BYTES, _BATCH_ITEMS = 256 * 1024, 100
 
 
 class Digest(Generic[T]):
-    """`read` is called once for each version of an object, and returns None for those that are of no interest."""
+    """An incrementally updated map from the objects of one resource to a summary of each object.
+
+    `read` computes the summary, once for each version of an object. Objects for which `read` returns None are left out.
+    """
 
     def __init__(self, read: Callable[[Entry], T | None]) -> None:
         self._read = read
         self._source: Mapping[bytes, Entry] | None = None
         self._revision = 0
-        # By the object's key in the store.
+        # The summaries, by the object's key in the store.
         self.kept: dict[bytes, T] = {}
 
     async def refresh(self, entries: Mapping[bytes, Entry]) -> None:
-        """Catch up with a cache's entries. One that is filled anew, perhaps with older revisions, has a new mapping."""
+        """Update the summaries of changed entries, and drop the summaries of deleted entries.
+
+        A cache that has been refilled may have older revisions. Such a cache has a new `entries` mapping, and then all
+        entries are read again.
+        """
         if entries is not self._source:
             self._source, self._revision, self.kept = entries, 0, {}
         # A sorted mapping's own iteration is several times slower.
@@ -44,10 +51,11 @@ class Digest(Generic[T]):
         self._revision = max((entry.revision for entry in changed), default=known)
 
     def _take(self, entry: Entry) -> None:
+        """Store the summary of an entry, or drop the summary if the entry is irrelevant or cannot be decoded."""
         try:
             value = self._read(entry)
         except (msgspec.DecodeError, RecursionError):
-            # The controller that needs the object says so in an event.
+            # The controller that needs the object reports the decoding error in an event.
             value = None
         if value is None:
             self.kept.pop(entry.key, None)

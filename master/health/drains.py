@@ -20,19 +20,22 @@ from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import select
 from master.storage.entry import Entry
 
-# What one check looks at.
+# These limits bound the work of one check.
 _MAX_NODES, _MAX_BUDGETS_OF_NAMESPACE = 20, 50
 
 
 class DrainCheck:
-    """A budget that only waits for a pod to become ready is no finding: every drain does that."""
+    """The health check for PodDisruptionBudgets that permanently block the drain of a cordoned node.
+
+    A budget that only waits for a pod to become ready is not reported, because such waits are part of every drain.
+    """
 
     def __init__(self, cacher: Cacher) -> None:
         self._cacher = cacher
         self._strict = Digest(_if_too_strict)
 
     async def findings(self, cordoned: Collection[str]) -> list[Finding]:
-        """`cordoned` are the names of nodes that are ready."""
+        """Return a warning for each pod that a budget keeps on one of the `cordoned` nodes, which must be ready."""
         if not cordoned:
             return []
         await self._strict.refresh(self._cacher.of(POD_DISRUPTION_BUDGETS).entries)
@@ -50,12 +53,14 @@ class DrainCheck:
 
 
 def _if_too_strict(entry: Entry) -> AnyObject | None:
+    """Decode a PodDisruptionBudget, and return it only if it allows no eviction even when all pods are healthy."""
     budget = decode(entry.raw, AnyObject)
     expected, needed = budget.found.get("expectedPods") or 0, budget.found.get("desiredHealthy") or 0
     return budget if 0 < expected <= needed else None
 
 
 def _holds(budget: AnyObject, pod: Pod) -> bool:
+    """Whether the budget selects the pod, and the pod is a ready pod that a drain has to evict."""
     if not pod.ready or pod.deleting or stays_in_drain(pod):
         return False
     try:

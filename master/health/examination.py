@@ -1,4 +1,7 @@
-"""Turns the explanation of one suspect into findings with a stable identity, and joins those of many. Pure."""
+"""Turns the diagnosis of a suspect (a possibly unhealthy object) into findings, and merges the findings. Pure.
+
+A pod's findings are attributed to its workload, so they keep their identity when the pod is replaced.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ from kybern.formatting import command_line, ref
 from kybern.struct import replace
 from master.health.suspects import Suspect, is_settling
 
-# Nothing that serves depends on objects of these kinds.
+# Findings about these kinds are only warnings, because no serving workload depends on such an object.
 _MINOR_KINDS = frozenset({"Service", "HorizontalPodAutoscaler", "Namespace"})
-# A finding about one of these, made on the way from another object, is left to their own examination.
+# Objects of these kinds are examined separately, so the diagnosis of another object does not report their findings.
 _EXAMINED_KINDS = frozenset({"Pod", "Service", "Node"})
-# These wait for the pods behind a webhook's Service as long as the pods' own findings do.
+# These findings are delayed while the pods behind the webhook's Service settle, just like the pods' own findings.
 _OF_WEBHOOKS = frozenset({webhooks.FAILS, webhooks.SKIPPED, webhooks.CONVERSION_FAILS})
 # A pod without a readiness probe is ready before its program listens.
 _LISTENS_AFTER = timedelta(seconds=45)
@@ -37,7 +40,7 @@ _LISTENS_AFTER = timedelta(seconds=45)
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """An object to examine. With `only_events`, nothing but an event speaks against it."""
+    """An object to examine. `only_events` means that an event is the only sign of a problem with the object."""
 
     resource: Resource
     namespace: str
@@ -47,26 +50,26 @@ class Subject:
 
     @property
     def ref(self) -> Ref:
-        """Its name."""
+        """The object's kind, name and namespace."""
         return Ref(self.resource.kind, self.name, self.namespace)
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What an examination has found."""
+    """The findings from examining one object, and the other objects that are involved."""
 
     findings: tuple[Finding, ...] = ()
-    # The object that people edit.
+    # The top-level owner, which is the object that users edit, such as a pod's Deployment.
     home: Ref | None = None
-    # The objects from whose faults it suffers.
+    # The other objects whose faults affect the examined object.
     suffers_from: tuple[Ref, ...] = ()
-    # The pod that was explained, and what a node should be asked for the next time.
+    # The pod that was examined, and the query for listening ports to send to a node before the next examination.
     pod: Ref | None = None
     ports: Ports | None = None
 
 
 def examine(world: ClusterState, subject: Subject) -> Result:
-    """The findings about a subject; none if it is gone."""
+    """Diagnose one object and return its findings. The result is empty if the object no longer exists."""
     is_pod = subject.resource == PODS
     found = world.get(subject.resource, Pod if is_pod else AnyObject, subject.name, subject.namespace)
     if found is None:
@@ -79,7 +82,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
     if verdict is None:
         return Result()
     findings = [finding for finding in _counting(subject, verdict, world) if _holds(world, subject, finding)]
-    # A failed Job's pods are gone or done, so it speaks for them.
+    # The pods of a failed Job are deleted or finished, so the Job reports their findings.
     speaks_for_pods = is_pod or (
         isinstance(found, AnyObject) and found.kind == "Job" and bool(found.condition("Failed"))
     )
@@ -96,7 +99,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
                 or finding.reason in reasons.MINOR
                 or (isinstance(found, Pod) and found.finished)
             )
-            # Its successor needs its name.
+            # A stuck pod of a StatefulSet blocks its replacement, which needs the same name.
             blocks = is_pod and where.kind == "StatefulSet" and finding.reason == reasons.FINALIZER_HOLDS
             severity = Severity.WARNING if minor and not blocks else finding.severity
             about = where if about == subject.ref or about.kind == "ReplicaSet" else about
@@ -106,7 +109,7 @@ def examine(world: ClusterState, subject: Subject) -> Result:
 
 
 def _from_elsewhere(about: Ref, verdict: Diagnosis) -> bool:
-    """Whether a finding may stem from a pod or a Service further down the chain, whatever it is about."""
+    """Whether a finding about `about` may come from a dependency that is examined separately, such as a pod."""
     reaches_pods = any(link.object.kind == "Pod" for link in verdict.chain)
     return about.kind in _EXAMINED_KINDS or (
         reaches_pods and about != verdict.chain[0].object and not _is_tls(about, verdict)
@@ -114,10 +117,16 @@ def _from_elsewhere(about: Ref, verdict: Diagnosis) -> bool:
 
 
 def _is_tls(about: Ref, verdict: Diagnosis) -> bool:
+    """Whether the diagnosis has a certificate finding about the object."""
     return any(finding.object == about and finding.reason.startswith("Certificate") for finding in verdict.findings)
 
 
 def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list[Finding]:
+    """Return the findings of a diagnosis that are worth reporting.
+
+    Intended states are left out. An object that is still in progress yields only warnings until it is overdue; from
+    then on it yields at least one finding.
+    """
     findings = [finding for finding in verdict.findings if finding.reason not in reasons.INTENDED]
     if verdict.state is not State.WAITING:
         return findings
@@ -132,11 +141,11 @@ def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list
 
 
 def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
-    """Whether a finding is more than a moment of an installation or a rollout."""
+    """Whether a finding is a real fault, and not a normal or transient state of an installation or a rollout."""
     if finding.reason in _OF_WEBHOOKS and not subject.namespace:
         pods = (world.get(PODS, Pod, p.name, p.namespace) for p in list(world.dependencies) if p.kind == "Pod")
         return not any(pod is not None and is_settling(pod, world.now) for pod in pods)
-    # A Service without pods is fine beside a workload that has none for it at the moment.
+    # A Service without pods is fine if it selects a workload that currently has no pods.
     if subject.resource != resources.SERVICES or finding.reason not in (
         reasons.SELECTOR_MATCHES_NONE,
         reasons.NO_ENDPOINTS,
@@ -144,7 +153,7 @@ def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
         return True
     service = world.get(resources.SERVICES, Service, subject.name, subject.namespace)
     if service is None or not service.spec.selector:
-        # Its endpoints are somebody else's business, such as the API's own and the cluster DNS.
+        # The endpoints of a Service without a selector are managed elsewhere, as for the API and the cluster DNS.
         return False
     # Every Compose service has a Service, also one that runs once. A restore leaves out a Job that has ended.
     if LABEL_COMPOSE_PROJECT in service.metadata.labels and service.spec.type == "ClusterIP":
@@ -159,7 +168,10 @@ def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
 
 
 def _ports_question(world: ClusterState, subject: Subject) -> Ports | None:
-    """About the pod whose ports the explanation of a Service looks at, once that has had time to listen."""
+    """Return the query for the listening ports of the first ready pod that a Service's diagnosis has read.
+
+    Returns None if there is no such pod, or if the pod has not yet had time to start listening.
+    """
     for about in world.dependencies:
         pod = world.get(PODS, Pod, about.name, subject.namespace) if about.kind == "Pod" else None
         if pod is not None and pod.ready and not pod.deleting:
@@ -171,7 +183,10 @@ def _ports_question(world: ClusterState, subject: Subject) -> Ports | None:
 
 
 def workload_of(world: ClusterState, about: Object) -> Ref:
-    """What outlives an object that is replaced: the object that people edit, or a pod's controller of any kind."""
+    """Return the top-level owner of an object, which stays the same when the object is replaced.
+
+    The owner is the object that users edit or, failing that, a pod's controller of any kind.
+    """
     where, owner = home(world, about), about.controller
     if where == ref(about) and about.kind == "Pod" and owner is not None and owner.kind != "Node":
         return Ref(owner.kind, owner.name, about.namespace)
@@ -179,18 +194,18 @@ def workload_of(world: ClusterState, about: Object) -> Ref:
 
 
 def home_of_pod(world: ClusterState, pod: Ref) -> Ref:
-    """The same for a pod's name."""
+    """Look up a pod and return its workload, or the pod's own reference if the pod no longer exists."""
     found = world.get(PODS, AnyObject, pod.name, pod.namespace)
     return workload_of(world, found) if found is not None else pod
 
 
 def why(about: Ref) -> str:
-    """The command that explains an object."""
+    """Return the `kybern why` command line that explains an object."""
     return command_line("kybern", "why", str(about), *(("-n", about.namespace) if about.namespace else ()))
 
 
 def joined(results: Sequence[Result]) -> Iterator[Finding]:
-    """One finding for each cause, which names the Services and Ingresses that suffer from it."""
+    """Merge the results into one finding for each cause, which lists the affected Services and Ingresses."""
     sufferers: dict[Ref | None, list[Ref]] = {}
     for result in results:
         for about in result.suffers_from if result.home is not None else ():

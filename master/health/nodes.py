@@ -1,4 +1,4 @@
-"""The findings about nodes, and how one cause takes in the findings that follow from it. Pure."""
+"""Computes the findings about nodes, and folds findings that are only symptoms into their root causes. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kybern.findings import MASTER, Finding, Ref, Severity, merged
 from kybern.struct import replace
 from kybern.version import from_git_version
 
-# A kubelet's wording.
+# This text is part of the kubelet's eviction message.
 _EVICTED_FOR_MEMORY = "low on resource: memory"
 
 
@@ -32,11 +32,11 @@ class _Versioned(View):
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """What the checks keep of a Node; all of it only if it has findings."""
+    """The summary of a Node that the health checks keep. `troubled` holds the whole Node if it has findings."""
 
     name: str
     address: str
-    # Empty for a kubelet.
+    # The agent's Kybern version. It is empty if the node runs a kubelet.
     version: str
     ready: bool
     lost: bool
@@ -46,7 +46,7 @@ class NodeFacts:
 
 
 def facts_of(raw: bytes, now: datetime) -> NodeFacts:
-    """Read a Node's document."""
+    """Decode a Node's JSON document into the summary that the health checks keep."""
     node, version = decode(raw, Node), decode(raw, _Versioned).status.node_info.kubelet_version
     troubled = node if published(node) or node_health(node, now).findings else None
     version = from_git_version(version) if "+kybern" in version else ""
@@ -63,13 +63,13 @@ def facts_of(raw: bytes, now: datetime) -> NodeFacts:
 
 
 def findings(nodes: Sequence[NodeFacts], now: datetime) -> Iterator[Finding]:
-    """What the masters see of the nodes, and what these report about themselves, their pods and each other."""
+    """Yield the findings from each Node's status, and the findings that nodes publish about other objects."""
     down = {Ref("Node", facts.name) for facts in nodes if not facts.ready}
     for facts in nodes:
         if facts.troubled is not None:
             yield from node_health(facts.troubled, now).findings
             about = Ref("Node", facts.name)
-            # That a node which is down cannot be reached is no news.
+            # A node that is down has its own finding, so other nodes' reports about it are left out.
             yield from (f for f in published(facts.troubled) if f.object != about and f.object not in down)
 
 
@@ -79,12 +79,12 @@ def folded(
     stranded: Mapping[str, Iterable[Ref]],
     hosts: Mapping[str, str],
 ) -> list[Finding]:
-    """The findings with one for each cause.
+    """Fold the findings that are symptoms into their root causes, and return one finding for each cause.
 
     Args:
         found: all findings.
         nodes: all nodes.
-        stranded: by node that is down, the workloads with pods there.
+        stranded: for each node that is down, the workloads that have pods on the node.
         hosts: the addresses of the masters by their names.
     """
     causes = _Causes(found)
@@ -93,7 +93,7 @@ def folded(
         causes.absorb(pressure, causes.with_reason({reasons.EVICTED}))
     for eviction in causes.with_reason({reasons.EVICTED}):
         if _EVICTED_FOR_MEMORY in eviction.cause:
-            # The kernel and the agent take turns in ending a pod that outgrows its node.
+            # A pod that outgrows its node is sometimes OOM-killed and sometimes evicted. Both are the same problem.
             causes.rename(eviction, reasons.OUT_OF_MEMORY)
     skews = causes.with_reason({reasons.CLOCK_SKEW})
     for skew in [finding for finding in skews if _is(finding, MASTER)][:1]:
@@ -119,6 +119,8 @@ def folded(
 
 
 class _Causes:
+    """A mutable set of findings, by key, in which symptoms can be folded into their causes."""
+
     def __init__(self, found: Iterable[Finding]) -> None:
         self.by_key = {finding.key: finding for finding in merged(found)}
 
@@ -126,19 +128,26 @@ class _Causes:
         return [finding for finding in self.by_key.values() if finding.reason in wanted]
 
     def affect(self, cause: Finding, refs: Iterable[Ref | None]) -> None:
+        """Add objects to the list of objects that a finding affects."""
         current = self.by_key[cause.key]
         self.by_key[cause.key] = replace(current, affected=(*current.affected, *filter(None, refs)))
 
     def rename(self, finding: Finding, reason: str) -> None:
+        """Change a finding's reason.
+
+        If the same finding already exists with the new reason, keep the existing finding.
+        """
         renamed = replace(self.by_key.pop(finding.key), reason=reason)
         self.by_key.setdefault(renamed.key, renamed)
 
     def absorb(self, cause: Finding, effects: Sequence[Finding]) -> None:
+        """Remove the findings in `effects`, and list their objects as affected by `cause`."""
         taken = [self.by_key.pop(effect.key) for effect in effects]
         self.affect(cause, (ref for effect in taken for ref in (effect.object, *effect.affected)))
 
 
 def _of_nodes(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Mapping[str, Iterable[Ref]]) -> None:
+    """Attribute stranded workloads and scheduling failures to the nodes that are down or cordoned."""
     down: dict[Ref | None, str] = {Ref("Node", facts.name): facts.name for facts in nodes if not facts.ready}
     why_down: dict[str, Finding] = {}
     for finding in causes.by_key.values():
@@ -148,7 +157,8 @@ def _of_nodes(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Mapping[str
         causes.affect(cause, stranded.get(name, ()))
     if why_down:
         causes.absorb(next(iter(why_down.values())), causes.with_reason(reasons.SYMPTOM_OF_NODE_DOWN))
-    # The others may have been there before, and stay after; alerts wait while such a node is away on purpose.
+    # Other scheduling failures may be independent of the outage, so they remain findings. They list the unavailable
+    # nodes, so that their alerts wait while one of those nodes is in planned maintenance.
     away = [Ref("Node", facts.name) for facts in nodes if facts.cordoned or not facts.ready][:3]
     for finding in causes.with_reason(reasons.BLOCKS_SCHEDULING):
         causes.affect(finding, away)

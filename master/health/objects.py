@@ -1,4 +1,7 @@
-"""The findings about workloads, Services, routes and claims: `kybern why` on the suspects, within a time budget."""
+"""Checks workloads, Services, routes and claims by running the logic of `kybern why` within a CPU time budget.
+
+Only suspects are examined: the objects that a quick look at their documents cannot show to be healthy.
+"""
 
 from __future__ import annotations
 
@@ -34,19 +37,20 @@ from master.storage.entry import Entry
 
 log = logging.getLogger(__name__)
 
-# Seconds of CPU time that one check spends on subjects that are new, and on those that have a result already. When
-# there are more, the results get older, and the check no slower.
+# Seconds of CPU time that one check spends on new subjects, and on subjects that already have a result. With more
+# subjects, the results are refreshed less often, and the check takes no longer.
 _BUDGET_NEW, _BUDGET_AGAIN = 1.0, 0.08
-# Seconds of work after which the loop gets a turn.
+# Seconds of work after which the check yields to the event loop.
 _SLICE = 0.002
 # Seconds for which a workload keeps its findings while its new pods are too young to have any.
 _REPLACEMENT = 120.0
 # Seconds between two questions about a pod's ports.
 _PORTS_INTERVAL = 30.0
-# Events that are no warnings, and end one.
+# The reasons of Normal events that clear an earlier warning.
 _ENDING = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttachVolume"})
 
-# What is explained once: an object, or the pods of an owner that look alike.
+# The key of one examination: namespace, kind, name or owner, and symptoms. Pods with the same owner and the same
+# symptoms share a key.
 _Group = tuple[str, str, str, str]
 
 
@@ -59,20 +63,22 @@ class _Event(Object):
 
 @dataclass(slots=True)
 class _Examined:
+    """The cached result of an examination, with the monotonic time at which it was computed."""
+
     at: float
     result: Result
 
 
 @dataclass(slots=True)
 class Outcome:
-    """The findings, and the workloads with pods on each of the nodes that are down."""
+    """The result of the object checks: the findings, and the workloads with pods on each node that is down."""
 
     findings: list[Finding] = field(default_factory=list)
     stranded: dict[str, dict[Ref, None]] = field(default_factory=lambda: defaultdict(dict))
 
 
 class ObjectChecks:
-    """Keeps the suspects and their results from one check to the next."""
+    """The health checks of API objects. Suspects and their results are cached from one check to the next."""
 
     def __init__(self, cacher: Cacher, registry: Registry, clock: Clock) -> None:
         self._cacher = cacher
@@ -82,13 +88,16 @@ class ObjectChecks:
         self._events = Digest(_event)
         self._examined: dict[_Group, _Examined] = {}
         self._ports: Answers[Ports, Mapping[int, bool]] = Answers(clock, lambda _: _PORTS_INTERVAL)
-        # By workload: its pods' last findings, and when they were made.
+        # For each workload, the time and the content of its pods' last critical findings.
         self._earlier: dict[Ref, tuple[float, list[Finding]]] = {}
-        # The pod from whose explanation each finding is.
+        # For each finding, the pod whose diagnosis produced the finding.
         self.samples: dict[Identity, Ref] = {}
 
     async def check(self, down: Container[str], agents: Agents | None) -> Outcome:
-        """`down` are the nodes that are not ready: their pods are not explained one by one."""
+        """Examine as many suspects as the time budget allows, and return the findings about all objects.
+
+        `down` names the nodes that are not ready. Their pods are listed as stranded instead of being examined.
+        """
         await self._refresh()
         now = self._clock.now()
         state = CachedState(self._cacher, self._registry, self._by_uid(), self._digests[PODS].kept, self._listening)
@@ -123,6 +132,7 @@ class ObjectChecks:
         return self._ports.known.get(question)
 
     async def _refresh(self) -> None:
+        """Update the suspects and the relevant events from the watch cache."""
         routes = filter(None, (self._registry.by_kind(*names) for names in suspects.ROUTES))
         kinds = (PODS, *suspects.RULES, *routes)
         self._digests = {r: self._digests.get(r) or Digest(partial(self._suspect, r)) for r in kinds}
@@ -135,6 +145,7 @@ class ObjectChecks:
         return (entry.namespace, entry.name, suspect) if suspect is not None else None
 
     def _by_uid(self) -> dict[tuple[str, str], list[Entry]]:
+        """Group the relevant events by namespace and by the UID of their object, newest first."""
         events = defaultdict(list)
         for about, _, entry in sorted(self._events.kept.values(), key=lambda event: -event[2].revision):
             events[entry.namespace, about.uid].append(entry)
@@ -167,7 +178,7 @@ class ObjectChecks:
         return subjects, list(stranded.values()), list(young.values())
 
     def _with_events(self, now: datetime) -> Iterator[tuple[_Group, Subject]]:
-        """The objects of any kind of which an event says that something is not carried out."""
+        """Yield a subject for each object, of any kind, with an event that reports something as refused or blocked."""
         for about, reason, _ in self._events.kept.values():
             if reason not in (RULES_REFUSED, EVENT_DELETION_BLOCKED) and reason not in EVENT_REASONS:
                 continue
@@ -188,6 +199,7 @@ class ObjectChecks:
         budget: float,
         now: datetime,
     ) -> None:
+        """Examine the groups in order and cache their results, until `budget` seconds of CPU time are spent."""
         spent = paused_at = 0.0
         for group in groups:
             began, subject = time.thread_time(), subjects[group]
@@ -207,6 +219,7 @@ class ObjectChecks:
                 await asyncio.sleep(0)
 
     async def _homes(self, state: CachedState, pods: Sequence[Subject], now: datetime) -> dict[tuple[str, str], Ref]:
+        """Return the workload of each pod, by the pod's `_owner_key`."""
         homes = {}
         for number, (key, subject) in enumerate({_owner_key(subject): subject for subject in pods}.items()):
             if number % 50 == 0:
@@ -219,7 +232,10 @@ class ObjectChecks:
         return homes
 
     def _carried_over(self, unsettled: Container[Ref]) -> list[Finding]:
-        """The findings of workloads whose failing pods were replaced by pods that are not ready yet either."""
+        """Return the previous findings of workloads whose failing pods were replaced by pods that are not yet ready.
+
+        Also records the current findings for the next check, and updates `samples`.
+        """
         now = self._clock.monotonic()
         current: dict[Ref, list[Finding]] = defaultdict(list)
         samples = {}
@@ -239,22 +255,25 @@ class ObjectChecks:
 
 
 def _event(entry: Entry) -> tuple[ObjectReference, str, Entry] | None:
+    """Decode an event into its object, its reason and its cache entry. Return None if the checks ignore the event."""
     event = decode(entry.raw, _Event)
     if ANNOTATION_TENANT_EVENT in event.metadata.annotations:
         return None
     about = event.involved_object
-    # Whoever may write events must not put words about another namespace's objects into findings.
+    # A user who may write events must not be able to inject text into findings about another namespace.
     genuine = (about.namespace or "default") == entry.namespace
     telling = event.type == "Warning" or event.reason in _ENDING or is_stop_by_node(event.reason, event.message)
     return (about, event.reason, entry) if genuine and telling else None
 
 
 def _owner_key(pod: Subject) -> tuple[str, str]:
+    """Return the pod's namespace and its controller's UID. A bare or static pod has its name in place of the UID."""
     owner = pod.suspect.owner
     return pod.namespace, owner.uid if owner is not None and owner.kind != "Node" else pod.name
 
 
 def _without_older_runs(kept: Iterable[tuple[str, str, Suspect]]) -> list[tuple[str, str, Suspect]]:
+    """Filter the suspects so that only the latest finished Job of each CronJob remains among its finished Jobs."""
     others = []
     latest: dict[tuple[str, str], tuple[datetime, str, tuple[str, str, Suspect]]] = {}
     for item in kept:
@@ -268,7 +287,10 @@ def _without_older_runs(kept: Iterable[tuple[str, str, Suspect]]) -> list[tuple[
 
 
 def _in_turns(groups: Iterable[_Group], served: Iterable[_Group] = ()) -> list[_Group]:
-    """Namespaces take turns, so that one with thousands of subjects does not keep the others waiting."""
+    """Order the groups round-robin by namespace, so that a namespace with thousands of subjects starves no other.
+
+    The groups in `served` count as turns that their namespaces have already had.
+    """
     seen = Counter(group[0] for group in served)
 
     def turn(group: _Group) -> int:
@@ -279,6 +301,7 @@ def _in_turns(groups: Iterable[_Group], served: Iterable[_Group] = ()) -> list[_
 
 
 def _unchecked(groups: Iterable[_Group]) -> Iterator[Finding]:
+    """Yield a finding for each namespace with objects that the check had no time to examine."""
     for namespace, number in Counter(group[0] for group in groups).items():
         cause = f"{number} objects have not been checked yet: there are too many for one check."
         yield not_checked(Ref("Namespace", namespace or "default"), cause, Next("Ask again", "kybern status"))

@@ -16,12 +16,18 @@ from master.health.peers import Peers
 
 
 async def ask_masters(peers: Peers, own_address: str, clock: Clock) -> Masters:
-    """Ask them all, now. They have the gRPC port of `own_address`."""
+    """Query all masters and store members, and summarize their state for the reboot controller.
+
+    All masters are assumed to use the gRPC port of `own_address`.
+    """
     return masters_of(await peers.gather(), split(own_address)[1], clock.now())
 
 
 def masters_of(plane: ControlPlane, port: int, now: datetime) -> Masters:
-    """Pure. What masters report themselves is left out: much of it is about workloads, or about reboots."""
+    """Summarize the state of the control plane for the reboot controller. Pure.
+
+    The findings that masters report themselves are left out, because many are about workloads or about reboots.
+    """
     reports = {name: report and replace(report, findings=()) for name, report in plane.masters.items()}
     found = control_plane.findings(dataclasses.replace(plane, masters=reports), now)
     return Masters(

@@ -1,4 +1,4 @@
-"""Corrects the findings that call pushed images lost while a restored cluster is getting them back. Pure."""
+"""Corrects the findings about missing pushed images while a restored cluster is still restoring the images. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _PULL_RETRY_TIMEOUT = timedelta(minutes=6)
 
 
 def corrected(finding: Finding, record: Recovery | None, now: datetime) -> Finding:
-    """The finding as it is true in a cluster with this record of its restore."""
+    """Replace a finding about a missing pushed image with the state of the images' restore, if that is the cause.
+
+    `record` describes the restore of the cluster. All other findings are returned unchanged.
+    """
     if record is None or finding.reason not in _OF_MISSING_LAYERS:
         return finding
     just_restored = record.images_restored is not None and abs(now - record.images_restored) < _PULL_RETRY_TIMEOUT

@@ -1,4 +1,7 @@
-"""Which objects are worth an explanation, and from when on: until then, they are just on their way. Pure."""
+"""Selects the suspects: the objects that may be unhealthy, and so are worth a full diagnosis. Pure.
+
+Each suspect has a grace period, during which the object is assumed to be starting or changing normally.
+"""
 
 from __future__ import annotations
 
@@ -25,39 +28,40 @@ from kybern.api.resources import Resource
 from kybern.api.types import ContainerStatus, Pod
 from kybern.api.types.base import Condition, Object, ObjectMeta, OwnerReference, View, decode
 
-# For this long after a change, whatever is missing may still come.
+# The grace period after a change, during which anything that is missing may still appear.
 SETTLE = timedelta(seconds=20)
-# For a program to pass its readiness probe, after the probe's initial delay.
+# The time that a program gets to pass its readiness probe, after the probe's initial delay.
 SLOW_START = timedelta(seconds=45)
-# What is in progress for this long, without a known cause, is a finding itself.
+# An object that is in progress for this long gets a finding even if no cause is known.
 OVERDUE = timedelta(minutes=10)
-# For a controller to notice a change, for an autoscaler to get metrics, and for a deletion to finish.
+# The time allowed for a controller to notice a change, an autoscaler to get metrics, or a deletion to finish.
 _PATIENCE = timedelta(seconds=50)
-# A container whose runs are shorter than this is in a crash loop, as the agent's back-off has it.
+# A container whose runs are shorter than this is in a crash loop. The agent's back-off uses the same limit.
 _SHORT_RUN = timedelta(minutes=10)
+# An evicted pod that has a controller is reported for this long.
 _EVICTION_COUNTS = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True)
 class Suspect:
-    """When an object is examined."""
+    """The record of a possibly unhealthy object: the period in which to examine it, and how to group it."""
 
     start: datetime
-    # When being in progress becomes a finding; None if it may last.
+    # When an object that is still in progress gets a finding. None means that there is no deadline.
     overdue: datetime | None = None
-    # When it is of no more interest, although it has not changed.
+    # When the object stops being a suspect, even if it has not changed.
     end: datetime | None = None
     owner: OwnerReference | None = None
     # Pods of one owner with the same symptoms are explained once.
     symptoms: str = ""
     node: str = ""
-    # Whether it is a pod that is not ready, and should become so.
+    # Whether the object is a pod that should be ready and is not.
     unready: bool = False
-    # When a Job that has finished was created. Of a CronJob's, only the latest counts.
+    # The creation time of a CronJob's finished Job. Only the latest finished Job is examined.
     finished_run: datetime | None = None
 
     def is_due(self, now: datetime) -> bool:
-        """Whether it is examined now."""
+        """Whether `now` lies in the period in which the object is examined."""
         return self.start <= now and (self.end is None or now < self.end)
 
 
@@ -82,6 +86,8 @@ class _PodStatus(View):
 
 
 class _PodAtAGlance(View):
+    """The few fields of a Pod that are enough to recognize a healthy pod."""
+
     metadata: _Deletion = _Deletion()
     status: _PodStatus = _PodStatus()
 
@@ -90,7 +96,10 @@ _READY = _Flag("Ready", "True")
 
 
 def of_pod(raw: bytes, now: datetime) -> Suspect | None:
-    """Nearly all pods are ready or done, which a fraction of their document tells."""
+    """Return the `Suspect` for a pod's document, or None if the pod needs no examination.
+
+    Nearly all pods are ready or have succeeded, so only the few fields that show this are decoded first.
+    """
     glance = decode(raw, _PodAtAGlance)
     status = glance.status
     calm = all(s.restart_count < 2 for s in (*status.container_statuses, *status.init_container_statuses))
@@ -109,10 +118,11 @@ def of_pod(raw: bytes, now: datetime) -> Suspect | None:
 
 
 def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, datetime | None] | None:
+    """Return the `start`, `overdue` and `end` times of a pod's `Suspect`, or None if the pod is not a suspect."""
     created = min(pod.metadata.creation_timestamp or now, now)
 
     def by_node(moment: datetime | None) -> datetime:
-        """A node's clock may be wrong."""
+        """Clamp a time from a node to between the pod's creation and now, because the node's clock may be wrong."""
         return min(max(moment or created, created), now)
 
     if (deleted := pod.metadata.deletion_timestamp) is not None:
@@ -134,13 +144,13 @@ def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, d
 
 
 def is_settling(pod: Pod, now: datetime) -> bool:
-    """Whether a pod has come, changed or been deleted so recently that it may be no fault if it does not serve."""
+    """Whether a pod is still in the grace period after its creation, change or deletion, and so need not serve."""
     times = _times_of_pod(pod, now)
     return times is not None and now < times[0]
 
 
 def _proof_of_recovery(status: ContainerStatus) -> timedelta | None:
-    """For how long a container must run to be out of its crash loop; None if it is in none."""
+    """Return how long a container must run to count as recovered, or None if it is not in a crash loop."""
     last = status.last_state.terminated
     if status.restart_count < 2 or last is None or last.started_at is None or last.finished_at is None:
         return None
@@ -183,27 +193,31 @@ class _Status(View):
 
 
 class Outline(Object):
-    """The fields that tell whether an object of any of the other kinds is at rest."""
+    """The fields of an object other than a pod that show whether the object is in a steady state."""
 
     spec: _Spec = _Spec()
     status: _Status = _Status()
 
     def holds(self, *types: str) -> bool:
-        """Whether one of these conditions is true."""
+        """Whether the object has a condition of one of these types with the status True."""
         return any(condition.true and condition.type in types for condition in self.status.conditions)
 
 
 def _settled(metadata: ObjectMeta, now: datetime) -> datetime:
+    """Return the end of the grace period that follows an object's creation."""
     return min(metadata.creation_timestamp or now, now) + SETTLE
 
 
 def _always(subject: Outline, now: datetime) -> Suspect | None:
-    """Its own document does not show its faults."""
+    """Suspect an object unconditionally. This rule is for kinds whose own documents do not show their faults."""
     return Suspect(_settled(subject.metadata, now))
 
 
 def _workload(subject: Outline, now: datetime) -> Suspect | None:
-    """Pods speak for themselves, so only those that are missing count here."""
+    """Suspect a workload that lacks pods, or whose controller has not seen its latest generation.
+
+    The pods that exist are examined separately.
+    """
     status = subject.status
     if status.observed_generation < subject.metadata.generation:
         return Suspect(_settled(subject.metadata, now), now + _PATIENCE)
@@ -215,6 +229,10 @@ def _workload(subject: Outline, now: datetime) -> Suspect | None:
 
 
 def _job(job: Outline, now: datetime) -> Suspect | None:
+    """Suspect a Job that has failed, or that should run and has no active pods.
+
+    A CronJob's completed Job gets a record that is never due, which supersedes the earlier failed runs.
+    """
     created, owner = job.metadata.creation_timestamp or now, job.controller
     scheduled = owner is not None and owner.kind == "CronJob"
     if job.holds("Failed"):
@@ -226,11 +244,12 @@ def _job(job: Outline, now: datetime) -> Suspect | None:
 
 
 def _claim(claim: Outline, now: datetime) -> Suspect | None:
+    """Suspect a PersistentVolumeClaim that is not bound."""
     return _always(claim, now) if claim.status.phase != "Bound" else None
 
 
 def _autoscaler(scaler: Outline, now: datetime) -> Suspect | None:
-    """New pods have no metrics at first."""
+    """Suspect an autoscaler that cannot scale. There is a grace period, because new pods have no metrics at first."""
     failing = [c for c in scaler.status.conditions if c.type in ("AbleToScale", "ScalingActive") and not c.true]
     if scaler.status.conditions and not failing:
         return None
@@ -239,16 +258,17 @@ def _autoscaler(scaler: Outline, now: datetime) -> Suspect | None:
 
 
 def _extension(subject: Outline, now: datetime) -> Suspect | None:
-    """What it needs may be installed after it."""
+    """Suspect an API extension, such as a webhook, after a grace period in which its backend may be installed."""
     return Suspect(min(subject.metadata.creation_timestamp or now, now) + _PATIENCE)
 
 
 def _definition(definition: Outline, now: datetime) -> Suspect | None:
+    """Suspect a CustomResourceDefinition that depends on a conversion webhook."""
     return _extension(definition, now) if definition.spec.conversion.strategy == "Webhook" else None
 
 
 def _at_rest(_subject: Outline, _now: datetime) -> Suspect | None:
-    """Only its deletion can fail."""
+    """Never suspect the object. This rule is for kinds of which only the deletion can fail."""
     return None
 
 
@@ -277,7 +297,10 @@ ROUTES = (("gateway.networking.k8s.io/v1", "Gateway"), ("gateway.networking.k8s.
 
 
 def of_object(resource: Resource, raw: bytes, now: datetime) -> Suspect | None:
-    """For an object of a kind in `RULES` or `ROUTES`, or a pod, that has been read at `now`."""
+    """Return the `Suspect` for an object's document, or None if the object needs no examination.
+
+    The object is a pod, or of a kind in `RULES` or `ROUTES`. `now` is the time at which the document was read.
+    """
     if resource == resources.PODS:
         return of_pod(raw, now)
     subject = decode(raw, Outline)

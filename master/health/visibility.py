@@ -1,4 +1,4 @@
-"""Which findings a user may see."""
+"""Filters findings by a user's RBAC permissions."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from master.interface import User
 
 
 async def visible(findings: Iterable[Finding], user: User, authorizer: Authorizer, registry: Registry) -> HealthReport:
-    """The findings about what a user may read.
+    """Return a report with the findings about the objects that a user may read.
 
-    A cause in a namespace tells about pods, so it takes the right to list those as well. Of a cause that the user may
-    not see, each affected object that they may see gets the reason alone: it must not look healthy.
+    A finding in a namespace reveals details of pods, so the user must also be allowed to list the pods there. If the
+    user may not see a finding, each affected object that the user may see gets a finding with the reason and no
+    details, so that the object does not look healthy.
 
     Raises:
         StatusError: 503 when the user's roles cannot be known without the store.

@@ -1,4 +1,4 @@
-"""What nodes say about replicated volumes in their records. Pure."""
+"""Computes the findings about replicated volumes from the replication records that nodes write. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from master.storage.entry import Entry
 
 
 def replicated(entry: Entry) -> tuple[Replication, Ref] | None:
-    """A volume's record, and its claim or else the volume itself; None for other volumes."""
+    """Return a PersistentVolume's replication record and the object to report on, or None if it is not replicated.
+
+    The object to report on is the volume's claim, or the volume itself if it has no claim.
+    """
     if replication.RECORD.encode() not in entry.raw:
         return None
     volume = decode(entry.raw, StorageObject)
@@ -27,5 +30,5 @@ def replicated(entry: Entry) -> tuple[Replication, Ref] | None:
 
 
 def findings(volumes: Iterable[tuple[Replication, Ref]], ready: Container[str]) -> list[Finding]:
-    """`ready` are the nodes that are."""
+    """Return the findings about these replicated volumes. `ready` has the names of the nodes that are ready."""
     return [finding for record, about in volumes for finding in explainer.findings(record, about, ready)]

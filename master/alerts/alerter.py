@@ -1,4 +1,7 @@
-"""Runs on every master while alerts are on. One of them checks the cluster, delivers and sends the heartbeat."""
+"""The main loops of alerting, which run on every master while alerts are on.
+
+One elected master, the sender, checks the cluster, delivers the alerts and sends the heartbeat.
+"""
 
 from __future__ import annotations
 
@@ -40,13 +43,13 @@ _LEAVE_TIMEOUT = 6.0
 
 @dataclass(frozen=True)
 class Surroundings:
-    """Everything that an `Alerter` reads from its master or does to the world."""
+    """The dependencies of an `Alerter`: everything that it reads from its master, and all its side effects."""
 
     name: str
     store: StoreClient
     clock: Clock
     copy: LocalCopy
-    # The present setup; None while the API is not ready. Alerts are off if it names no Secret.
+    # Returns the current setup, or None while the API is not ready. Alerts are off if the setup names no Secret.
     setup: Callable[[], Setup | None]
     findings: Callable[[], Awaitable[Sequence[Finding]]]
     # The last lines of output of the container that a finding is about.
@@ -56,12 +59,12 @@ class Surroundings:
     others: Callable[[], Awaitable[Sequence[Report]]]
     send: Send
     ping: Callable[[str], Awaitable[str]]
-    # When the master stops: for how many seconds it is expected to be away, given the time for a reboot.
+    # Is called at shutdown with the seconds allowed for a reboot, and returns the expected seconds of downtime.
     absence: Callable[[float], Awaitable[float]]
 
 
 class Alerter:
-    """One run of the alerts on one master."""
+    """Runs alerting on one master: takes part in the election and, while elected, checks the cluster and sends."""
 
     _setup: Setup
 
@@ -69,11 +72,11 @@ class Alerter:
         self._world = world
         self._ledger = Ledger(world.store, world.name, world.clock)
         self._access = Access.NONE
-        # A master that was paused must look at the store again before it sends.
+        # The right to send expires, so a master that was paused must consult the store again before it sends.
         self._sending_until = -math.inf
         self._timers = rules.Timers()
         self._receivers: dict[str, tuple[Receiver, asyncio.Task[None]]] = {}
-        # When the checks last saw the cluster, if they still do.
+        # The time of the last check, or minus infinity if that check could not see the whole cluster.
         self._checked_at = -math.inf
         self._to_store, self._to_disk = asyncio.Event(), asyncio.Event()
 
@@ -82,11 +85,11 @@ class Alerter:
         return self._world.clock.monotonic() < self._sending_until
 
     def report(self) -> Report:
-        """What the other masters need to know."""
+        """Return this master's election state and unsaved alerts, for the other masters."""
         return Report(self._world.name, self._access, self._sending, tuple(self._ledger.unsaved.values()))
 
     async def run(self) -> None:
-        """Return when alerts are switched off, with their state removed."""
+        """Run the alerting loops until alerts are switched off, then delete the alerts' state and return."""
         if (saved := await self._world.copy.read()) is not None:
             self._ledger.stored, self._ledger.unsaved = dict(saved.stored), dict(saved.unsaved)
         while (setup := self._world.setup() or (saved.setup if saved else None)) is None:  # noqa: ASYNC110
@@ -105,10 +108,11 @@ class Alerter:
         await self._clear()
 
     async def _campaign(self, tasks: asyncio.TaskGroup) -> None:
+        """Repeat the election of the sender, and apply changes of the setup, until alerts are switched off."""
         world, ledger = self._world, self._ledger
         back_at = world.clock.monotonic() + 2 * rules.interval(self._setup.settings)
         while (setup := world.setup() or self._setup).settings.secret:
-            # Whoever names another Secret gets the test message from `kybern config`.
+            # Only an edit of the same Secret triggers a test message. For a new Secret, `kybern config` sends the test.
             edited = setup.secret == self._setup.secret and setup.receivers != self._setup.receivers
             self._setup = setup
             started = world.clock.monotonic()
@@ -121,12 +125,14 @@ class Alerter:
             self._sending_until = started + LOCK_TTL if sends else -math.inf
             self._follow_receivers(tasks, try_new=edited and sends)
             self._spread()
-            # Not at once: the sender, which may be this master, must have seen that the absence was planned.
+            # The return is announced late, because the sender (possibly this master) must first see that the absence
+            # was planned.
             if world.name in ledger.absent and started >= back_at and world.setup() is not None:
                 await ledger.announce_return()
             await asyncio.sleep(min(_CAMPAIGN_INTERVAL, rules.interval(setup.settings)))
 
     def _follow_receivers(self, tasks: asyncio.TaskGroup, *, try_new: bool) -> None:
+        """Start and stop delivery tasks to match the setup. With `try_new`, new receivers get a test message."""
         urls, cluster = self._setup.receivers, self._setup.cluster
         probe = probe_message(cluster, self._world.name, drill=False) if try_new else None
         for name, (receiver, task) in list(self._receivers.items()):
@@ -138,22 +144,25 @@ class Alerter:
             self._receivers[name] = receiver, tasks.create_task(supervise("alerts", receiver.run), name="receiver")
 
     def _due(self) -> Iterable[Alert] | None:
+        """Return all alerts if this master is the sender, and None otherwise."""
         return self._ledger.alerts.values() if self._sending else None
 
     def _delivered(self, sent: Alert, receiver: str) -> None:
+        """Record that a receiver has got an alert's notice, unless the alert has a newer notice by now."""
         alert = self._ledger.alerts.get(sent.key)
         if alert is not None and alert.notice == sent.notice:
             self._ledger.put(replace(alert, told=(*alert.told, receiver)))
             self._spread()
 
     def _spread(self) -> None:
-        """The alerts may have changed."""
+        """Wake the tasks that save and deliver the alerts, because the alerts may have changed."""
         self._to_store.set()
         self._to_disk.set()
         for receiver, _ in self._receivers.values():
             receiver.wake()
 
     async def _check(self) -> None:
+        """Periodically run the health checks and update the alerts, whenever this master is the sender."""
         world = self._world
         while True:
             if not self._sending:
@@ -173,13 +182,17 @@ class Alerter:
             await asyncio.sleep(rules.interval(self._setup.settings))
 
     def _round(self, findings: Sequence[Finding], *, current: bool) -> rules.Round:
+        """Collect the input for one evaluation of the alert rules."""
         world, setup = self._world, self._setup
         planned = self._ledger.absent | planned_nodes(findings, world.node)
         now, monotonic = world.clock.now(), world.clock.monotonic()
         return rules.Round(findings, current, planned, setup.settings, list(setup.receivers), now, monotonic)
 
     async def _with_output(self, seen: rules.Round) -> list[Finding]:
-        """Nodes are asked only about the findings that are going to be sent, and may fail."""
+        """Return the round's findings, with container logs added to the findings that are about to be sent.
+
+        If a node does not answer in time, the finding is sent without logs.
+        """
         before = self._ledger.alerts
         after, _ = rules.step(before, self._timers, seen)
 
@@ -194,6 +207,7 @@ class Alerter:
         return list(await asyncio.gather(*map(completed, seen.findings)))
 
     async def _findings(self) -> Sequence[Finding]:
+        """Run the health checks. If they fail or time out, return a finding about that failure."""
         try:
             async with asyncio.timeout(_CHECK_TIMEOUT):
                 return await self._world.findings()
@@ -204,6 +218,7 @@ class Alerter:
         return [Finding(reasons.CHECKS_FAIL, cause, step, CLUSTER, severity=Severity.UNKNOWN)]
 
     def _report_problems(self) -> None:
+        """Report or clear the findings about alerting itself: failing receivers and an invalid Secret."""
         setup = self._setup
         failing = [f"{r.name} ({r.problem})" for r, _ in self._receivers.values() if r.problem]
         cause = f"Master {self._world.name} cannot deliver alerts to {', '.join(sorted(failing))}."
@@ -222,10 +237,11 @@ class Alerter:
                 problems().report(finding, ttl=_PROBLEM_TTL)
 
     def _can_deliver(self) -> bool:
-        """One receiver is enough: it is told about the others."""
+        """Whether at least one receiver works. That is enough, because it is alerted about the failing receivers."""
         return any(not receiver.problem for receiver, _ in self._receivers.values())
 
     async def _beat(self) -> None:
+        """Periodically ping the heartbeat URL, as long as this master is the sender and checks and delivery work."""
         clock, next_at = self._world.clock, -math.inf
         while True:
             await asyncio.sleep(rules.interval(self._setup.settings))
@@ -240,7 +256,7 @@ class Alerter:
                 problems().report(finding, ttl=HEARTBEAT_INTERVAL)
             else:
                 problems().resolve(reasons.HEARTBEAT_FAILS, setup.secret)
-                # Half a round early, so that a late timer does not add a whole one.
+                # The next ping is due half a round early, so that timer jitter does not delay it by a whole round.
                 next_at = now + HEARTBEAT_INTERVAL - rules.interval(setup.settings) / 2
 
     async def _save_to_store(self) -> None:
@@ -261,7 +277,7 @@ class Alerter:
         return Saved(self._setup, dict(self._ledger.stored), dict(self._ledger.unsaved))
 
     async def _leave(self) -> None:
-        """The master stops."""
+        """Hand over at shutdown: save the alerts, announce a planned absence and release the sender's lock."""
         self._sending_until = -math.inf
 
         async def tell_the_store() -> None:
@@ -277,7 +293,7 @@ class Alerter:
                 await asyncio.gather(self._world.copy.write(self._saved()), tell_the_store())
 
     async def _clear(self) -> None:
-        """Alerts are off. If they are switched on again, what is wrong then is news."""
+        """Delete all state after alerts are switched off, so that findings are sent afresh if they are switched on."""
         self._sending_until = -math.inf
         await self._world.copy.remove()
         await self._ledger.read()

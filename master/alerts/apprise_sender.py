@@ -23,9 +23,9 @@ LOCAL_PLUGINS = frozenset(
     {"blink1", "cups", "dbus", "fcm", "glib", "gnome", "growl", "macosx", "syslog", "vapid", "windows"}
 )
 _FILE_OPTION = re.compile(r"template|pgp.*|wkd|.*file")
-# Options that would hide a failure, or make markup or more messages of the text.
+# These options would hide a failure, interpret the text as markup, or split the text into several messages.
 _IGNORED_OPTIONS = ("optional", "retry", "wait", "format", "emojis", "overflow")
-# Plugins whose readers show text as it is. All others may end in a chat.
+# The clients of these plugins show text verbatim. Any other plugin may deliver to a chat.
 _VERBATIM_PLUGINS = frozenset({"custom_form", "custom_json", "custom_xml", "email", "ntfy"})
 # The start of a mention or a link that chats act on even in plain text; not the @ of an address or a digest.
 _ACTIVE = re.compile(r"(?<![A-Za-z0-9])@|@(?=(?i:all|channel|everyone|here|room))|<(?=[!#@]|\w+:)|\](?=\()")
@@ -40,14 +40,14 @@ _MAIL_FORM = "write mailtos://USER:PASSWORD@HOST?from=ADDRESS&to=ADDRESS, with t
 
 
 class RefusedError(Exception):
-    """A URL that Kybern does not send to."""
+    """A receiver's URL is invalid, or uses a service or an option that Kybern does not allow."""
 
 
 def load(url: str) -> Any:
-    """The plugin for a URL. Nothing is sent.
+    """Validate a receiver's URL and return the configured Apprise plugin for it. Nothing is sent.
 
     Raises:
-        RefusedError: saying why, without any part of the URL.
+        RefusedError: when the URL is invalid or not allowed. The message quotes no part of the URL.
     """
     url = urls.with_encoded_login(url)
     if len(url.split()) != 1:
@@ -95,12 +95,12 @@ def _check_mail(plugin: Any) -> None:
 
 
 def deliver(plugin: Any, message: Mapping[str, str]) -> str:
-    """Send a message as plain text; returns what went wrong, or nothing."""
+    """Send a message as plain text. Return a description of the failure, or an empty string on success."""
     body = message["body"]
-    # A webhook whose fields are renamed is mostly a chat's.
+    # A webhook with renamed fields usually belongs to a chat service.
     if _name_of(type(plugin)) not in _VERBATIM_PLUGINS or getattr(plugin, "payload_extras", None):
         body = _ACTIVE.sub(rf"\g<0>{_ZERO_WIDTH_SPACE}", body)
-    # Only Apprise's log says why, and only at this level.
+    # Apprise gives the cause of a failure only in its log, and only at the debug level.
     logging.getLogger("apprise").setLevel(logging.DEBUG)
     logged: list[str] = []
     if apprise.Apprise(plugin).notify(
@@ -121,9 +121,10 @@ def _name_of(plugin: type) -> str:
 
 
 def main() -> None:
-    """Serve the request in the environment."""
+    """Read a URL and a message from `KYBERN_ALERT`, send the message if there is one, and print the outcome."""
     request = json.loads(os.environ.pop("KYBERN_ALERT"))
-    # A master that stops lets a message finish, or its successor would repeat it. One that dies cannot end this.
+    # SIGTERM is ignored so that the message is finished when the master stops; otherwise the next sender would repeat
+    # the message. The alarm ends this process if the master has died and cannot kill it.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.alarm(request["timeout"] + 5)
     try:

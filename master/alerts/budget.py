@@ -1,6 +1,6 @@
-"""Limits how many alerts one namespace, or one kind of the cluster's own trouble, may raise. Pure.
+"""Rate limits for alerts: for each tenant namespace, and for each reason among the cluster's own findings. Pure.
 
-What does not fit stays pending, is counted in a summary, and gets its turn later.
+A finding over the limit stays pending, is counted in a summary alert, and is sent later.
 """
 
 from __future__ import annotations
@@ -17,23 +17,27 @@ from master.alerts.model import Alert, Phase, age
 
 HELD_BACK = ALERTS_HELD_BACK
 WINDOW = 600.0
-# For each group: new alerts within the window, and alerts that fire at one time.
+# The limits for each group: new alerts within the window, and alerts that fire at the same time.
 MAX_NEW, MAX_OPEN = 10, 30
-# The same for all tenants together, and apart from them for the cluster's own.
+# The same limits for all tenants together. They apply separately to all of the cluster's own alerts.
 MAX_NEW_IN_ALL, MAX_OPEN_IN_ALL = 100, 300
-# From here on, only a group without a recent alert gets one, so a few namespaces cannot use up everything.
+# Beyond this many new alerts in total, only groups without a recent alert may raise an alert, so that a few namespaces
+# cannot use up the whole budget.
 _RESERVE_FROM = 50
 _Group = tuple[str, str, bool]
 
 
 def tenant_of(finding: Finding) -> str:
-    """The namespace that pays for a finding; empty for the cluster's own."""
+    """Return the namespace whose alert budget a finding uses, or an empty string for the cluster's own findings."""
     namespace = namespace_of(finding)
     return "" if namespace == "kube-system" else namespace
 
 
 def admit(ripe: Iterable[Finding], alerts: Collection[Alert], now: datetime) -> tuple[list[Finding], list[Finding]]:
-    """The findings that become alerts now, and summaries of the others. Groups take turns, the quietest first."""
+    """Apply the rate limits. Return the findings that become alerts now, and summaries of the findings held back.
+
+    Groups are served round-robin, starting with the group that has the fewest recent alerts.
+    """
     new, open_, new_in_all, open_in_all = Counter[_Group](), Counter[_Group](), Counter[bool](), Counter[bool]()
 
     def charge(finding: Finding, firings: int, *, is_open: bool) -> None:
@@ -57,7 +61,7 @@ def admit(ripe: Iterable[Finding], alerts: Collection[Alert], now: datetime) -> 
             new_in_all[tenants] >= (_RESERVE_FROM if new[group] else MAX_NEW_IN_ALL)
             or open_in_all[tenants] >= MAX_OPEN_IN_ALL
         ):
-            # One summary for all: a thousand namespaces must not send a thousand.
+            # These findings share one summary, so that a thousand namespaces do not send a thousand summaries.
             held[""].append(finding)
         else:
             admitted.append(finding)
@@ -66,12 +70,16 @@ def admit(ripe: Iterable[Finding], alerts: Collection[Alert], now: datetime) -> 
 
 
 def _group(finding: Finding) -> _Group:
-    """Warnings have a budget of their own, so that they cannot keep anything critical waiting."""
+    """Return the key of a finding's budget: the tenant, the reason if there is no tenant, and whether it is critical.
+
+    Warnings have a separate budget, so that they cannot delay a critical alert.
+    """
     tenant = tenant_of(finding)
     return tenant, "" if tenant else finding.reason, finding.severity is Severity.CRITICAL
 
 
 def _in_turns(findings: Iterable[Finding], used: Counter[_Group]) -> list[Finding]:
+    """Order findings round-robin by group. `used` counts the turns that each group has had, and is updated."""
     turns = []
     for finding in findings:
         group = _group(finding)
@@ -81,6 +89,7 @@ def _in_turns(findings: Iterable[Finding], used: Counter[_Group]) -> list[Findin
 
 
 def _summary(namespace: str, held: Sequence[Finding]) -> Finding:
+    """Return a finding that counts the findings which the rate limits have held back."""
     reasons = Counter(finding.reason for finding in held)
     which = several([f"{number} × {reason}" for reason, number in sorted(reasons.items(), key=lambda r: (-r[1], r[0]))])
     where = f" in namespace {namespace}" if namespace else ""

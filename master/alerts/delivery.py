@@ -1,4 +1,4 @@
-"""Brings one receiver the notices that it lacks. There is no queue: the alerts themselves say what is due."""
+"""Delivers alerts to one receiver. There is no queue: each alert records which receivers have its latest notice."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from master.alerts.transport import Send
 log = logging.getLogger(__name__)
 
 _MIN_RETRY_INTERVAL, _MAX_RETRY_INTERVAL = 2.0, 30.0
-# Seconds that a message on its way gets when the master stops.
+# Seconds that a message in flight gets to finish when the master stops.
 _FINISH_TIMEOUT = 3.0
 
 
 class Receiver:
-    """Each runs by itself, so a slow one delays no other.
+    """The delivery loop for one receiver of alerts. Each runs in its own task, so a slow receiver delays no other.
 
     Args:
-        name: its key in the Secret.
-        url: where it is.
-        cluster: the name in the messages.
-        send: the transport.
-        alerts: gives the alerts while this master sends, and otherwise None.
+        name: the receiver's key in the Secret.
+        url: the receiver's Apprise URL.
+        cluster: the cluster's name, as shown in the messages.
+        send: sends one message.
+        alerts: returns the alerts while this master is the sender, and None otherwise.
         delivered: is called with each alert whose notice has arrived.
-        probe: a test message for a new URL. It is tried until any message has arrived.
+        probe: a test message for a new URL, which is retried until any message has arrived.
     """
 
     def __init__(
@@ -50,16 +50,16 @@ class Receiver:
         self._alerts = alerts
         self._delivered = delivered
         self._probe = probe
-        # Why it does not get its messages; empty while it does.
+        # Why delivery fails, or an empty string while delivery works.
         self.problem = ""
         self._wake = asyncio.Event()
-        # Counted by alert, so that a message which it always rejects does not block the others.
+        # Failures are counted by alert, so that a message which the receiver always rejects blocks no other message.
         self._failures = Counter[str]()
-        # Messages by tenant since nothing was due.
+        # The number of messages sent for each tenant since the backlog was last empty.
         self._served = Counter[str]()
 
     def wake(self) -> None:
-        """Something may be due."""
+        """Wake the delivery loop, so that it looks for undelivered alerts."""
         self._wake.set()
 
     async def run(self) -> None:
@@ -75,7 +75,7 @@ class Receiver:
             due = self._due()
             self._failures = Counter({a.key: self._failures[a.key] for a in due if a.key in self._failures})
             if self._alerts() is None:
-                # Another master has taken over, and a test message would be stale by this one's next turn.
+                # Another master is the sender now. The test message would be stale when this master sends again.
                 self._probe = None
             if not self._failures and self._probe is None:
                 self.problem = ""
@@ -101,12 +101,16 @@ class Receiver:
         self._wake.clear()
 
     def _urgency(self, alert: Alert) -> tuple[object, ...]:
+        """Return the sort key for the order of delivery. The alert with the lowest key is sent first."""
         tenant, minor = tenant_of(alert.finding), alert.finding.severity is not Severity.CRITICAL
         about = str(alert.finding.object)
         return self._failures[alert.key], bool(tenant), self._served[tenant], minor, alert.noticed, about
 
     async def _finishing(self, alert: Alert) -> bool:
-        """As `_attempt`. If it were cut off after the message has left, the next sender would repeat that."""
+        """Run `_attempt`, and give it a few seconds to finish if this task is cancelled.
+
+        If the attempt were cancelled after the message has left, the next sender would repeat the message.
+        """
         attempt = asyncio.create_task(self._attempt(alert), name="alert")
         try:
             return await asyncio.shield(attempt)
@@ -119,6 +123,7 @@ class Receiver:
             raise
 
     async def _attempt(self, alert: Alert) -> bool:
+        """Try once to send an alert, together with similar alerts about other machines. Return whether it arrived."""
         others = companions(alert, self._due())
         message = message_of(alert, self._cluster, others)
         if problem := (await self._send(self.url, message)).problem:

@@ -1,7 +1,8 @@
-"""Which master sends alerts. Pure.
+"""Elects the master that sends alerts. Pure.
 
-It is the holder of a lock in the store. The controllers' election would not do: it has no winner without the store,
-when alerts matter most. Without a lock, the masters that reach each other choose one among themselves.
+The sender is the holder of a lock in the store. If no master can hold the lock, the masters that reach each other
+choose a sender among themselves. The controllers' leader election is not used, because it has no winner while the store
+is down, which is when alerts matter most.
 """
 
 from __future__ import annotations
@@ -14,28 +15,32 @@ from master.alerts.model import Alert
 
 
 class Access(IntEnum):
-    """What a master can do with the store; the less, the higher the number."""
+    """A master's level of access to the store and to the sender's lock. A lower number means better access."""
 
     HOLDS_LOCK = 0
-    # Another master holds it.
+    # Another master holds the lock.
     SEES_LOCK = 1
-    # Nobody holds it, and the store takes no writes.
+    # No master holds the lock, and the store accepts no writes.
     READS = 2
     NONE = 3
 
 
 class Report(Frozen):
-    """What masters tell each other."""
+    """The state that a master shares with the other masters to elect the sender of alerts."""
 
     name: str
     access: Access
     sending: bool
-    # Changes that the store has not taken. A successor needs them, or it would repeat their messages.
+    # The changed alerts that are not in the store yet. Without them, the next sender would repeat their messages.
     unsaved: tuple[Alert, ...] = ()
 
 
 def sends(own: Report, others: Iterable[Report]) -> bool:
-    """Whether this master sends. One that sends already goes on, unless another sees more."""
+    """Whether this master should be the sender of alerts.
+
+    The lock decides if any master is known to hold it. Otherwise the current sender continues, unless another master
+    has better access to the store.
+    """
     if own.access <= Access.SEES_LOCK:
         return own.access is Access.HOLDS_LOCK
     return all(_rank(own) <= _rank(other) for other in others)

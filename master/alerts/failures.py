@@ -30,7 +30,7 @@ _CAUSES = {
 
 
 def describe(logged: Iterable[str], redact: Callable[[str], str]) -> str:
-    """The cause, with the receiver's own words if it has given any. Those pass through `redact`."""
+    """Return the cause of a failed delivery from Apprise's log. Any quoted reply is passed through `redact`."""
 
     def quoting(cause: str, words: str) -> str:
         words = "".join(filter(str.isprintable, " ".join(redact(words).split())))
@@ -55,6 +55,7 @@ def describe(logged: Iterable[str], redact: Callable[[str], str]) -> str:
 
 
 def _decode(literal: str) -> str:
+    """Convert a Python bytes literal from the log to text. A malformed literal gives an empty string."""
     try:
         return bytes(ast.literal_eval(literal)).decode(errors="replace")
     except (SyntaxError, ValueError):
@@ -62,7 +63,7 @@ def _decode(literal: str) -> str:
 
 
 def _complaint(body: str) -> str:
-    """The error in an HTTP answer. Whole pages and documents are left out: they may repeat the request."""
+    """Extract the error message from an HTTP body. Whole pages are left out, because they may echo the request."""
     with contextlib.suppress(ValueError, RecursionError):
         if isinstance(document := json.loads(body), dict):
             values = (document.get(field) for field in ("description", "error", "message"))

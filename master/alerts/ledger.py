@@ -38,9 +38,10 @@ _STORE_TIMEOUT = 4.0
 
 
 class Ledger:
-    """One master's view of the alerts. Changes count at once, and reach the store when it takes them.
+    """One master's write-back cache of the alerts in the store, and its access to the sender's lock.
 
-    No method raises when the store fails, or waits longer than a few seconds for one request.
+    Changes take effect locally at once, and are saved when the store accepts writes. No method raises when the store
+    fails, or waits longer than a few seconds for one request.
     """
 
     def __init__(self, store: StoreClient, name: str, clock: Clock) -> None:
@@ -49,13 +50,13 @@ class Ledger:
         self._clock = clock
         self.stored: dict[str, Alert] = {}
         self.unsaved: dict[str, Alert] = {}
-        # The masters that are away on purpose.
+        # The masters that have announced a planned absence.
         self.absent: set[str] = set()
         self._revisions: dict[str, int] = {}
         self._forgotten: set[str] = set()
         self._lock: KeyValue | None = None
         self._lease, self._held_until = 0, -math.inf
-        # A read that overtakes a write would bring back what was before it.
+        # Reads and writes are serialized, because a read that overtakes a write would bring back the old state.
         self._turn = asyncio.Lock()
 
     @property
@@ -65,7 +66,7 @@ class Ledger:
         return {key: alert for key, alert in alerts.items() if key not in self._forgotten}
 
     def update(self, alerts: Mapping[str, Alert]) -> None:
-        """Replace all alerts."""
+        """Replace all alerts in memory. `save` writes the differences to the store."""
         before = self.alerts
         for key in before.keys() - alerts.keys():
             self.unsaved.pop(key, None)
@@ -75,7 +76,7 @@ class Ledger:
                 self.put(alert)
 
     def put(self, alert: Alert) -> None:
-        """Add or change one."""
+        """Add or replace an alert in memory, and increase its version."""
         self.unsaved[alert.key] = replace(alert, version=self._version(alert.key) + 1)
         self._forgotten.discard(alert.key)
 
@@ -91,7 +92,7 @@ class Ledger:
         return 0 if alert is None else alert.version
 
     async def read(self) -> bool:
-        """Catch up with the store; False if it does not answer."""
+        """Reload the alerts, the lock and the absences from the store. Return False if the store does not answer."""
         answered = False
         async with _tolerant(), self._turn:
             self._take({pair.key: pair for pair in (await self._store.range(PREFIX, prefix_end(PREFIX))).items})
@@ -99,6 +100,7 @@ class Ledger:
         return answered
 
     def _take(self, pairs: Mapping[bytes, KeyValue]) -> None:
+        """Replace the cached state with the keys read from the store, and keep the unsaved changes that are newer."""
         self._lock = pairs.get(_LOCK)
         self.absent = {key.removeprefix(_ABSENT).decode() for key in pairs if key.startswith(_ABSENT)}
         stored, revisions = {}, {}
@@ -109,7 +111,7 @@ class Ledger:
                 stored[key] = self.stored[key]
                 continue
             self._forgotten.discard(key)
-            # One that cannot be read is sent again and overwritten.
+            # An alert that cannot be decoded is sent again and overwritten.
             with contextlib.suppress(msgspec.DecodeError):
                 stored[key] = msgspec.json.decode(pair.value, type=Alert)
         self.stored, self._revisions = stored, revisions
@@ -117,12 +119,16 @@ class Ledger:
         self.unsaved = {k: a for k, a in self.unsaved.items() if k not in stored or a.version > stored[k].version}
 
     async def save(self) -> None:
-        """Write what has changed, until the store fails. What another master has written meanwhile stays."""
+        """Write the unsaved changes to the store, and stop if the store fails.
+
+        An alert that another master has written in the meantime is not overwritten.
+        """
         for key in [*self._forgotten, *self.unsaved]:
             if not await self._save(key):
                 return
 
     async def _save(self, key: str) -> bool:
+        """Write or delete one alert with compare-and-swap. Return whether the store answered."""
         where, answered = _ALERTS + key.encode(), False
         async with _tolerant(), self._turn:
             unchanged = [Compare(where, Target.MOD_REVISION, self._revisions.get(key, 0))]
@@ -140,10 +146,10 @@ class Ledger:
         return answered
 
     async def campaign(self) -> Access:
-        """Catch up with the store, and keep the sender's lock, or take it if it is free."""
+        """Reload from the store, renew or try to acquire the sender's lock, and return this master's access."""
         before = self._clock.monotonic()
         if not await self.read():
-            # An election in the store changes nothing.
+            # The lock is kept until it expires, so that a leader election in the store does not change the sender.
             return Access.HOLDS_LOCK if self._clock.monotonic() < self._held_until else Access.NONE
         if self._lock is not None and self._lock.lease != self._lease:
             self._held_until = -math.inf
@@ -167,20 +173,20 @@ class Ledger:
                 await self._store.lease_revoke(self._lease)
 
     async def announce_absence(self, seconds: float) -> None:
-        """Say that this master is away on purpose, for at most so long."""
+        """Record in the store that this master has a planned absence. The record expires after `seconds`."""
         async with _tolerant():
             lease = await self._store.lease_grant(math.ceil(seconds))
             await self._store.txn((), [Put(_ABSENT + self._name.encode(), b"", lease, reserve=True)])
 
     async def announce_return(self) -> None:
-        """Say that it is back."""
+        """Delete the record of this master's planned absence from the store."""
         async with _tolerant():
             await self._store.txn((), [Delete(_ABSENT + self._name.encode())])
 
 
 @contextlib.asynccontextmanager
 async def _tolerant() -> AsyncIterator[None]:
-    """Leaves the block if the store fails or is late. The checks report that."""
+    """Run a block with a timeout, and suppress the store's errors. The health checks report a failing store."""
     try:
         async with asyncio.timeout(_STORE_TIMEOUT):
             yield

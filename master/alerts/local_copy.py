@@ -1,6 +1,6 @@
-"""A master's own copy of the setup and the alerts, with which it sends after a start without the store.
+"""A file with the alerts and their setup, which lets a master send alerts after starting while the store is down.
 
-It lies among the master's private keys, and is encrypted if Secrets are encrypted in the store.
+The file is kept with the master's private keys, and is encrypted if Secrets are encrypted in the store.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from master.alerts.setup import Setup
 
 log = logging.getLogger(__name__)
 
-# Chooses the key of Secrets. No object has this name.
+# This store key selects the encryption key for Secrets. No real object can have this name.
 _AS_IF_STORED_AT = b"/registry/secrets/kube-system/(alerts)"
 
 
 class Saved(Frozen):
-    """The file's content."""
+    """The content of the local file: the setup, the alerts as last read from the store, and the unsaved changes."""
 
     setup: Setup
     stored: dict[str, Alert]
@@ -32,7 +32,10 @@ class Saved(Frozen):
 
 
 class LocalCopy:
-    """No method raises: alerts go on without it, as when the disk is what they are about."""
+    """Reads and writes the file with a master's copy of the alerts and their setup.
+
+    No method raises, because alerts must work without the file, for example to report that the disk has failed.
+    """
 
     def __init__(self, path: Path, keyring: Keyring) -> None:
         self._path = path
@@ -41,7 +44,7 @@ class LocalCopy:
         self._failing = False
 
     async def read(self) -> Saved | None:
-        """The copy, if there is a usable one."""
+        """Return the file's content, or None if the file is missing or unreadable."""
         try:
             data = self._keyring.unseal(_AS_IF_STORED_AT, await asyncio.to_thread(self._path.read_bytes))
             self._written = msgspec.json.decode(data, type=Saved)
@@ -52,7 +55,7 @@ class LocalCopy:
         return self._written
 
     async def write(self, saved: Saved) -> None:
-        """Replace it, unless nothing has changed."""
+        """Replace the file atomically, unless its content is unchanged."""
         if saved == self._written:
             return
         data = self._keyring.seal(_AS_IF_STORED_AT, msgspec.json.encode(saved))
@@ -66,7 +69,7 @@ class LocalCopy:
             self._written, self._failing = saved, False
 
     async def remove(self) -> None:
-        """Delete it."""
+        """Delete the file, if it exists."""
         try:
             await asyncio.to_thread(self._path.unlink, missing_ok=True)
         except OSError as error:

@@ -1,4 +1,4 @@
-"""The text of a message. Pure."""
+"""Formats the titles and bodies of alert messages. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MAX_AFFECTED_BYTES = 400
 
 
 class Message(Frozen):
-    """Plain text. `kind` is Apprise's type, which chooses a colour or an icon."""
+    """A notification in plain text. `kind` is Apprise's notification type, which chooses a colour or an icon."""
 
     title: str
     body: str
@@ -28,7 +28,7 @@ class Message(Frozen):
 
 
 def companions(alert: Alert, due: Iterable[Alert]) -> list[Alert]:
-    """The alerts that say the same of other machines, and so go into the same message."""
+    """Return the due alerts that report the same problem on other machines, and so share this alert's message."""
     if (like := likeness(alert.finding)) is None:
         return []
     same = (like, alert.phase, alert.reminder)
@@ -36,9 +36,9 @@ def companions(alert: Alert, due: Iterable[Alert]) -> list[Alert]:
 
 
 def message_of(alert: Alert, cluster: str, others: Sequence[Alert] = ()) -> Message:
-    """The latest notice of an alert and its `companions`.
+    """Format the message for the latest notice of an alert. `others` are the alert's `companions`.
 
-    The cause and the command come first, because some services cut it short.
+    The cause and the command come first, because some services truncate messages.
     """
     finding, since = alert.finding, _time(alert.firings[-1])
     subject = f"{finding.reason} {_named(finding.object)}" if finding.object else finding.reason
@@ -68,7 +68,7 @@ def message_of(alert: Alert, cluster: str, others: Sequence[Alert] = ()) -> Mess
 
 
 def probe_message(cluster: str, master: str, *, drill: bool) -> Message:
-    """What `kybern alert test` sends."""
+    """Return the test message, which `kybern alert test` sends."""
     body = f"This is a test from master {master}. Nothing is wrong."
     if drill:
         return Message(_title(cluster, "Drill: Test"), f"{body} It comes from a restored copy of the cluster.", "info")

@@ -1,4 +1,4 @@
-"""An alert as it is stored: a finding that has been announced, and who has heard of it. Pure."""
+"""The stored form of an alert: a finding that has been announced, and the receivers that have been notified. Pure."""
 
 from __future__ import annotations
 
@@ -9,40 +9,43 @@ from enum import StrEnum
 from kybern.findings import Finding, Next, Ref
 from kybern.struct import Frozen, replace
 
-# With these, a message stays within the 4,096 bytes that ntfy and Telegram take.
+# These limits keep a message within the 4,096 bytes that ntfy and Telegram accept.
 _MAX_CAUSE_BYTES, _MAX_STEP_BYTES, _MAX_COMMAND_BYTES, _MAX_NAME_BYTES = 700, 300, 500, 253
 _MAX_AFFECTED = 5
 _MAX_LINES, _MAX_LINE_BYTES = 5, 160
 
 
 class Phase(StrEnum):
-    """Where an alert stands. A finding that is only pending has no alert yet."""
+    """The state of an alert. A finding that is only pending has no alert yet."""
 
     FIRING = "Firing"
-    # It has come and gone too often for a message each time.
+    # The alert has fired and resolved too often to send a message each time.
     FLAPPING = "Flapping"
     RESOLVED = "Resolved"
 
 
 class Alert(Frozen, omit_defaults=True):
-    """One cause. Each event that deserves a message starts a new notice, which every receiver gets once."""
+    """The stored record of an announced finding, with its delivery state.
+
+    Each change that deserves a message starts a new notice, which every receiver gets once.
+    """
 
     key: str
-    # As of the latest notice, and `outgoing`.
+    # The finding at the time of the latest notice, as sanitized by `outgoing`.
     finding: Finding
-    # How many objects are affected; the finding names only the first.
+    # The number of affected objects. The finding lists only the first few.
     affected: int
     phase: Phase
-    # When it has lately begun to fire; the last is the start of this time.
+    # The recent times at which the alert began to fire. The last time is the start of the current firing.
     firings: tuple[datetime, ...]
     noticed: datetime
     notice: int = 1
     reminder: bool = False
     # The receivers that have the latest notice.
     told: tuple[str, ...] = ()
-    # Once resolved: the receivers of that time. One that is added later need not hear of it.
+    # The receivers that existed when the alert was resolved. A receiver that is added later is not notified.
     audience: tuple[str, ...] = ()
-    # Counts its changes. Of two copies, the higher one holds.
+    # The version increases with each change. Of two copies of an alert, the higher version wins.
     version: int = 0
 
     def is_due(self, receiver: str) -> bool:
@@ -51,19 +54,28 @@ class Alert(Frozen, omit_defaults=True):
 
 
 def key_of(finding: Finding) -> str:
-    """What identifies a finding and its alert, also when it spreads to further namespaces."""
+    """Return the key of a finding's alert: a hash of the reason and the object.
+
+    The key stays the same when the finding spreads to further namespaces.
+    """
     about = (finding.object or Ref("", "")).itself
     return hashlib.sha256(ascii((finding.reason, about.kind, about.namespace, about.name)).encode()).hexdigest()[:32]
 
 
 def age(moment: datetime, now: datetime) -> float:
-    """Seconds since a stored time. One from a clock that was ahead counts as old, so that it holds nothing up."""
+    """Return the absolute difference in seconds between a stored time and now.
+
+    A time from a clock that was ahead thus counts as old, and delays nothing.
+    """
     return abs((now - moment).total_seconds())
 
 
 def outgoing(finding: Finding, *, container_output: bool) -> Finding:
-    """A finding as it may leave the cluster: each text one bounded line, and containers' output only if asked for."""
-    # Half a command could do harm.
+    """Sanitize a finding for sending outside the cluster.
+
+    Each text becomes one line of limited length. Container logs are kept only with `container_output`.
+    """
+    # A command is sent whole or not at all, because a truncated command could do harm.
     command = finding.next.command
     command = command if one_line(command, _MAX_COMMAND_BYTES) == command else ""
     lines = finding.lines[-_MAX_LINES:] if container_output else ()
@@ -79,7 +91,10 @@ def outgoing(finding: Finding, *, container_output: bool) -> Finding:
 
 
 def one_line(text: str, max_bytes: int) -> str:
-    """Text without line breaks, control characters and changes of direction, which could forge a message's parts."""
+    """Truncate text to `max_bytes`, and replace unprintable characters with spaces.
+
+    Line breaks, control characters and changes of text direction could be used to forge parts of a message.
+    """
     data = "".join(c if c.isprintable() else " " for c in text[: max_bytes + 1]).encode()
     return data.decode() if len(data) <= max_bytes else data[: max_bytes - 3].decode(errors="ignore") + "…"
 

@@ -20,14 +20,14 @@ from master.alerts.parts import MasterParts, is_on
 from master.alerts.setup import HEARTBEAT
 from master.alerts.wiring import cached_setup
 
-# Seconds that the settings get to follow the cache.
+# Seconds to wait for the live settings to catch up with the watch cache.
 _FOLLOW_DELAY = 0.1
 _OFF = "alerts are off; `kybern config set alerts.secret=NAME` switches them on"
 _DRILL = "this cluster is a restored copy, and sends no alerts until `kybern backup take-over`"
 
 
 async def listing(parts: MasterParts) -> bytes:
-    """An `AlertList` as JSON.
+    """Return the stored alerts and the pending findings as an `AlertList` in JSON, for `kybern alert list`.
 
     Raises:
         StatusError: 503 when the store does not answer.
@@ -48,7 +48,7 @@ async def listing(parts: MasterParts) -> bytes:
     for alert in alerts:
         silenced = alert.key in is_open and is_silenced(alert.finding, cluster.alerts, now)
         state, undelivered = "Silenced" if silenced else alert.phase.value, filter(alert.is_due, setup.receivers)
-        # Reading a container's output takes a right of its own.
+        # Container logs are left out, because reading them requires a separate permission.
         rows.append(ListedAlert(replace(alert.finding, lines=()), state, alert.firings[-1], tuple(undelivered)))
     off = setup.problem.cause if setup.problem is not None and not setup.receivers else ""
     return msgspec.json.encode(AlertList(off, tuple(setup.receivers), tuple(rows)))

@@ -1,4 +1,4 @@
-"""What the alerts use of their master, and whether they are on."""
+"""The components of a master that alerting depends on, and the test for whether alerts are on."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from master.storage.lookup import Lookup
 
 
 class Checks(Protocol):
-    """The source of findings."""
+    """The interface of the health checks, from which alerting gets its findings."""
 
     async def findings(self) -> Sequence[Finding]:
-        """What is wrong with the cluster."""
+        """Return the current findings of the whole cluster."""
         ...
 
     async def output(self, finding: Finding) -> Sequence[str]:
@@ -28,22 +28,25 @@ class Checks(Protocol):
 
 @dataclass(frozen=True)
 class MasterParts:
-    """What the alerts use of their master."""
+    """The components of a master that alerting depends on."""
 
     config: MasterConfig
     store: StoreClient
     settings: LiveSettings
     lookup: Lookup
     checks: Checks
-    # Whether the cache and the settings follow the store.
+    # Returns whether the watch cache and the settings are in sync with the store.
     ready: Callable[[], bool]
 
     @property
     def copy_path(self) -> Path:
-        """Where this master keeps its copy of the URLs: among its private keys."""
+        """The path of the local copy of the alerts. The file has secret URLs, so it is kept with the private keys."""
         return self.config.service_account_key.with_name("alerts.copy")
 
 
 def is_on(cluster: Cluster) -> bool:
-    """A restored cluster in a drill must neither raise the original's alarms nor vouch for its life."""
+    """Whether alerts are on: the settings name a Secret, and the cluster is not a restore drill.
+
+    A restored copy in a drill must send neither the original cluster's alerts nor its heartbeat.
+    """
     return bool(cluster.alerts.secret) and not cluster.drill

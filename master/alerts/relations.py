@@ -1,4 +1,4 @@
-"""What the alerts know about particular findings. All others are treated alike. Pure."""
+"""The alert rules for particular reasons: longer delays, escalation, grouping and planned maintenance. Pure."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from kybern.api import wellknown
 from kybern.api.types import Node
 from kybern.findings import MASTER, STORE_MEMBER, Finding, Ref, Severity
 
-# One machine may be all three, under one name.
+# One machine may be a node, a master and a store member under the same name.
 HOST_KINDS = ("Node", MASTER, STORE_MEMBER)
-# States that an upgrade, a change of settings or a join passes through, and the seconds until it is stuck.
+# These findings are normal during an upgrade, a change of settings or a join. Each raises an alert only after this many
+# seconds.
 LASTING = {reasons.VERSION_SKEW: 3600.0, reasons.SETTINGS_DIFFER: 1800.0, reasons.STORE_LEARNER: 600.0}
-# What a warning turns into when it comes true.
+# For each warning, the reasons that replace the warning when the predicted fault occurs.
 _SUCCESSORS = {
     reasons.CERTIFICATE_EXPIRING: (reasons.CERTIFICATE_EXPIRED, reasons.CERTIFICATE_UNUSABLE),
     reasons.STORE_FILLING: (reasons.STORE_FULL,),
@@ -22,38 +23,41 @@ _SUCCESSORS = {
     reasons.VOLUME_FILLING: (reasons.VOLUME_FAILING,),
     reasons.BACKUP_OVERDUE: (reasons.BACKUP_FAILED,),
 }
-# It stands for whatever a CronJob's deleted Jobs have failed of.
+# This reason replaces the specific cause once a CronJob's failed Jobs have been deleted.
 _RUN_FAILED = reasons.RUN_FAILED
 
 
 def has_worsened(finding: Finding, current: Iterable[Finding]) -> bool:
-    """Whether a finding is gone only because another about its object has taken its place."""
+    """Whether a finding has disappeared only because a follow-up finding about the same object has replaced it."""
     successors = _SUCCESSORS.get(finding.reason, ())
     return any(f.object == finding.object and (f.reason in successors or f.reason == _RUN_FAILED) for f in current)
 
 
 def likeness(finding: Finding) -> tuple[str, str, Severity] | None:
-    """Findings about machines share a message if this is equal and they come together. None for all others."""
+    """Return the key for grouping a finding about a machine, or None if the finding is not about a machine.
+
+    Findings that have the same key and are due together share one message.
+    """
     about = finding.object
     return (finding.reason, about.kind, finding.severity) if about is not None and about.kind in HOST_KINDS else None
 
 
 def is_excused(finding: Finding, away: Set[str]) -> bool:
-    """Whether a finding may be due to machines that are away on purpose."""
+    """Whether a finding may be caused by the planned maintenance of the machines in `away`."""
     return bool(away) and (finding.reason in reasons.EXCUSED_BY_MAINTENANCE or not away.isdisjoint(_hosts_of(finding)))
 
 
 def _hosts_of(finding: Finding) -> set[str]:
-    """The machines that a finding is about. Without a quorum, nothing is excused."""
+    """Return the machines that a finding involves. A lost quorum has none, so maintenance never excuses it."""
     if finding.reason == reasons.NO_QUORUM:
         return set()
     return {ref.name for ref in (finding.object, *finding.affected) if ref is not None and ref.kind in HOST_KINDS}
 
 
 def planned_nodes(findings: Iterable[Finding], node_named: Callable[[str], Node | None]) -> set[str]:
-    """The nodes in these findings that are out of service on purpose.
+    """Return the names of the nodes in these findings that are in planned maintenance: drained or shut down.
 
-    One that is only cordoned explains the pods that wait for it, but not its own faults.
+    A node that is merely cordoned excuses the pods that wait for the node, but not the node's own faults.
     """
     planned = set()
     for finding in findings:

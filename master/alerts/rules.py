@@ -31,29 +31,33 @@ from master.alerts.relations import (
 )
 
 _MAX_INTERVAL = 10.0
-# An alert that begins this often within the window flaps, and is over only after a long quiet.
+# An alert that fires this many times within the window is flapping, and resolves only after the quiet period.
 _FLAP_FIRINGS, _FLAP_WINDOW, _FLAP_QUIET = 4, 1800.0, 600.0
 # Seconds that a host has, after a planned absence, to get its pods and its network going.
 _SETTLE_AFTER_RETURN = 60.0
-# For so long, and for so many alerts, an end is kept for a receiver that is down.
+# The limits, in seconds and in number, on the resolved alerts that are kept for a receiver that is down.
 _UNDELIVERED_RETENTION, _MAX_RESOLVED = 86_400.0, 200
 
 
 class _Pending(NamedTuple):
+    """The timer of a finding that has no open alert yet: how long the finding has lasted, and when it was last seen."""
+
     lasted: float
     last_seen: float
 
 
 class _Absence(NamedTuple):
+    """The first and the last time at which a host was seen in planned maintenance."""
+
     first_seen: float
     last_seen: float
 
 
 @dataclass(frozen=True)
 class Timers:
-    """What one round leaves to the next, in seconds of the monotonic clock."""
+    """The in-memory timers that one evaluation of the rules passes to the next, in monotonic seconds."""
 
-    # The time of that round; None if there was a pause since.
+    # The time of the previous evaluation, or None if evaluation has been paused since.
     at: float | None = None
     pending: Mapping[str, _Pending] = field(default_factory=dict)
     # Since when the finding of an open alert has been gone.
@@ -61,18 +65,21 @@ class Timers:
     absences: Mapping[str, _Absence] = field(default_factory=dict)
 
     def paused(self) -> Timers:
-        """For a master that does not look for a while: that time counts neither for a finding nor against it."""
+        """Return the timers for a master that stops evaluating.
+
+        The pause counts towards neither firing nor resolving.
+        """
         return Timers(None, self.pending, {}, self.absences)
 
 
 @dataclass(frozen=True)
 class Round:
-    """What the sender sees at one time."""
+    """The input of one evaluation of the alert rules: findings, settings, receivers and time."""
 
     findings: Sequence[Finding]
-    # Whether they are made from a cache that follows the store.
+    # Whether the findings come from a cache that is in sync with the store.
     current: bool
-    # The hosts that are away on purpose.
+    # The hosts that are in planned maintenance.
     planned: Collection[str]
     settings: Alerts
     receivers: Sequence[str]
@@ -81,7 +88,7 @@ class Round:
 
 
 def interval(settings: Alerts) -> float:
-    """Seconds between two rounds."""
+    """Return the seconds between two evaluations of the alert rules."""
     return min(_MAX_INTERVAL, settings.delay / 4)
 
 
@@ -94,7 +101,10 @@ def is_blind(seen: Round) -> bool:
 
 
 def step(alerts: Mapping[str, Alert], timers: Timers, seen: Round) -> tuple[dict[str, Alert], Timers]:
-    """The alerts and the timers after a round. An alert that has not changed is the same object."""
+    """Evaluate the rules once: fire, repeat and resolve alerts. Return the new alerts and timers.
+
+    An unchanged alert is returned as the same object.
+    """
     findings = {key_of(finding): finding for finding in _causes(seen.findings)}
     absences = _absences(timers, seen)
     away = {host for host, at in absences.items() if seen.monotonic - at.first_seen < seen.settings.maintenance_timeout}
@@ -139,13 +149,15 @@ def _settle(seen: Round) -> float:
 
 
 def _delay(finding: Finding, settings: Alerts) -> float:
+    """Return the seconds for which a finding must last before its alert fires."""
     return max(settings.delay, LASTING.get(finding.reason, 0.0))
 
 
 def _ripe(waiting: Sequence[tuple[Finding, float]], settings: Alerts) -> list[Finding]:
-    """Of findings with the seconds that they still have to last, those that are sent now.
+    """Return the findings that are due to fire. `waiting` pairs each finding with its remaining delay in seconds.
 
-    Machines notice one fault at slightly different times, so the first takes along those up to two rounds behind it.
+    Machines notice the same fault at slightly different times. When the first finding is due, similar findings that are
+    up to two rounds behind therefore fire with it.
     """
     first = {likeness(finding) for finding, left in waiting if left <= 0} - {None}
     return [f for f, left in waiting if left <= (2 * interval(settings) if likeness(f) in first else 0)]
@@ -161,7 +173,7 @@ def _causes(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _hidden(findings: Iterable[Finding]) -> set[Ref]:
-    """The objects whose own trouble would not show now, so that its absence proves nothing."""
+    """Return the objects whose faults are masked by these findings, and whose alerts must therefore not resolve."""
     hidden = set[Ref]()
     for finding in findings:
         if finding.severity is not Severity.WARNING or finding.reason in reasons.HIDES_OTHER_FAULTS:
@@ -170,13 +182,14 @@ def _hidden(findings: Iterable[Finding]) -> set[Ref]:
             finding.severity is Severity.UNKNOWN or finding.reason in reasons.HIDES_OTHER_FAULTS
         ):
             hidden.add(finding.object)
-        # It may be the one that knows about the cluster's backups, for example.
+        # The unchecked master may be the only source of a finding about the cluster, such as a failed backup.
         if finding.severity is Severity.UNKNOWN and finding.object is not None and finding.object.kind == MASTER:
             hidden.add(CLUSTER)
     return hidden
 
 
 def _absences(timers: Timers, seen: Round) -> dict[str, _Absence]:
+    """Return the updated timers of the hosts that are in planned maintenance, or have only just returned."""
     now = seen.monotonic
     absences = {host: at for host, at in timers.absences.items() if now - at.last_seen < _SETTLE_AFTER_RETURN}
     for host in seen.planned:
@@ -185,7 +198,10 @@ def _absences(timers: Timers, seen: Round) -> dict[str, _Absence]:
 
 
 def _pending(timers: Timers, keys: Iterable[str], seen: Round) -> dict[str, _Pending]:
-    """A short gap does not reset a timer: a container that keeps crashing looks fine in between."""
+    """Advance the timers of the findings that have no open alert yet.
+
+    A short gap does not reset a timer, because a container that keeps crashing looks healthy between crashes.
+    """
     now = seen.monotonic
     pending = {
         key: timer
@@ -199,6 +215,7 @@ def _pending(timers: Timers, keys: Iterable[str], seen: Round) -> dict[str, _Pen
 
 
 def _fired(finding: Finding, earlier: Alert | None, seen: Round) -> Alert:
+    """Return a new firing alert for a finding, or a flapping alert if the finding has fired too often recently."""
     firings = (*(at for at in (earlier.firings if earlier else ()) if age(at, seen.now) < _FLAP_WINDOW), seen.now)
     return Alert(
         key_of(finding),
@@ -212,7 +229,11 @@ def _fired(finding: Finding, earlier: Alert | None, seen: Round) -> Alert:
 
 
 def _continued(alert: Alert, finding: Finding, seen: Round) -> Alert:
-    """A reworded cause is no news. That it has become critical is, and now and then a summary's new numbers."""
+    """Update an open alert whose finding persists, and start a new notice if a message is due.
+
+    A message is due when the finding has become critical, when the repeat interval has passed, and at most once in each
+    window when a summary's numbers have changed. A reworded cause sends no message.
+    """
     quiet_for = age(alert.noticed, seen.now)
     worse = finding.severity is Severity.CRITICAL and alert.finding.severity is not Severity.CRITICAL
     recounted = finding.reason == budget.HELD_BACK and finding.cause != alert.finding.cause
@@ -224,10 +245,13 @@ def _continued(alert: Alert, finding: Finding, seen: Round) -> Alert:
 
 
 def _noticed(alert: Alert, seen: Round) -> Alert:
+    """Return the alert with a new notice, which no receiver has got yet."""
     return replace(alert, noticed=seen.now, notice=alert.notice + 1, told=(), reminder=False)
 
 
 def _pruned(alerts: Mapping[str, Alert], seen: Round) -> dict[str, Alert]:
+    """Drop the resolved alerts that neither delivery nor flap detection needs, and any beyond `_MAX_RESOLVED`."""
+
     def is_needed(alert: Alert) -> bool:
         undelivered = any(map(alert.is_due, seen.receivers))
         return age(alert.noticed, seen.now) < (_UNDELIVERED_RETENTION if undelivered else _FLAP_WINDOW)

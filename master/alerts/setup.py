@@ -1,4 +1,4 @@
-"""What alerts are sent with: the settings and the URLs of their Secret. Pure."""
+"""Builds the configuration of alerting from the cluster settings and the Secret with the receivers' URLs. Pure."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ from kybern.struct import Frozen
 NAMESPACE = "kube-system"
 # The one key of the Secret that is not a receiver.
 HEARTBEAT = "heartbeat"
-# Each may have a process running.
+# The number is limited because each receiver may have a process running.
 MAX_RECEIVERS = 10
 _MAX_URL_BYTES = 4096
 
 
 class Setup(Frozen):
-    """The repr omits the URLs, so they are never logged."""
+    """The configuration of alerting: the settings, the receivers' URLs and the heartbeat URL.
+
+    The repr omits the URLs, so they are never logged.
+    """
 
     cluster: str
     settings: Alerts
@@ -34,12 +37,12 @@ class Setup(Frozen):
 
     @property
     def secret(self) -> Ref:
-        """The Secret."""
+        """The reference to the Secret that holds the URLs."""
         return Ref("Secret", self.settings.secret, NAMESPACE)
 
 
 def setup_of(cluster: Cluster, secret: Secret | None) -> Setup:
-    """The setup for the settings and the Secret that they name."""
+    """Build the `Setup` from the settings and their Secret. A missing or invalid Secret is reported in `problem`."""
     name = cluster.alerts.secret
     about = Ref("Secret", name, NAMESPACE)
     if secret is None:

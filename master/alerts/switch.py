@@ -21,7 +21,7 @@ SERVICE_NAME = alerts_pb2.DESCRIPTOR.services_by_name["AlertSenders"].full_name
 
 
 class AlertSwitch(alerts_pb2_grpc.AlertSendersServicer):
-    """A master's alerts, whether they are on or not."""
+    """A master's entry point to alerting: runs the alerter while alerts are on, and answers requests at all times."""
 
     def __init__(self, parts: MasterParts) -> None:
         self._parts = parts
@@ -29,13 +29,14 @@ class AlertSwitch(alerts_pb2_grpc.AlertSendersServicer):
         self._report: Callable[[], bytes] = bytes
 
     def serve(self, server: RpcServer) -> None:
-        """Add the service for other masters to a server that has not started."""
+        """Register the AlertSenders service, which other masters call, with a gRPC server that has not started yet."""
         alerts_pb2_grpc.add_AlertSendersServicer_to_server(self, server.services)
 
     async def run(self, synced: Callable[[], Awaitable[object]]) -> None:
-        """Follow the settings until cancelled; `synced` returns once they have been read from the store."""
+        """Run the alerter whenever alerts are on, until cancelled. `synced` waits for the settings to be loaded."""
         settings = self._parts.settings
-        # They were on when this master last ran, and the store may never answer.
+        # A local copy means that alerts were on when this master last ran. The store may never answer, so the alerter
+        # starts without waiting.
         if self._parts.copy_path.exists():
             await supervise("alerts", self._run_while_on)
         await synced()
@@ -63,13 +64,13 @@ class AlertSwitch(alerts_pb2_grpc.AlertSendersServicer):
         return alerts_pb2.DescribeSenderResponse(report=self._report())
 
     async def listing(self) -> bytes:
-        """See `pages.listing`."""
+        """Return the alerts and the pending findings as JSON, for `kybern alert list`."""
         from master.alerts import pages  # noqa: PLC0415
 
         return await pages.listing(self._parts)
 
     async def probe(self) -> bytes:
-        """See `pages.probe`."""
+        """Send a test message to every receiver and return the results as JSON, for `kybern alert test`."""
         from master.alerts import pages  # noqa: PLC0415
 
         return await pages.probe(self._parts)

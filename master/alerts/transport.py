@@ -1,4 +1,4 @@
-"""Takes one message to one receiver, and a heartbeat to its monitor. No result ever quotes a URL."""
+"""Sends a message to a receiver, or a heartbeat to a monitor. No result ever quotes a URL."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _PING_TIMEOUT = 15.0
 
 
 class Outcome(Frozen):
-    """`problem` is empty after a success. A URL that is `refused` is not worth another try."""
+    """The result of sending a message.
+
+    `problem` is empty after a success. `refused` means that the URL is not acceptable, so a retry is pointless.
+    """
 
     problem: str = ""
     refused: bool = False
@@ -34,9 +37,9 @@ Send = Callable[[str, Message | None], Awaitable[Outcome]]
 
 
 async def send(url: str, message: Message | None) -> Outcome:
-    """Send a message; without one, only check the URL.
+    """Send a message to an Apprise URL. If `message` is None, only validate the URL.
 
-    Apprise runs in a process of its own. It blocks, cannot be interrupted, logs URLs and takes 30 MB.
+    Apprise runs in a subprocess, because it blocks, cannot be interrupted, logs URLs and takes 30 MB.
     """
     request = msgspec.json.encode({"url": url, "message": message, "timeout": SEND_TIMEOUT}).decode()
     program = [sys.executable, "-P", "-m", "master.alerts.apprise_sender"]
@@ -52,7 +55,7 @@ async def send(url: str, message: Message | None) -> Outcome:
 
 
 async def ping(url: str) -> str:
-    """Request a heartbeat URL; returns what went wrong, or nothing."""
+    """Send a GET request to a heartbeat URL. Return a description of the failure, or an empty string on success."""
     try:
         address = URL(url)
         if address.scheme not in ("http", "https") or not address.host:
@@ -73,7 +76,7 @@ async def ping(url: str) -> str:
 
 
 def _system_reason(error: Exception) -> str:
-    """The system's words for an error. Those of aiohttp and asyncio quote the URL or the address."""
+    """Return the operating system's text for an error. The texts of aiohttp and asyncio would reveal the address."""
     if isinstance(error, socket.gaierror | ssl.SSLError):
         return str(error.strerror)
     return os.strerror(error.errno) if isinstance(error, OSError) and error.errno else type(error).__name__

@@ -1,4 +1,4 @@
-"""Reads receivers' URLs as people write them, and keeps their secrets out of other texts. Pure."""
+"""Parses receivers' URLs leniently, and redacts their secrets from other texts. Pure."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from collections.abc import Collection
 from urllib.parse import quote, unquote
 
 _HOST = r"(?:[\w.-]+|\[[0-9a-f:]+\])(?::[0-9]{1,5})?(?:/|\?[\w:+%&.-]+=|\?[^@]*$|$)"
-# It never spans a path or an option: after a mistyped host, the login would go to the domain of a recipient.
+# A password never spans a path or an option. Otherwise a mistyped host would send the login to a recipient's domain.
 _PASSWORD = r"(?:(?![?&][\w:+%.-]+=|@[^@]*/).)*?"  # noqa: S105 - a pattern
-# Other services have tokens where these have a login. The lookahead excludes HOST:PORT before an option with an @.
+# Only these schemes have a login; others have tokens in its place. The lookahead excludes HOST:PORT before an option
+# with an @.
 _LOGIN = re.compile(
     rf"(?P<scheme>(?:mailto|json|form|xml|ntfy)s?://)(?!(?:[^:/?@]*@)?{_HOST})"
     rf"(?P<user>[^:/?]+):(?P<password>{_PASSWORD})@(?={_HOST})",
@@ -32,14 +33,14 @@ def with_encoded_login(url: str) -> str:
 
 
 def other_parameters(url: str, known: Collection[str]) -> dict[str, str]:
-    """The query's parameters that are no options of Apprise, whose own are `known` or begin with a sign."""
+    """Return the URL's query parameters, except Apprise's options, which are in `known` or start with +, - or :."""
     pairs = (part.partition("=") for part in url.partition("?")[2].split("&"))
     parameters = {unquote(name): unquote(value) for name, _, value in pairs if name}
     return {name: value for name, value in parameters.items() if name.lower() not in known and name[0] not in "+-: "}
 
 
 def redact(text: str, url: str, user: str, password: str) -> str:
-    """A receiver's answer without the password, and without any word of the URL: each may be a token."""
+    """Mask the password and the words of the URL in a receiver's reply, because any of the words may be a token."""
     secrets = {word for form in (url, unquote(url)) for word in _WORD.findall(_PUBLIC_PARTS.sub(" ", form))}
     if password:
         logins = (password, f"{user}:{password}", f"\0{user}\0{password}")

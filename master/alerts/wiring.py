@@ -32,13 +32,14 @@ from master.tunnels import other_masters
 log = logging.getLogger(__name__)
 
 _ASK_TIMEOUT = 3.0
-# With the minute that a host has after every absence, a restart that fails is still reported within two.
+# The planned absence for a restart. A host gets another minute after every absence, so a failed restart is still
+# reported within two minutes.
 _RESTART_SECONDS = 30.0
 
 
 @contextlib.asynccontextmanager
 async def alerter(parts: MasterParts) -> AsyncIterator[Alerter]:
-    """An alerter that has not started."""
+    """Yield an `Alerter` for this master, not yet running, and close its connections to other masters afterwards."""
     config, others = parts.config, _OtherMasters(parts)
     keyring = Keyring(encryption.read(config.encryption) if config.encryption else ())
     world = Surroundings(
@@ -62,18 +63,19 @@ async def alerter(parts: MasterParts) -> AsyncIterator[Alerter]:
 
 
 def encoded_report(alerter: Alerter) -> bytes:
-    """The answer to another master."""
+    """Return the alerter's election report as JSON, to answer another master."""
     return msgspec.json.encode(alerter.report())
 
 
 def cached_setup(parts: MasterParts) -> Setup:
-    """The setup as the cache has it."""
+    """Build the alerts' `Setup` from the current settings and the Secret in the watch cache."""
     cluster = parts.settings.current
     entry = parts.lookup.cached(resources.SECRETS, NAMESPACE, cluster.alerts.secret)
     return setup_of(cluster, None if entry is None else decode(entry.raw, Secret))
 
 
 def _setup(parts: MasterParts) -> Setup | None:
+    """Return the current setup, an empty setup if alerts are off, or None while the cache is not ready."""
     if not parts.ready():
         return None
     return cached_setup(parts) if is_on(parts.settings.current) else Setup("", Alerts(), {})
@@ -85,14 +87,20 @@ def _node(parts: MasterParts, name: str) -> Node | None:
 
 
 def _absence(reboot_seconds: float) -> float:
-    """A master that somebody merely stops is missed at once."""
+    """Return the seconds of planned absence for this stopping master.
+
+    Only a shutdown of the host or a restart of the unit counts as planned. A plain stop gets no grace period.
+    """
     if daemon.host_is_shutting_down():
         return reboot_seconds
     return min(reboot_seconds, _RESTART_SECONDS) if daemon.unit_is_restarting("kybern-master.service") else 0.0
 
 
 class _OtherMasters:
-    """Asks the masters that the cache knows, and those beside the store's members, which are known without it."""
+    """A client that fetches the other masters' election reports.
+
+    It queries the masters in the watch cache and the hosts of the store's members, which are known without the cache.
+    """
 
     def __init__(self, parts: MasterParts) -> None:
         self._parts = parts

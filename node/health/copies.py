@@ -13,6 +13,7 @@ from kybern.findings import Finding
 from kybern.formatting import several
 from node.findings import on_node, warning
 from node.volumes.interface import Blocking
+from node.volumes.replicated.flushes import MOUNT_OPTIONS
 from node.volumes.replicated.replicator import Replicator
 
 
@@ -42,18 +43,17 @@ class StrayCopyCheck:
 
 
 async def write_caches(replicator: Replicator) -> list[Finding]:
-    """One finding for all devices whose write cache the kernel has turned on again."""
+    """One finding for all devices that have a write cache, and whose file systems still send flushes."""
     if not (volumes := await replicator.taking_flushes()):
         return []
     names = several(sorted(claim_key(volume) or volume.name for volume in volumes))
     cause = (
-        "The node's kernel keeps DRBD's write cache on. When the connection between its copies breaks, a replicated "
-        f"volume that is mounted here can hang until the machine reboots. The node has copies of {names}."
+        f"The agent has not been able to remount {names} with the options {MOUNT_OPTIONS}. Without them, a replicated "
+        "volume can hang until the machine reboots, when the connection between its copies breaks."
     )
     step = on_node(
-        "boot a kernel that leaves the cache off, such as Linux 6.1, or keep replicated volumes on other nodes. "
-        "A safe device says `write through`",
-        "grep . /sys/block/drbd*/queue/write_cache",
+        "read why in the agent's log. Draining or rebooting the node mounts the volume anew",
+        "sudo journalctl -u kybern-node -n 100",
     )
     return [warning(reasons.VOLUME_CAN_HANG, cause, step)]
 

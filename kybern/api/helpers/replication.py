@@ -30,7 +30,7 @@ FINALIZER = "kybern.io/replicated-copies"
 FAILOVER = "kybern.io/volume-failover"
 # Declared by nodes that have DRBD.
 FEATURE = "ReplicatedVolumes"
-INSTALL = "apt-get install drbd-utils; on Ubuntu also linux-modules-extra-$(uname -r)"
+INSTALL = "apt-get install drbd-utils dmsetup; on Ubuntu, if `modinfo drbd` fails, also linux-image-generic"
 # A volume's port is this plus its minor.
 FIRST_PORT, MAX_VOLUMES = 22300, 1000
 # The largest file of ext4.

@@ -14,9 +14,11 @@ from dataclasses import dataclass, field
 
 from kybern.api.helpers.replication import FILES, FILES_FAULT_PREFIX, FIRST_PORT, FOLDER_SUFFIX, INSTALL, Replication
 from kybern.backoff import Backoff
+from kybern.command import CommandResult
 from kybern.linux import mounts_in
 from node.volumes.interface import Host
 from node.volumes.replicated.files import CopyFiles, DamagedCopyError
+from node.volumes.replicated.flushes import MOUNT_OPTIONS, FlushGuard
 from node.volumes.replicated.protocol import Copy, Disk, Link
 
 # Sends SIGKILL to the processes that write to a device.
@@ -24,10 +26,12 @@ Kill = Callable[[], Awaitable[None]]
 
 _MAJOR = 147
 _DIRECT_SINCE = 6
-_WRITE_CACHE = "/sys/block/drbd{minor}/queue/write_cache"
+REMOVAL_TIMEOUT = 120.0
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
 _HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
 _DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
+# A device that is not frozen and expects nothing of its peer (pe), but has requests (ap). dw and dr count finished KiB.
+_BUSY = re.compile(r" r\S+\n.* (dw:\d+ dr:\d+) .* pe:0 .* ap:[1-9]")
 _DAMAGE = re.compile(r"No valid meta.data|device too small|smaller than requested")
 _DISKS = {
     "Inconsistent": Disk.INCONSISTENT, "Negotiating": Disk.INCONSISTENT, "Attaching": Disk.INCONSISTENT,
@@ -102,11 +106,6 @@ async def load_module(host: Host) -> None:
         await host.write(_HELPER, _NO_HELPER)
 
 
-async def takes_flushes(host: Host, minor: int) -> bool:
-    """Whether a device has its write cache on. Newer kernels turn it on again at each attach and connection."""
-    return (await host.read(_WRITE_CACHE.format(minor=minor))).strip() == "write back"
-
-
 class Device:
     """Its resource has the name of the volume."""
 
@@ -116,17 +115,44 @@ class Device:
         self._minor = minor
         self._files = files
         self._path = f"/dev/drbd{minor}"
+        self.flushes = FlushGuard(host, minor)
         self._loops: list[str] = []
         # The errors that the file system had on record when it was mounted.
         self._old_errors = 0
 
     async def _setup(self, verb: str, *words: str) -> None:
-        await self._host.run("drbdsetup", verb, str(self._minor), *words)
+        await self._change(verb, str(self._minor), *words)
+
+    async def _change(self, *words: str, check: bool = True) -> CommandResult:
+        """Run drbdsetup once the disk and the device answer.
+
+        A drbdsetup that waited for them instead would hold a lock that all other devices need, and WireGuard too.
+        """
+        if (status := await self.status()) is not None and status.copy.disk is not Disk.NONE:
+            await self.wait_for_disk()
+            # The counters of an idle disk do not show that it hangs. The metadata's first block is never a hole.
+            for loop in self._loops[-1:]:
+                read = (f"if=/dev/{loop}", "of=/dev/null", "bs=4096", "count=1", "iflag=direct")
+                await self._host.run("dd", *read, check=False)
+        await self._wait_for_requests()
+        return await self._host.run("drbdsetup", *words, check=check)
+
+    async def _wait_for_requests(self) -> None:
+        """Return once the device has finished a request, has none, or has a reason to hold them."""
+        finished, pauses = set[str](), Backoff(base=0.01, cap=1.0)
+        while busy := _BUSY.search(await self._status_lines()):
+            finished.add(busy[1])
+            if len(finished) > 1:
+                return
+            await asyncio.sleep(pauses.next())
+
+    async def _status_lines(self) -> str:
+        lines = re.search(rf"\n{self._minor:2}: .*\n?.*", await self._host.read("/proc/drbd"))
+        return lines[0] if lines else ""
 
     async def status(self) -> Status | None:
         """None if there is no such device. It does not say whether the file system is mounted."""
-        lines = re.search(rf"\n{self._minor:2}: .*\n?.*", await self._host.read("/proc/drbd"))
-        return parse_status(lines[0]).get(self._minor) if lines else None
+        return parse_status(await self._status_lines()).get(self._minor)
 
     async def is_ours(self) -> bool:
         """Whether the device with this minor is the volume's."""
@@ -149,10 +175,7 @@ class Device:
         return self._loops
 
     async def wait_for_disk(self, *, idle: bool = False) -> None:
-        """Return once it is idle; unless `idle`, also once it has finished a request.
-
-        A drbdsetup that waited for it instead would hold a lock that all other devices need, and WireGuard too.
-        """
+        """Return once the disk is idle; unless `idle`, also once it has finished a request."""
         await self._disks()
         await self.wait_for_known_disks(idle=idle)
 
@@ -186,10 +209,9 @@ class Device:
         # Fencing is an option of the disk, and ends with it: DRBD would then acknowledge the writes that it had frozen.
         await run("drbdsetup", "new-resource", self._name, "--on-no-data-accessible=suspend-io")
         await run("drbdsetup", "new-minor", self._name, str(self._minor), "0")
-        # No flush may reach DRBD: one that is under way when the device freezes never ends, and only a reboot frees the
-        # device. So it must have no cache, and every write to the file is synchronous, on both nodes.
+        # The device gets no flushes, so every write to the file must be synchronous, on both nodes.
         await run("chattr", "+S", self._files.data)
-        await self._host.write(_WRITE_CACHE.format(minor=self._minor), "write through")
+        await self.flushes.disable_write_cache()
         # Before Linux 6.0, a loop device's direct writes ignore that attribute.
         direct = int((await self._host.read("/proc/sys/kernel/osrelease")).partition(".")[0]) >= _DIRECT_SINCE
         try:
@@ -217,7 +239,7 @@ class Device:
         addresses = (f"ipv4:{address}:{FIRST_PORT + self._minor}" for address in (ends.local, ends.remote))
         options = (*_NETWORK, *["--discard-my-data"] * stale, f"--shared-secret={ends.secret}")
         # Not checked here: that error would quote the secret.
-        done = await self._host.run("drbdsetup", "connect", self._name, *addresses, *options, check=False)
+        done = await self._change("connect", self._name, *addresses, *options, check=False)
         if done.returncode:
             raise OSError(errno.EIO, f"DRBD cannot connect: {done.stderr.replace(ends.secret, '...')}")
 
@@ -225,7 +247,7 @@ class Device:
         """Break the connection as a failure would: an orderly end lets a primary go on without freezing."""
         found = dict(re.findall(r"_(this|remote)_host \{\s*address\s+ipv4 ([\d.:]+);", await self._settings()))
         if len(found) == 2:
-            await self._host.run("drbdsetup", "disconnect", found["this"], found["remote"], "--force")
+            await self._change("disconnect", found["this"], found["remote"], "--force")
 
     async def outdate(self) -> None:
         """Mark the disk as older than the other."""
@@ -247,16 +269,16 @@ class Device:
         """Mount the file system; if the volume is `blank`, make one. It hangs while the device is frozen."""
         run, point = self._host.run, self._files.mount_point
         if blank and (await run("blkid", "-p", self._path, check=False)).returncode == _BLKID_NOTHING_FOUND:
-            await run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "nodiscard", self._path)
+            await self.flushes.run_filtered("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "nodiscard")
         # Containers of a pod that is ending may still have it mounted, and then it needs no check.
         elif await self._errors() is None:
-            checked = await run("e2fsck", "-p", self._path, check=False)
+            checked = await self.flushes.run_filtered("e2fsck", "-p", check=False)
             if checked.returncode >= _FSCK_UNCORRECTED:
                 advice = f"its file system is damaged; run `e2fsck {self._path}` there, or restore a backup"
                 raise OSError(errno.EIO, f"{advice}: {checked.stdout} {checked.stderr}")
         # Not its parents: they are missing while their disk is not mounted.
         await run("mkdir", "-m", "700", point, check=False)
-        await run("mount", "-t", "ext4", "-o", "errors=remount-ro", self._path, point)
+        await run("mount", "-t", "ext4", "-o", f"errors=remount-ro,{MOUNT_OPTIONS}", self._path, point)
         self._old_errors = await self._errors() or 0
         if blank:
             await run("mkdir", "-p", "-m", "700", f"{point}/{FILES}")
@@ -274,6 +296,7 @@ class Device:
             await self._host.run("rmdir", "--", *(point for point in points if "/pods/" in point), *own, check=False)
             # At once: the disk may be full by the next mount.
             await self._host.run("mkdir", "-m", "700", *own, check=False)
+        await self.flushes.remove_filter()
         try:
             await self._setup("secondary")
         except OSError as error:
@@ -290,7 +313,7 @@ class Device:
         # The kernel crashes if the thread that calls the helper outlives the device.
         while not (await self._host.run("pgrep", "-x", "drbd_async_h", check=False)).returncode:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
-        await self._host.run("drbdsetup", "down", self._name)
+        await self._change("down", self._name)
 
     async def finish(self, work: Awaitable[object], kill: Kill) -> None:
         """Wait for work on a device that is being given up. If that freezes meanwhile, nobody else would free it."""
@@ -349,5 +372,9 @@ async def remove_all(host: Host) -> None:
     async def nobody() -> None:
         pass
 
-    for _, device in (await all_devices(host)).values():
-        await device.stop(nobody)
+    for name, device in (await all_devices(host)).values():
+        try:
+            async with asyncio.timeout(REMOVAL_TIMEOUT):
+                await device.stop(nobody)
+        except TimeoutError:
+            raise OSError(errno.EBUSY, f"the device of volume {name} or its disk hangs; reboot the machine") from None

@@ -41,8 +41,8 @@ class ThisHost(Host):
 
 
 def has_drbd() -> bool:
-    """Whether this machine has DRBD's tools, and the module for its running kernel. Loads nothing."""
-    if shutil.which("drbdsetup") is None:
+    """Whether this machine has drbdsetup, dmsetup, and DRBD's module for its running kernel. Loads nothing."""
+    if not all(map(shutil.which, ("drbdsetup", "dmsetup"))):
         return False
     modules = Path("/lib/modules") / Path("/proc/sys/kernel/osrelease").read_text().strip()
     return Path("/proc/drbd").exists() or any(modules.glob("kernel/drivers/block/drbd/drbd.ko*"))

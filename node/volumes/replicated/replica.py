@@ -109,6 +109,8 @@ class Replica:
         # A stop takes several attempts while containers end. In between, the device must not be used again.
         self._stopping = False
         self._mounted, self._inspect_at = False, -math.inf
+        # An older agent has mounted the file system, or somebody has changed its options.
+        self._needs_remount = False
         # Whatever uses the file system, and so hangs while the device is frozen. The loop must go on to thaw it.
         self._work: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[bool] | None = None
@@ -255,7 +257,9 @@ class Replica:
         if status is not None and self._is_due(Action.MOUNT):
             if (updated := self._upkeep.news(record, name, status)) is not None:
                 return lambda: self._write(volume, updated)
-            if (chore := self._upkeep.chore(record, name, status, mounted=self._mounted)) is not None:
+            if self._mounted and self._needs_remount and not status.copy.frozen:
+                self._begin(self._device.flushes.remount(self._files.mount_point))
+            elif (chore := self._upkeep.chore(record, name, status, mounted=self._mounted)) is not None:
                 self._begin(chore)
             else:
                 self._faults.note(Source.WORK, None)
@@ -312,6 +316,7 @@ class Replica:
     async def _inspect(self, record: Replication, copy: Copy) -> None:
         """Look for what DRBD does not notice."""
         self._mounted = copy.primary and await self._device.is_mounted()
+        self._needs_remount = self._mounted and await self._device.flushes.mount_sends_flushes()
         if self._mounted or self._node.name != record.primary:
             damaged = self._mounted and await self._device.has_errors()
             self._faults.note(Source.FILE_SYSTEM, _DAMAGED if damaged else None)

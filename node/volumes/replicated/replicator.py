@@ -17,6 +17,7 @@ from kybern.client.kinds import Kind
 from kybern.tasks import supervise
 from node.volumes.interface import VolumeError
 from node.volumes.replicated import drbd
+from node.volumes.replicated.flushes import FlushGuard
 from node.volumes.replicated.replica import POLL_INTERVAL, NodeParts, Replica
 
 log = logging.getLogger(__name__)
@@ -93,10 +94,12 @@ class Replicator:
             if (status := await device.status()) is None or status.peer_is_primary:
                 return
             if status.copy.frozen or not await around.in_use(folder):
-                await device.stop(partial(around.kill, folder))
+                # A hung device must not keep the next sweep from removing other devices.
+                async with asyncio.timeout(drbd.REMOVAL_TIMEOUT):
+                    await device.stop(partial(around.kill, folder))
                 log.info("removed the device of volume %s, of which this node should have no copy", name)
         except OSError as error:
-            log.warning("cannot remove the device of volume %s yet: %s", name, error)
+            log.warning("cannot remove the device of volume %s yet: %s", name, str(error) or "it hangs")
 
     def _follow(self, tasks: asyncio.TaskGroup) -> None:
         present = {(volume.uid, record.minor): (volume, record) for volume, record in self.records()}
@@ -110,12 +113,12 @@ class Replicator:
                 self._replicas[key][0].changed(volume, record)
 
     async def taking_flushes(self) -> list[StorageObject]:
-        """The volumes whose devices here take flushes, and so can hang when they freeze."""
+        """The volumes whose devices here get flushes, and so can hang when they freeze."""
         volumes = []
         for volume, record in self.records():
             # The device may be going away.
             with contextlib.suppress(OSError):
-                if await drbd.takes_flushes(self._node.host, record.minor):
+                if await FlushGuard(self._node.host, record.minor).can_hang():
                     volumes.append(volume)
         return volumes
 

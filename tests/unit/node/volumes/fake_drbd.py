@@ -35,6 +35,12 @@ class FakeDevice:
     differing: int = 0
     # Its files were deleted while it ran.
     deleted: bool = False
+    # Its file system is mounted with barriers.
+    barriers: bool = False
+    # A device-mapper device lies on it.
+    has_filter: bool = False
+    # It has a request that never ends.
+    hangs: bool = False
 
 
 @dataclass
@@ -58,6 +64,9 @@ class FakeMachine:
     # Of the file system, until it is checked.
     errors: int = 0
     disk_hangs: bool = False
+    # The disk has no requests, and would finish none.
+    idle_disk_hangs: bool = False
+    ignores_remounts: bool = False
     # What keeps the file system after it is unmounted: a "process", or another "namespace" with a copy of the mount.
     holder: str = ""
     unreachable: set[str] = field(default_factory=set)
@@ -133,7 +142,7 @@ class FakeMachine:
             return "".join(f"9 1 147:{minor} / {device.folder}/mount rw - ext4 x rw\n" for minor, device in mounted)
         if path == "/proc/sys/kernel/osrelease":
             return "6.1.0-amd64\n"
-        if found := re.fullmatch(r"/sys/.*/(?:drbd|loop)(\d+)/(?:loop/)?(\w+)", path):
+        if found := re.fullmatch(r"/(?:sys|proc)/.*/(?:drbd|loop)(\d+)/(?:loop/)?(\w+)", path):
             return self._attribute(int(found[1]), found[2])
         self._touch(path)
         return self.files.get(path, "")
@@ -143,6 +152,7 @@ class FakeMachine:
             return ""
         return {
             "stat": f"5 0 40 1 7 0 56 1 {self.disk_hangs:d} 2 2\n",
+            "options": f"rw\n{'barrier' if device.barriers else 'nobarrier'}\n" * self.side(minor).mounted,
             "size": str(device.size // 512),
             "backing_file": f"{device.folder}/data{' (deleted)' * device.deleted}\n",
             "errors_count": f"{self.errors}\n" if self.side(minor).mounted or self.holder else "",
@@ -157,7 +167,7 @@ class FakeMachine:
             f"{minor:2}: cs:{'VerifyS' if device.verifying else _LINKS[side.link]} "
             f"ro:{'Primary' if side.primary else 'Secondary'}/Unknown "
             f"ds:{_DISKS[side.disk]}/{peer_disk or _DISKS[side.peer_disk]} C {'s' if side.frozen else 'r'}-----\n"
-            f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:0 ep:1 wo:f oos:{device.differing}\n"
+            f"    ns:0 nr:0 dw:0 dr:0 al:0 bm:0 lo:0 pe:0 ua:0 ap:{device.hangs:d} ep:1 wo:f oos:{device.differing}\n"
         )
 
     async def write(self, path: str, text: str) -> None:
@@ -177,7 +187,9 @@ class FakeMachine:
             await asyncio.sleep(1)
             while self.sides[words[-1].removesuffix("/mount")].frozen:  # noqa: ASYNC110
                 await asyncio.sleep(1)
-        if words[1] == "secondary" and self.holder:
+        while words[0] == "dd" and self.idle_disk_hangs:  # noqa: ASYNC110
+            await asyncio.sleep(1)
+        if words[1] == "secondary" and (self.holder or self.devices[int(words[2])].has_filter):
             raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")
         if words[0] not in ("umount", "rmdir") and words[:2] != ("mkdir", "-m"):
             self._touch(words[-1] if words[0] != "mount" else "")
@@ -205,6 +217,10 @@ class FakeMachine:
                 self.sides[words[3].rpartition("/")[0]] = Side(complete=self._is_new(words[3]))
             case "losetup", "--find":
                 output = last
+            case "dmsetup", verb:
+                self.devices[int(last.removeprefix("kybern-drbd"))].has_filter = verb == "create"
+            case "ls", _ if holders := re.fullmatch(r"/sys/block/drbd(\d+)/holders", last):
+                output = f"dm-{holders[1]}\n" * self.devices[int(holders[1])].has_filter
             case _:
                 return self._file_system(program, *words)
         return output
@@ -218,8 +234,13 @@ class FakeMachine:
                 self.errors = 0
             case "rmdir", _ if self.holder == "namespace" and last.endswith("/mount"):
                 self.holder = ""
+            case "mount", "-o":
+                device = next(device for device in self.devices.values() if last == f"{device.folder}/mount")
+                device.barriers = self.ignores_remounts or "nobarrier" not in words[1]
             case "mount", _:
-                return self._act(int(words[-2].removeprefix("/dev/drbd")), Action.MOUNT)
+                device = self.devices[minor := int(words[-2].removeprefix("/dev/drbd"))]
+                device.barriers = "nobarrier" not in words[-3]
+                return None if device.has_filter else self._act(minor, Action.MOUNT)
             case "umount", _:
                 folder = last.removesuffix("/mount")
                 self.sides[folder] = self.sides[folder]._replace(mounted=False)
@@ -276,6 +297,8 @@ class FakeMachine:
             case "attach":
                 device.folder, device.size = words[0].rpartition("/")[0], self.sizes[words[0]]
             case "connect":
+                # As Linux 6.12 does.
+                self.files[f"/sys/block/drbd{minor}/queue/write_cache"] = "write back\n"
                 device.peer = words[1].split(":")[1]
                 action = Action.CONNECT_AS_STALE if "--discard-my-data" in words else Action.CONNECT
             case "disconnect":

@@ -1,10 +1,10 @@
-"""What is reported about DRBD devices that can hang or do, and when a loss of data is advised."""
+"""DRBD devices that can hang or do: what prevents that, what is reported, and when a loss of data is advised."""
 
 import asyncio
 
 import pytest
 
-from kybern.api.helpers.replication import Fault, Policy, Replication, Standing
+from kybern.api.helpers.replication import DEVICE_HANGS, DISK_HANGS, Fault, Policy, Replication, Standing
 from kybern.explain.kinds.replication import findings
 from node.health import copies
 from tests.unit.node.volumes.test_replicated import CLAIM, Site
@@ -12,14 +12,57 @@ from tests.virtual_time import virtual
 
 
 @virtual
-async def test_a_device_whose_write_cache_is_back_on_is_reported():
+async def test_neither_ext4_nor_its_tools_send_flushes_to_the_device():
     async with Site(nodes=2).working() as site:
-        machine = site.machines["n1"]
-        assert not await copies.write_caches(site.replicators["n1"])
-        machine.files[f"/sys/block/drbd{site.record.minor}/queue/write_cache"] = "write back\n"
-        (finding,) = await copies.write_caches(site.replicators["n1"])
+        first, second = site.machines[site.record.primary], site.machines[site.record.peer]
+        # A killed agent has left it.
+        second.devices[site.record.minor].has_filter = True
+        site.power_off(first.name)
+        await site.until(second.mounted, within=120)
+        assert not second.devices[site.record.minor].barriers
+        for machine, tool in ((first, "mkfs.ext4"), (second, "e2fsck")):
+            (device,) = (line.rpartition("/")[2] for line in machine.commands if line.startswith(tool))
+            assert machine.files[f"/sys/block/{device}/queue/write_cache"] == "write through"
+
+
+@virtual
+async def test_a_volume_that_is_mounted_with_barriers_is_remounted_and_reported_until_then():
+    async with Site(nodes=2).working() as site:
+        machine, replicator = site.machines[site.record.primary], site.replicators[site.record.primary]
+        assert not await copies.write_caches(replicator)
+        machine.devices[site.record.minor].barriers = machine.ignores_remounts = True
+        await site.until(lambda: site.record.faults, within=60)
+        assert "ignores the mount options" in site.findings()["VolumeStepFailed"].cause
+        (finding,) = await copies.write_caches(replicator)
         assert finding.reason == "VolumeCanHang"
         assert "default/data-db-0" in finding.cause
+
+        machine.ignores_remounts = False
+        await site.until(lambda: not site.record.faults, within=60)
+        assert not await copies.write_caches(replicator)
+        assert not any(line.startswith("umount") for line in machine.commands)
+
+
+@pytest.mark.parametrize("fault", [DEVICE_HANGS, DISK_HANGS], ids=["device", "idle disk"])
+@virtual
+async def test_no_drbdsetup_waits_with_the_netlink_lock_for_what_hangs(fault, monkeypatch):
+    async with Site(nodes=2).working() as site:
+        machine, peer = site.machines[site.record.primary], site.record.peer
+        site.power_off(peer)
+        await asyncio.sleep(20)
+        if fault == DEVICE_HANGS:
+            machine.devices[site.record.minor].hangs = True
+        else:
+            machine.idle_disk_hangs = True
+            monkeypatch.setattr(machine, "write", lambda *_: asyncio.Event().wait())
+        machine.commands.clear()
+        site.power_on(peer)
+        await site.until(lambda: site.record.faults.get(machine.name) == fault, within=120)
+        assert {line.split()[1] for line in machine.commands if line.startswith("drbdsetup")} <= {"show"}
+
+        machine.devices[site.record.minor].hangs = machine.idle_disk_hangs = False
+        monkeypatch.undo()
+        await site.until(lambda: site.record.whole and not site.record.faults, within=120)
 
 
 @virtual

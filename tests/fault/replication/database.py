@@ -1,22 +1,18 @@
-"""PostgreSQL on the volume, the clients that commit to it, and what they must find there afterwards."""
+"""PostgreSQL on the volume as a workload."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
-import itertools
 import shutil
 import struct
 import subprocess
 import tempfile
-import time
-from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
+
+from tests.fault.replication.history import USER
 
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path())
-USER, PORT = 999, 5432
 # O_DSYNC: a commit is then one write, which DRBD may acknowledge without a flush after it.
 _SETTINGS = """listen_addresses = '*'
 unix_socket_directories = ''
@@ -31,7 +27,7 @@ autovacuum = off
 max_logical_replication_workers = 0
 jit = off
 """
-_PAUSE = 0.2
+_TEMPLATE = "database.tar"
 
 
 def write_template(archive: Path) -> None:
@@ -58,25 +54,40 @@ def start_script(archive: str) -> str:
     return f"set -e; cd /data; [ -d pg ] || {{ {unpack}; }}; exec {PROGRAMS}/postgres -D pg"
 
 
-class Session:
+class PostgreSQL:
+    """A `Workload`."""
+
+    size = "160Mi"
+    clients = 2
+    pause = 0.2
+    start_script = start_script(f"/{_TEMPLATE}")
+
+    def install(self, root: Path) -> None:
+        write_template(root / _TEMPLATE)
+
+    def session(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> _Session:
+        return _Session(reader, writer)
+
+
+class _Session:
     """As much of PostgreSQL's protocol as simple queries need. Failures are OSError."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
 
-    @classmethod
-    @contextlib.asynccontextmanager
-    async def open(cls, address: str):
-        async with asyncio.timeout(3):
-            reader, writer = await asyncio.open_connection(address, PORT)
-        try:
-            body = struct.pack("!I", 3 << 16) + b"user\0postgres\0\0"
-            writer.write(struct.pack("!I", len(body) + 4) + body)
-            session = cls(reader, writer)
-            await session._rows()
-            yield session
-        finally:
-            writer.transport.abort()
+    async def begin(self, client: int) -> str:
+        body = struct.pack("!I", 3 << 16) + b"user\0postgres\0\0"
+        self._writer.write(struct.pack("!I", len(body) + 4) + body)
+        await self._rows()
+        (started,) = await self.query("select pg_postmaster_start_time()")
+        return started
+
+    async def commit(self, number: int) -> None:
+        await self.query(f"insert into commits values ({number}, repeat('x', 200))")
+
+    async def committed(self) -> set[int]:
+        (numbers,) = await self.query("select coalesce(string_agg(id::text, ' '), '') from commits")
+        return set(map(int, numbers.split()))
 
     async def query(self, sql: str) -> list[str]:
         """The first column of each row, once the transaction is committed."""
@@ -97,50 +108,3 @@ class Session:
                 rows.append(body[6:].decode())
             if kind == b"Z":
                 return rows
-
-
-class Commit(NamedTuple):
-    id: int
-    # The node, and when its server started.
-    server: tuple[str, str]
-    sent: float
-    acknowledged: float
-
-
-class History:
-    """Every commit that was acknowledged."""
-
-    def __init__(self) -> None:
-        self.commits: list[Commit] = []
-        self._ids = itertools.count(1)
-
-    async def commit_on(self, node: str, address: str) -> None:
-        """Commit to whatever server a node has, whether it should have one or not, until cancelled."""
-        while True:
-            with contextlib.suppress(OSError):
-                async with Session.open(address) as session:
-                    (started,) = await session.query("select pg_postmaster_start_time()")
-                    while True:
-                        number, sent = next(self._ids), time.monotonic()
-                        await session.query(f"insert into commits values ({number}, repeat('x', 200))")
-                        self.commits.append(Commit(number, (node, started), sent, time.monotonic()))
-                        await asyncio.sleep(_PAUSE)
-            await asyncio.sleep(1)
-
-    async def lost(self, address: str) -> list[int]:
-        """The acknowledged commits that a server lacks."""
-        expected = {commit.id for commit in self.commits}
-        async with Session.open(address) as session:
-            (found,) = await session.query("select coalesce(string_agg(id::text, ' '), '') from commits")
-        return sorted(expected - set(map(int, found.split())))
-
-
-def rivals(commits: Iterable[Commit]) -> list[tuple[str, str]]:
-    """Two servers of which one acknowledged a commit that was sent after the other, a later one, had acknowledged."""
-    first: dict[tuple[str, str], float] = {}
-    last: dict[tuple[str, str], float] = {}
-    for commit in commits:
-        first.setdefault(commit.server, commit.acknowledged)
-        last[commit.server] = max(commit.sent, last.get(commit.server, commit.sent))
-    pairs = itertools.combinations(sorted(first, key=first.__getitem__), 2)
-    return next(([earlier, later] for earlier, later in pairs if last[earlier] > first[later]), [])

@@ -9,28 +9,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import re
 import shlex
 import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 
 from kybern.command import CommandError, CommandResult
 from lab.cluster.state import Lab
 from lab.host.network import BRIDGE, NETNS
-from lab.paths import kybern_home
+from tests.vm import kernels, qemu
 
 VOLUMES = "/var/lib/kybern/volumes"
 _SHELL_PORT = 7000
-_EARLY_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtiofs", "overlay", "dm-mod", "loop")
-# With random addresses, the emulator would translate every program anew at each start.
-_KERNEL_OPTIONS = "console=ttyS0 loglevel=5 panic=-1 mitigations=off cryptomgr.notests no_timer_check norandmaps"
-_INIT = """#!/bin/busybox sh
-/bin/busybox --install -s /bin
-mkdir -p /proc /share /memory /root
-mount -t proc proc /proc
-for module in /modules/*; do insmod $module; done
+_EARLY_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtiofs", "overlay", "dm-delay", "loop")
+_KERNEL_OPTIONS = (
+    "loglevel=5",
+    # Trace events go to the console, where they outlast a power cut.
+    "tp_printk",
+    # On a busy host the kernel mismeasures the TSC's rate, and DRBD's timeouts would be several times too short.
+    "tsc=unstable",
+    # These steps take long when emulated. Without certificates, no module's signature is checked.
+    "initcall_blacklist=load_system_certificate_list,ftrace_check_for_weak_functions,trace_eval_init",
+)
+_BIO_EVENT = "block_bio_queue"
+_DRBD_FLUSHES = f"dev >= {147 << 20} && dev < {148 << 20} && nr_sector == 0"
+_INIT = """mkdir -p /share /memory
 mount -t virtiofs -o ro share /share
 mount -t tmpfs tmpfs /memory
 mkdir /memory/upper /memory/work
@@ -49,7 +52,11 @@ ln -s /proc/self/fd /dev/fd; ln -s fd/0 /dev/stdin
 hostname $name; echo $name | md5sum | cut -c-32 >/etc/machine-id
 ip link set lo up; ip address add $address dev eth0; ip link set eth0 up; ip route add default via $gateway
 mount -t ext4 /dev/vda /var/lib
-dmsetup create volumes --noudevsync --table "0 $(cat /sys/block/vdb/size) linear /dev/vdb 0"
+mount -t tracefs trace /sys/kernel/tracing; event=/sys/kernel/tracing/events/block/{_BIO_EVENT}
+echo '{_DRBD_FLUSHES}' >$event/filter; echo 1 >$event/enable
+# A slow disk takes 10 ms for a read or a write, and 50 ms for a flush.
+[ $slow_disk = 1 ] && target="delay /dev/vdb 0 10 /dev/vdb 0 10 /dev/vdb 0 50" || target="linear /dev/vdb 0"
+dmsetup create volumes --noudevsync --table "0 $(cat /sys/block/vdb/size) $target"
 mkdir -p {VOLUMES}; mount -t ext4 /dev/dm-0 {VOLUMES}
 [ -z "$exchange" ] || {{ mkdir -p $exchange; mount -t virtiofs exchange $exchange; }}
 busybox nc -ll -p {_SHELL_PORT} -e busybox sh &
@@ -62,46 +69,16 @@ while :; do wait; done
 _PASSWD = "root:x:0:0::/root:/bin/sh\npostgres:x:999:999::/tmp:/bin/sh\n"
 
 
-def _run(*words: str | Path, cwd: Path | None = None, stdin: str = "") -> str:
-    return subprocess.run(words, cwd=cwd, input=stdin, check=True, stdout=subprocess.PIPE, text=True).stdout
+def _run(*words: str | Path, stdin: str = "") -> None:
+    subprocess.run(words, input=stdin, check=True, stdout=subprocess.DEVNULL, text=True)
 
 
-def kernel() -> Path:
-    """The folder with `vmlinuz` and `modules`; downloaded from Debian once."""
-    folder = kybern_home() / "kernel"
-    if not folder.exists():
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=folder.parent) as name:
-            work = Path(name)
-            subprocess.run(["apt-get", "-qq", "update"], check=False)
-            package = re.findall(r"Depends: (linux-image-\S+)", _run("apt-cache", "depends", "linux-image-cloud-amd64"))
-            _run("apt-get", "-qq", "-o", "APT::Sandbox::User=root", "download", package[0], cwd=work)
-            _run("dpkg-deb", "--extract", next(work.glob("*.deb")), work / "all")
-            modules = next(work.glob("all/**/lib/modules"))
-            _run("depmod", "--basedir", modules.parent.parent, next(modules.iterdir()).name)
-            (work / "kernel").mkdir()
-            modules.rename(work / "kernel/modules")
-            next(work.glob("all/boot/vmlinuz-*")).rename(work / "kernel/vmlinuz")
-            with contextlib.suppress(OSError):  # another run was faster
-                (work / "kernel").rename(folder)
-    return folder
-
-
-def prepare(folder: Path) -> None:
+def _prepare(folder: Path, kernel: kernels.Kernel) -> None:
     """Make the initial file system and the skeleton of the root that a lab's machines share."""
-    modules, initial, root = next((kernel() / "modules").iterdir()), folder / "initial", folder / "root"
-    for one in (initial / "bin", initial / "modules", root / "etc/alternatives", root / "usr", root / "modules"):
-        one.mkdir(parents=True)
-    needs = dict(line.split(":") for line in (modules / "modules.dep").read_text().splitlines())
-    early = [path for name in _EARLY_MODULES for path in needs if Path(path).name == f"{name}.ko"]
-    ordered = dict.fromkeys(file for path in early for file in (*reversed(needs[path].split()), path))
-    for number, path in enumerate(ordered):
-        shutil.copy(modules / path, initial / f"modules/{number:02}.ko")
-    shutil.copy("/bin/busybox", initial / "bin")
-    (initial / "boot.sh").write_text(_BOOT)
-    (initial / "init").write_text(_INIT)
-    (initial / "init").chmod(0o755)
-    _run("sh", "-c", "find . | busybox cpio -o -H newc >../initrd 2>/dev/null", cwd=initial)
+    root = folder / "root"
+    for name in ("etc/alternatives", "usr", "modules"):
+        (root / name).mkdir(parents=True)
+    qemu.write_initrd(folder / "initrd", kernel.module_files(_EARLY_MODULES), _INIT, {"boot.sh": _BOOT})
     for name in ("bin", "sbin", "lib", "lib64"):
         (root / name).symlink_to(f"usr/{name}")
     (root / "etc/passwd").write_text(_PASSWD)
@@ -110,21 +87,24 @@ def prepare(folder: Path) -> None:
 
 
 class Machine:
-    """Also a `node.volumes.interface.Host`."""
+    """Also a `node.volumes.interface.Host`. All machines of a lab have the kernel of the same `suite`."""
 
-    def __init__(self, lab: Lab, name: str, memory: int = 384) -> None:
+    def __init__(
+        self, lab: Lab, name: str, memory: int = 384, *, suite: str = kernels.DEBIAN_13, slow_disk: bool = False
+    ) -> None:
+        self.kernel, self._slow_disk = kernels.fetch(suite), slow_disk
         self.name, self.address = name, lab.subnet.host(name)
         self._lab, self._memory = lab, memory
         self.folder = lab.folder / "machines"
         # By path in the machine, what it can read; and a folder that it can write.
-        self.programs = {"/usr": "/usr", "/etc/alternatives": "/etc/alternatives", "/modules": kernel() / "modules"}
+        self.programs = {"/usr": "/usr", "/etc/alternatives": "/etc/alternatives", "/modules": self.kernel.modules}
         self.exchange: Path | None = None
         self.console = self.folder / f"{name}.console"
         self._processes: list[subprocess.Popen[bytes]] = []
         self._idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
         self._writers: set[asyncio.StreamWriter] = set()
         if not self.folder.exists():
-            prepare(self.folder)
+            _prepare(self.folder, self.kernel)
         for disk in ("system", "volumes"):
             self.replace_disk(disk)
         lines = f"tuntap add {name} mode tap\nlink set {name} master {BRIDGE} up\n"
@@ -144,6 +124,10 @@ class Machine:
         """Whether it has shut down or crashed, with its power on."""
         return any(process.poll() is not None for process in self._processes)
 
+    def drbd_flushes(self) -> int:
+        """How many flushes have reached a DRBD device, in all its boots."""
+        return self.console.read_text(errors="replace").count(f"{_BIO_EVENT}: 147,")
+
     async def power_on(self) -> None:
         """Return once it runs commands."""
         lab, root = self._lab, self.folder / "root"
@@ -155,20 +139,20 @@ class Machine:
         if self.exchange is not None:
             shares += await self._share("exchange", self.exchange, "none", [])
         words = f"name={self.name} address={self.address}/24 gateway={lab.subnet.gateway}"
-        words += f" exchange={self.exchange or ''}"
-        disks = [f"file={self.folder}/{self.name}.{d},format=raw,if=virtio,cache=unsafe" for d in ("system", "volumes")]
-        self._start(
-            "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none",
-            "-accel", "tcg", "-cpu", "Nehalem", "-m", str(self._memory), "-numa", "node,memdev=memory",
-            "-object", f"memory-backend-memfd,id=memory,size={self._memory}M,share=on",
-            "-netdev", f"tap,id=net,ifname={self.name},script=no,downscript=no",
-            "-device", f"virtio-net-pci,netdev=net,romfile=,mac=02:6d:00:00:00:{int(self.name[1:]):02x}",
-            "-drive", disks[0], "-drive", disks[1], *shares,
-            "-chardev", f"file,id=console,path={self.console},append=on", "-serial", "chardev:console",
-            "-kernel", str(kernel() / "vmlinuz"), "-initrd", str(self.folder / "initrd"),
-            "-append", f"{_KERNEL_OPTIONS} {words}",
-        )  # fmt: skip
-        async with asyncio.timeout(300):
+        hardware = qemu.Hardware(
+            kernel=self.kernel,
+            initrd=self.folder / "initrd",
+            console=self.console,
+            memory_mib=self._memory,
+            disks=[self.folder / f"{self.name}.{disk}" for disk in ("system", "volumes")],
+            tap=self.name,
+            mac=f"02:6d:00:00:00:{int(self.name[1:]):02x}",
+            kernel_options=(*_KERNEL_OPTIONS, words, f"exchange={self.exchange or ''} slow_disk={self._slow_disk:d}"),
+        )
+        # virtiofsd needs access to the machine's memory.
+        memory = f"memory-backend-memfd,id=memory,size={self._memory}M,share=on"
+        self._start(*hardware.command(), "-object", memory, "-numa", "node,memdev=memory", *shares)
+        async with asyncio.timeout(600):
             while self.is_on:
                 assert not self.has_halted, f"{self.name} has crashed: see {self.console}"
                 with contextlib.suppress(OSError):
@@ -191,7 +175,8 @@ class Machine:
         # In one of the lab's namespaces, so that taking the lab down ends it.
         inside = ["nsenter", f"--net={NETNS / self._lab.names.switch}", "--", *command]
         with self.console.open("ab") as log:
-            self._processes.append(subprocess.Popen(inside, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
+            process = subprocess.Popen(inside, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        self._processes.append(process)
 
     def power_off(self) -> None:
         """Pull the plug."""
@@ -236,7 +221,11 @@ class Machine:
         return CommandResult(0, await self.must(line), "") if check else await self.shell(line)
 
     async def read(self, path: str) -> str:
-        return await self.must(f"[ ! -e {shlex.quote(path)} ] || cat {shlex.quote(path)}")
+        # The agents poll files, and starting `cat` each time would be most of the machine's work.
+        copy = r"""{ while IFS= read -r line; do printf '%s\n' "$line"; done; printf %s "$line"; }"""
+        # The shell's `read` does not report the errors of a disk.
+        program = copy if path.startswith(("/proc/", "/sys/")) else "cat"
+        return await self.must(f"[ ! -e {shlex.quote(path)} ] || {program} <{shlex.quote(path)}")
 
     async def write(self, path: str, text: str) -> None:
         text, path = shlex.quote(text), shlex.quote(path)

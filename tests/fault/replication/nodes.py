@@ -1,7 +1,7 @@
 """A node whose machine is emulated, while its agent runs out here, ten times as fast.
 
 The code that keeps the copy is the product's, with the node's own certificate. Around it is just enough of an agent:
-it renews the Lease, and runs PostgreSQL for each pod.
+it renews the Lease, and runs the workload for each pod.
 """
 
 from __future__ import annotations
@@ -30,12 +30,10 @@ from lab.cluster.state import Lab
 from node.volumes.replicated.drbd import Endpoints
 from node.volumes.replicated.replica import NodeParts
 from node.volumes.replicated.replicator import Replicator
-from tests.fault.replication import database
+from tests.fault.replication.history import USER, Workload
 from tests.fault.replication.machines import Machine
 from tests.unit.master.cluster import node as node_document
 from tests.unit.master.cluster import ready_condition, running
-
-TEMPLATE = "/database.tar"
 
 
 class Cable:
@@ -76,7 +74,8 @@ class Unfenced(Machine):
 class DrivenNode:
     """Also the `Surroundings` of its copy."""
 
-    def __init__(self, lab: Lab, machine: Machine) -> None:
+    def __init__(self, lab: Lab, machine: Machine, workload: Workload) -> None:
+        self._workload = workload
         self.name, self.machine, self._lab = machine.name, machine, lab
         provision.join_node(lab, self.name, self.name)
         config = load(lab.etc(self.name) / "node.yaml", NodeConfig)
@@ -148,8 +147,8 @@ class DrivenNode:
             for ended in pods * (not runs):
                 await self._cable.delete(resources.PODS, ended.name, ended.namespace, uid=ended.uid, grace_seconds=0)
         elif not runs and (usable := [volume for volume, _ in replicator.records() if replicator.is_usable(volume)]):
-            path, user = shlex.quote(host_path_of(usable[0])), f"--reuid={database.USER} --regid={database.USER}"
-            inside = f"/usr/bin/setpriv {user} --clear-groups sh -c {shlex.quote(database.start_script(TEMPLATE))}"
+            path, user = shlex.quote(host_path_of(usable[0])), f"--reuid={USER} --regid={USER}"
+            inside = f"/usr/bin/setpriv {user} --clear-groups sh -c {shlex.quote(self._workload.start_script)}"
             container = shlex.quote(f"mount --bind {path} /data && exec {inside}")
             await self.machine.must(
                 f"mkdir -p /data && {{ [ -d {path} ] || mkdir -m 777 {path}; }} && "
@@ -173,4 +172,4 @@ class DrivenNode:
         return any(not pod.deleting for pod in self._pods.all())
 
     async def kill(self, _: object = None) -> None:
-        await self.machine.shell(f"/usr/bin/pkill -KILL -u {database.USER}; /usr/bin/pkill -KILL -u {database.USER}")
+        await self.machine.shell(f"/usr/bin/pkill -KILL -u {USER}; /usr/bin/pkill -KILL -u {USER}")

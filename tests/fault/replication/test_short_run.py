@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.fault.replication.database import Commit, rivals
+from tests.fault.replication.history import Commit, rivals
 from tests.lab.labs import ROOT
 
 

@@ -1,4 +1,4 @@
-"""Rounds of overlapping faults under a database on a replicated volume, and the checks after each."""
+"""Rounds of overlapping faults under a workload on a replicated volume, and the checks after each."""
 
 from __future__ import annotations
 
@@ -26,19 +26,21 @@ from lab.host.packet_filter import Flow
 from node.volumes.replicated.drbd import Status, parse_status
 from node.volumes.replicated.protocol import Disk
 from tests.fault.backups.trial import say
-from tests.fault.replication.database import History, rivals
+from tests.fault.replication.history import History, Workload, rivals
 from tests.fault.replication.machines import VOLUMES
 from tests.fault.replication.nodes import DrivenNode
 
-# Each hits the primary or the peer, except the last two.
-KINDS = ("power", "link", "isolation", "masters", "disk", "full", "agent", "both", "quorum")
-_WEIGHTS = (3, 5, 2, 4, 2, 2, 4, 1, 3)
+# The kinds of faults, and their weights. Each hits the primary or the peer, except the last two.
+MIX: Mapping[str, float] = {
+    "power": 3, "link": 5, "disconnect": 5, "isolation": 2, "masters": 4, "disk": 2, "stall": 3, "full": 2, "agent": 4,
+    "both": 1, "quorum": 3,
+}  # fmt: skip
 _TIMEOUT = 400.0
 
 
-def workload(storage_class: str) -> dict[str, Any]:
+def stateful_set(storage_class: str, size: str) -> dict[str, Any]:
     claim: dict[str, Any] = {"accessModes": ["ReadWriteOnce"], "storageClassName": storage_class}
-    claim["resources"] = {"requests": {"storage": "160Mi"}}
+    claim["resources"] = {"requests": {"storage": size}}
     container = {"name": "db", "image": "db", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
     spec = {
         "selector": {"matchLabels": {"app": "db"}},
@@ -51,19 +53,29 @@ def workload(storage_class: str) -> dict[str, Any]:
 class Trial:
     """A violation raises AssertionError."""
 
-    def __init__(self, lab: Lab, admin: Client, nodes: Mapping[str, DrivenNode], seed: int) -> None:
+    def __init__(
+        self,
+        lab: Lab,
+        admin: Client,
+        nodes: Mapping[str, DrivenNode],
+        workload: Workload,
+        mix: Mapping[str, float],
+        seed: int,
+    ) -> None:
         self._lab, self._admin, self._nodes, self._rng = lab, admin, nodes, random.Random(seed)
-        self.history = History()
+        self._mix = mix
+        self.history = History(workload)
         self.counts: Counter[str] = Counter()
         # Seconds from the primary's power cut until the other node had the volume mounted.
         self.failovers: list[float] = []
         self._clients: dict[str, list[asyncio.Task[None]]] = {}
         # By kind and node, how many faults hold: they overlap.
         self._holding: Counter[tuple[str, str]] = Counter()
+        self._port = replication.FIRST_PORT
         self._flows: list[tuple[str, Flow]] = []
         self._booting: dict[str, asyncio.Task[None]] = {}
 
-    async def run(self, count: int, kinds: Sequence[str], min_copies: int) -> None:
+    async def run(self, count: int, kinds: Sequence[str], min_copies: int, *, overlap: int, remounts: bool) -> None:
         try:
             for name in self._nodes:
                 self._boot(name)
@@ -71,13 +83,19 @@ class Trial:
             parameters = {"failover": "true", "minCopies": str(min_copies)}
             kind = {"metadata": {"name": "tried"}, "provisioner": replication.PROVISIONER, "parameters": parameters}
             await self._admin.create(STORAGE_CLASSES, {**kind, "volumeBindingMode": "WaitForFirstConsumer"})
-            await self._admin.create(STATEFUL_SETS, workload("tried"), "default")
+            await self._admin.create(STATEFUL_SETS, stateful_set("tried", self.history.workload.size), "default")
             record = await self._check()
+            self._port += record.minor
             while self.counts["faults"] < count:
-                await (self._scripted(record, kinds) if kinds else self._round(record, count - self.counts["faults"]))
+                size = min(count - self.counts["faults"], self._rng.randint(2, overlap))
+                await (self._scripted(record, kinds) if kinds else self._round(record, size))
                 self.counts["rounds"] += 1
                 before, record = record, await self._check()
                 self.counts["changes of the primary"] += record.term - before.term
+            flushes = sum(node.machine.drbd_flushes() for node in self._nodes.values())
+            assert not flushes, f"{flushes} flushes have reached DRBD"
+            if remounts:
+                record = await self._mount_with_barriers(record)
             await self._compare_copies(record)
         finally:
             tasks = [*self._booting.values(), *(task for tasks in self._clients.values() for task in tasks)]
@@ -85,9 +103,9 @@ class Trial:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _round(self, record: Replication, left: int) -> None:
+    async def _round(self, record: Replication, size: int) -> None:
         rng = self._rng
-        kinds = rng.choices(KINDS, _WEIGHTS, k=min(left, rng.choice((2, 3, 4, 5))))
+        kinds = rng.choices(list(self._mix), list(self._mix.values()), k=size)
         if resynchronizes := rng.random() < 0.2 and record.policy.min_copies == 1:
             await self._resynchronize(record)
             self.counts["faults in a resynchronization"] += 1
@@ -122,6 +140,22 @@ class Trial:
         await self._committing(record.peer)
         for heal in heals:
             await heal()
+
+    async def _mount_with_barriers(self, record: Replication) -> Replication:
+        """Give the volume the options of an older agent. The next agent must change them while the workload runs."""
+        node, server = self._nodes[record.primary], self.history.commits[-1].server
+
+        async def is_remounted() -> bool:
+            options = await node.machine.read(f"/proc/fs/ext4/drbd{record.minor}/options")
+            return "nobarrier" in options and "init_itable=" not in options
+
+        await node.machine.run("mount", "-o", "remount,barrier,init_itable", f"{record.folder}/mount")
+        await node.kill_agent()
+        await node.start_agent()
+        await self._until(is_remounted, "the agent remounts the volume")
+        record = await self._check()
+        assert self.history.commits[-1].server == server, "the remount has restarted the workload"
+        return record
 
     async def _resynchronize(self, record: Replication) -> None:
         """Return while the peer is catching up."""
@@ -180,8 +214,8 @@ class Trial:
         async def boot() -> None:
             await node.machine.power_on()
             await node.machine.must(f"rm -f {VOLUMES}/filler")
-            commit = self.history.commit_on
-            self._clients[name] = [asyncio.create_task(commit(name, node.machine.address)) for _ in range(2)]
+            commit, clients = self.history.commit_on, range(self.history.workload.clients)
+            self._clients[name] = [asyncio.create_task(commit(name, node.machine.address, c)) for c in clients]
             if not self._holding["agent", name]:
                 await node.start_agent()
 
@@ -208,14 +242,32 @@ class Trial:
         self._boot(name)
 
     @contextlib.asynccontextmanager
-    async def _full(self, name: str) -> AsyncIterator[None]:
-        """ext4 keeps the blocks that it has found before it gives up."""
+    async def _stall(self, name: str) -> AsyncIterator[None]:
+        """The disk finishes no request for a while."""
         machine = self._nodes[name].machine
-        if self._is_up(name):
-            await machine.shell(f"/usr/bin/fallocate -l 8G {VOLUMES}/filler")
+        await machine.hang_disk()
         yield
         if self._is_up(name):
-            await machine.shell(f"rm -f {VOLUMES}/filler")
+            await machine.hang_disk(hangs=False)
+
+    @contextlib.asynccontextmanager
+    async def _disconnect(self, name: str) -> AsyncIterator[None]:
+        """The primary freezes at once, with requests under way. After a silent cut, they have long reached its disk."""
+        machines = sorted((node.machine for node in self._nodes.values()), key=lambda machine: machine.name != name)
+        ends = " ".join(f"{machine.address}:{self._port}" for machine in machines)
+        # In the background, because the disk may be stalled.
+        await machines[0].must(f"drbdsetup disconnect {ends} --force >/dev/null 2>&1 &")
+        yield
+
+    @contextlib.asynccontextmanager
+    async def _full(self, name: str) -> AsyncIterator[None]:
+        """ext4 keeps the blocks that it has found before it gives up. Nothing waits here for a stalled disk."""
+        machine = self._nodes[name].machine
+        if self._is_up(name):
+            await machine.shell(f"/usr/bin/fallocate -l 8G {VOLUMES}/filler >/dev/null 2>&1 &")
+        yield
+        if self._is_up(name):
+            await machine.shell(f"(killall fallocate; rm -f {VOLUMES}/filler) >/dev/null 2>&1 &")
 
     @contextlib.asynccontextmanager
     async def _agent(self, name: str) -> AsyncIterator[None]:
@@ -290,9 +342,9 @@ class Trial:
         since = time.monotonic()
 
         async def commits() -> bool:
-            return any(c.sent > since and c.server[0] == name for c in self.history.commits[-20:])
+            return self.history.all_commit(name, since)
 
-        await self._until(commits, f"the database commits on {name}")
+        await self._until(commits, f"the workload commits on {name}")
 
     async def _check(self) -> Replication:
         """Once the volume is whole and takes commits again."""
@@ -304,14 +356,16 @@ class Trial:
             record, last = await self.record(), self.history.commits[-1:]
             if not (record and record.whole and not record.move and not record.faults and last):
                 return None
-            if last[0].sent < max(since, time.monotonic() - 2) or last[0].server[0] != record.primary:
+            if last[0].sent < max(since, time.monotonic() - 10) or last[0].server[0] != record.primary:
+                return None
+            if not self.history.all_commit(record.primary, since):
                 return None
             if (await self._status(record.primary)).copy.peer_disk is not Disk.UP_TO_DATE:
                 return None
             return record, await self.history.lost(self._nodes[record.primary].machine.address)
 
         record: Replication
-        record, lost = await self._until(settled, "the volume is whole and takes commits")
+        record, lost = await self._until(settled, "the volume is whole and every client commits")
         assert not lost, f"{len(lost)} acknowledged commits are lost, such as {lost[:5]}"
         say(f"whole on {record.primary} after {time.monotonic() - since:.0f} s, {len(self.history.commits)} commits")
         return record

@@ -20,7 +20,7 @@ from lab.kubectl import ensure_kubectl
 from lab.progress import Progress
 from tests.fault.backups.trial import say
 from tests.fault.replication.agents import join_nodes, start_nodes
-from tests.fault.replication.trial import workload
+from tests.fault.replication.trial import stateful_set
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(3600)]
 _WRITER = "cd /data; touch log; while :; do echo $(($(wc -l <log) + 1)) >>log; sync log; sleep 2; done"
@@ -96,7 +96,7 @@ async def test_a_claim_is_converted_fails_over_grows_moves_and_is_restored(lab, 
 async def start(site, exchange):
     image = await start_nodes(list(site.nodes.values()), exchange)
     await site.type("kubectl wait --for=condition=Ready node/n1 node/n2 --timeout=2m")
-    document = {"apiVersion": "apps/v1", "kind": "StatefulSet", **workload("local")}
+    document = {"apiVersion": "apps/v1", "kind": "StatefulSet", **stateful_set("local", "160Mi")}
     pod = document["spec"]["template"]["spec"]
     pod["terminationGracePeriodSeconds"] = 1
     pod["containers"][0] |= {"image": image, "command": ["sh", "-c", _WRITER]}

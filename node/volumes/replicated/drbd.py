@@ -349,7 +349,7 @@ class Device:
             await self._setup("resize", "--assume-clean")
         if await self.size() < size:
             return False
-        await self._host.run("resize2fs", self._path)
+        await self.flushes.resize(self._files.mount_point, await self.size())
         return True
 
     async def verify(self) -> None:

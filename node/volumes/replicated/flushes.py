@@ -8,6 +8,7 @@ connection, so the flushes are stopped above the device: in ext4, and in a filte
 from __future__ import annotations
 
 import errno
+import sys
 
 from kybern.command import CommandResult
 from node.volumes.interface import Host
@@ -16,6 +17,20 @@ from node.volumes.interface import Host
 MOUNT_OPTIONS = "nobarrier,noinit_itable"
 _WRITE_CACHE = "/sys/block/{device}/queue/write_cache"
 _WRITE_THROUGH = "write through"
+# A separate process makes this call: a thread that waits for a frozen device would keep the agent from ending.
+_RESIZE = """
+import fcntl, os, sys
+EXT4_IOC_RESIZE_FS = 0x40086610
+mount_point, device, size = sys.argv[1:]
+try:
+    root = os.open(mount_point, os.O_RDONLY)
+    if os.fstat(root).st_dev != os.stat(device).st_rdev:
+        sys.exit("it is not mounted")
+    blocks = int(size) // os.fstatvfs(root).f_bsize
+    fcntl.ioctl(root, EXT4_IOC_RESIZE_FS, blocks.to_bytes(8, sys.byteorder))
+except OSError as error:
+    sys.exit(error.strerror)
+"""
 
 
 class FlushGuard:
@@ -44,6 +59,13 @@ class FlushGuard:
         await self._host.run("mount", "-o", f"remount,{MOUNT_OPTIONS}", mount_point)
         if await self.mount_sends_flushes():
             raise OSError(errno.EINVAL, f"the kernel ignores the mount options {MOUNT_OPTIONS}")
+
+    async def resize(self, mount_point: str, size: int) -> None:
+        """Grow the mounted file system to `size` bytes. resize2fs would flush the device before it asks the kernel."""
+        arguments = (mount_point, f"/dev/{self._device}", str(size))
+        result = await self._host.run(sys.executable, "-I", "-S", "-c", _RESIZE, *arguments, check=False)
+        if result.returncode:
+            raise OSError(errno.EIO, f"its file system cannot grow: {result.stderr}")
 
     async def run_filtered(self, *words: str, check: bool = True) -> CommandResult:
         """Run a program on the unmounted device, through a device-mapper device that drops flushes.

@@ -57,7 +57,7 @@ async def check(machines: Sequence[Machine]) -> None:
         await sound.create()
         await _check_durability(sound)
         await _grow_and_check(sound)
-        assert machines[0].drbd_flushes() == before, "mkfs, resize2fs, e2fsck or ext4 has sent a flush to DRBD"
+        assert machines[0].drbd_flushes() == before, "mkfs, the resize, e2fsck or ext4 has sent a flush to DRBD"
         await doomed.create()
         await _lose_a_flush(doomed)
         await _check_isolation(sound, doomed)
@@ -83,6 +83,8 @@ async def _grow_and_check(volume: _Volume) -> None:
     await volume.primary.demote()
     await volume.primary.promote(alone=False)
     await volume.primary.mount(blank=False)
+    blocks = await volume.machines[0].must(f"stat -f -c %b {volume.log}")
+    assert int(blocks) * 4096 > 0.8 * size, "the file system has not grown"
 
 
 async def _lose_a_flush(volume: _Volume) -> None:

@@ -12,6 +12,7 @@ import errno
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from kybern.command import CommandError, CommandResult
@@ -216,8 +217,9 @@ class Machine:
         return done.stdout
 
     async def run(self, *words: str, check: bool = True) -> CommandResult:
+        program = "python3" if words[0] == sys.executable else words[0]
         # By its path: BusyBox's shell prefers its own programs.
-        line = shlex.join([shutil.which(words[0], path="/usr/sbin:/usr/bin") or words[0], *words[1:]])
+        line = shlex.join([shutil.which(program, path="/usr/sbin:/usr/bin") or program, *words[1:]])
         return CommandResult(0, await self.must(line), "") if check else await self.shell(line)
 
     async def read(self, path: str) -> str:

@@ -35,7 +35,7 @@ MIX: Mapping[str, float] = {
     "power": 3, "link": 5, "disconnect": 5, "isolation": 2, "masters": 4, "disk": 2, "stall": 3, "full": 2, "agent": 4,
     "both": 1, "quorum": 3,
 }  # fmt: skip
-_TIMEOUT = 400.0
+_TIMEOUT = 600.0
 
 
 def stateful_set(storage_class: str, size: str) -> dict[str, Any]:

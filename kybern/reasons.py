@@ -510,7 +510,7 @@ VOLUME_CANNOT_FAIL_OVER = _reason("VolumeCannotFailOver")
 VOLUME_STEP_FAILED = _reason("VolumeStepFailed")
 # The disk on which a node keeps copies has failed or hangs.
 VOLUME_DISK_FAILING = _reason("VolumeDiskFailing")
-# A node has [a kernel on which replicated volumes can hang](replication.md#kernels-on-which-a-volume-can-hang).
+# A replicated volume is mounted with options under which [it can hang](replication.md#when-a-volume-can-hang).
 VOLUME_CAN_HANG = _reason("VolumeCanHang")
 # A node has [set a volume's data aside](storage.md#data-that-is-set-aside), because it may be the only copy or the
 # newest.

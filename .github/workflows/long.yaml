@@ -43,6 +43,7 @@ jobs:
           - from-laptop
           - team
           - replication-faults
+          - replication-kernels
           - replication-guide
           - conformance
           - stock

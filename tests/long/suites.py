@@ -54,6 +54,7 @@ INPUTS = {
 
 _LAB = ("run", "test")
 _LAB_WITH_TOOLS = (*_LAB, "slow")
+_WRITERS = "python -m tests.fault.replication --masters 1 --workload writers --slow-disks --devices"
 
 SUITES = (
     Suite(
@@ -267,6 +268,13 @@ SUITES = (
         "PostgreSQL on real DRBD under faults, in emulated machines",
         full="python -m tests.fault.replication --faults 200",
         smallest="python -m tests.fault.replication --faults 1 --seed 1 --masters 1",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "replication-kernels",
+        "eight writers that sync on real DRBD with slow disks, on three of Debian's kernels",
+        full=f"{_WRITERS} --faults 200 && {_WRITERS} --kernel bookworm && {_WRITERS} --kernel trixie-backports",
+        smallest=f"{_WRITERS} --faults 1 --seed 1",
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(

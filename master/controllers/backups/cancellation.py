@@ -1,4 +1,4 @@
-"""Ends work that a change of a claim has made pointless."""
+"""Cancels running work when a change of a watched object, such as a claim, makes the work pointless."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ T = TypeVar("T")
 
 
 async def unless(watched: Informer[Any], ended: Callable[[], bool], work: Coroutine[Any, Any, T]) -> T | None:
-    """The result of `work`; None if it is cancelled because `ended` holds after a change of a watched object."""
+    """Run `work` and return its result, or cancel the work and return None as soon as `ended` returns true.
+
+    `ended` is evaluated after each change of an object in `watched`.
+    """
     task = asyncio.ensure_future(work)
 
     def check(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""Wakes the work in a repository: for a request, a schedule, or a restore or move that was interrupted."""
+"""The controller that triggers the work on backups: requests, schedules, and interrupted restores and moves."""
 
 from __future__ import annotations
 
@@ -27,27 +27,30 @@ if TYPE_CHECKING:
     from master.controllers.backups.routing import Host
     from master.controllers.backups.worker import NamespaceWorker
 
-# The destination as a whole, under the name of the repository that records its owner.
+# The queue key for the destination as a whole. It is the name of the repository that records the destination's owner.
 _DESTINATION = Key("", "_owner")
 
 
 class VolumeBackupController(Controller):
-    """One key is one repository, in which one thing happens at a time."""
+    """The controller for backups, restores and moves of volumes.
+
+    Each queue key names one restic repository, so only one operation at a time runs in a repository.
+    """
 
     name = "volume-backup-controller"
-    # Most keys only wait, for a hook or for their turn on a node, and must not keep a restore from starting.
+    # Most workers only wait, for a hook or for their turn on a node. There are many so that a restore can still start.
     workers = 512
 
     def __init__(
         self, context: ControllerContext, nodes: AgentDialer | AskNode | None = None, host: Host | None = None
     ) -> None:
-        """`nodes` connects to their agents. In tests it stands in for them, and `host` for this machine."""
+        """Set up the informers. `nodes` connects to the node agents; tests pass fakes for `nodes` and `host`."""
         super().__init__(context)
         self._nodes = nodes
         self._host = host
         self._worker: NamespaceWorker | None = None
         self.settings_key = _DESTINATION
-        # Informers of its own: all ConfigMaps and Secrets of a cluster can be large.
+        # These informers watch one object each, because caching all ConfigMaps and Secrets could take much memory.
         self._state = Informer(context.client, kinds.CONFIG_MAPS, fields=_named(backup_state.NAME))
         self._state.on_change(self._state_changed)
         self._password = Informer(context.client, Kind(resources.SECRETS, Object), fields=_named(PASSWORD_SECRET))
@@ -82,7 +85,7 @@ class VolumeBackupController(Controller):
                 self.queue.add(Key("", request.repository))
 
     async def run(self) -> None:
-        """Reconcile, and follow the settings, until cancelled."""
+        """Run the informers and the workers until cancelled, and requeue the namespaces when the settings change."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._state.run(), name=f"informer-{backup_state.NAME}")
             tasks.create_task(self._password.run(), name=f"informer-{PASSWORD_SECRET}")
@@ -94,7 +97,7 @@ class VolumeBackupController(Controller):
                 await self.context.settings.changed(seen)
 
     async def reconcile(self, key: Key) -> float | None:
-        """Do the most urgent thing in a repository."""
+        """Run the most urgent operation in the key's repository, and return the seconds until the next is due."""
         stored = self._state.all()
         if self._nodes is None or (key == _DESTINATION and not self._enabled and not stored):
             return None

@@ -1,4 +1,7 @@
-"""Tells whether a request is from an earlier epoch of the store. Its user may have cancelled it in a lost history."""
+"""Detects requests from an earlier epoch of the store, for example from before the store was restored.
+
+The user may have cancelled such a request in the part of the history that was lost.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _MIN_EPOCH_JUMP = 1_000_000
 
 
 async def has_epoch_changed(client: Client, noted: Iterable[str | None]) -> bool:
-    """Whether the store's revision has jumped since one of the revisions that the API server has noted."""
+    """Whether the store has begun a new epoch, as after a restore, since any of the `noted` revisions."""
     if not (revisions := [parse_count(text) for text in noted if text]):
         return False
     # Any list has the store's revision, and this list is short.

@@ -1,4 +1,4 @@
-"""Decides what becomes of a transfer and its directories, from what the nodes have on their disks. Pure.
+"""Decides how a transfer (a restore, move or import) ends, from the directories on the nodes' disks. Pure.
 
 The transfer's record does not suffice: a restored store may show a transfer as unfinished that ended long ago.
 """
@@ -12,7 +12,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 
 
 class Seen(Enum):
-    """What a node says about a directory."""
+    """The state of a volume's directory, as inspected by its node."""
 
     # The node cannot be asked now, or has not mounted the replicated file system.
     NO_ANSWER = auto()
@@ -21,7 +21,7 @@ class Seen(Enum):
     MISSING = auto()
     # A transfer has filled the directory, and has not taken effect as far as the node knows.
     UNCONFIRMED = auto()
-    # The directory is or was a volume's own.
+    # The directory is or was in effect as a volume's data.
     CONFIRMED = auto()
     # The directory is there, and its agent, or the agent that has filled it, is too old to say more.
     PRESENT = auto()
@@ -33,7 +33,7 @@ class Seen(Enum):
 
 
 class Ending(Enum):
-    """What is done with a transfer whose record says that it has not taken effect."""
+    """The decision on a transfer that is recorded as uncommitted: complete it, abort it, or wait for a node."""
 
     COMPLETE = auto()
     CALL_OFF = auto()
@@ -41,7 +41,7 @@ class Ending(Enum):
 
 
 class Disposal(Enum):
-    """What is done with the directory that a volume does not name."""
+    """The decision on the directory that a transfer leaves unused: delete it, set it aside, or wait for a node."""
 
     DELETE = auto()
     SET_ASIDE = auto()
@@ -49,7 +49,7 @@ class Disposal(Enum):
 
 
 def seen_in(response: pb.VolumeResponse) -> Seen:
-    """Read a node's answer to INSPECT."""
+    """Convert a node's response to the INSPECT step into the state of the directory."""
     if response.missing:
         return Seen.NO_ANSWER if response.unmounted else Seen.MISSING
     if not response.HasField("confirmed"):
@@ -58,20 +58,24 @@ def seen_in(response: pb.VolumeResponse) -> Seen:
 
 
 def ending_of(targets: Collection[Seen], *, sources_exist: bool, deletes_sources: bool) -> Ending:
-    """How a transfer ends. `deletes_sources` says that a success would have deleted all sources."""
+    """Decide whether to complete or abort an interrupted transfer, or to wait, from the state of its directories.
+
+    `deletes_sources` means that a successful transfer would have deleted all source directories.
+    """
     if Seen.CONFIRMED not in targets:
         has_failed = sources_exist and deletes_sources
         return Ending.WAIT if Seen.NO_ANSWER in targets and not has_failed else Ending.CALL_OFF
     if not sources_exist or all(target.exists for target in targets):
         return Ending.COMPLETE
-    # A group with a missing target stays with its sources, which are all there.
+    # If any target is missing, all volumes of the transfer keep their sources, which all exist.
     return Ending.WAIT if Seen.NO_ANSWER in targets else Ending.CALL_OFF
 
 
 def disposal_of_source(target: Seen, *, restored: bool) -> Disposal:
-    """What becomes of the source of a transfer that has taken effect.
+    """Decide what to do with the old directory of a committed transfer.
 
-    `restored` says that the store was restored since. An older snapshot may have given the source to pods meanwhile.
+    `restored` means that the store has been restored since the commit. An older snapshot may then have let pods write
+    to the old directory again.
     """
     if target is Seen.NO_ANSWER:
         return Disposal.WAIT
@@ -79,7 +83,7 @@ def disposal_of_source(target: Seen, *, restored: bool) -> Disposal:
 
 
 def disposal_of_target(target: Seen, source: Seen | None) -> Disposal:
-    """What becomes of the target of a transfer that was called off. `source` is None if the volume had no data."""
+    """Decide what to do with the new directory of an aborted transfer. `source` is None if the volume had no data."""
     if target is Seen.MISSING:
         # Only what an interrupted attempt has left can be there.
         return Disposal.DELETE

@@ -17,7 +17,7 @@ _HOOK_KEYS = (volume_transfers.PRE_HOOK, volume_transfers.POST_HOOK, volume_tran
 
 
 def hooks_of(pod: Pod, claim: str) -> Iterator[pb.BackupHook]:
-    """What a pod's annotations ask for around a backup of one of its claims.
+    """Yield the hooks and pauses that a pod's annotations request for a backup of one of the pod's claims.
 
     Raises:
         BackupError: naming the annotation that is wrong.
@@ -26,7 +26,7 @@ def hooks_of(pod: Pod, claim: str) -> Iterator[pb.BackupHook]:
     where = f"of pod {pod.name}"
     known = (*_HOOK_KEYS, volume_transfers.HOOK_CONTAINER, volume_transfers.HOOK_TIMEOUT)
     for key in values:
-        # A misspelt hook must not yield backups without it.
+        # A misspelt annotation is an error, because backups would otherwise silently run without the hook.
         if key.startswith("backup.kybern.io/") and key not in known:
             raise BackupError(f"the annotation {key} {where} is unknown; there are {', '.join(known)}")
     if not any(key in values for key in _HOOK_KEYS):
@@ -72,7 +72,7 @@ def _transient_containers(pod: Pod) -> list[Container]:
 
 
 def warnings_of(response: pb.VolumeResponse, hooks: Sequence[pb.BackupHook]) -> list[str]:
-    """Why a backup that a node has made with these hooks may not give back what the volume held at one moment."""
+    """Return the warnings for a finished backup, with advice on hooks if files changed while they were read."""
     if not response.changed:
         return list(response.warnings)
     if any(hook.pause for hook in hooks):
@@ -85,8 +85,9 @@ def warnings_of(response: pb.VolumeResponse, hooks: Sequence[pb.BackupHook]) -> 
 
 
 def _command(values: Mapping[str, str], key: str, where: str) -> list[str]:
+    """Parse a hook annotation into an argument list. The value is a JSON array or a shell command."""
     text = values.get(key, "").strip()
-    # `[ -f x ] && ...` is for the shell.
+    # A value such as `[ -f x ] && ...` starts with a bracket too, but is a shell command.
     if not text.startswith("[") or not text[1:].lstrip().startswith(('"', "]")) or not text.endswith("]"):
         return ["/bin/sh", "-c", text] if text else []
     try:

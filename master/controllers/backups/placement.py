@@ -17,7 +17,10 @@ _HINDERING = ("NoSchedule", "NoExecute")
 
 
 def unsuitable(node: Node, kind: Item | None, users: Sequence[Pod], others: Collection[Pod]) -> str:
-    """Why a node must not get a volume that these pods use; empty if it may. `others` are the pods that it runs."""
+    """Return why a node cannot take a volume, or an empty string if the node is suitable.
+
+    `kind` is the storage class, `users` are the pods that use the volume, and `others` are the other pods on the node.
+    """
     if not node.ready:
         return "is not ready"
     if node.spec.unschedulable:
@@ -46,7 +49,7 @@ def _placement_conflict(
         rules = (pod.spec.affinity or {}).get("podAntiAffinity") or {}
         for term in rules.get("requiredDuringSchedulingIgnoredDuringExecution") or ():
             selector, key = selectors.from_label_selector(term.get("labelSelector")), term.get("topologyKey")
-            # The labels of namespaces are not at hand here.
+            # Terms with a namespaceSelector are skipped, because the labels of namespaces are not available here.
             if selector is None or key not in node.metadata.labels or term.get("namespaceSelector"):
                 continue
             near = (n.name for n in nodes if n.metadata.labels.get(key) == node.metadata.labels[key])
@@ -68,9 +71,9 @@ def choose_node(
     preferred: Sequence[str],
     expected: Mapping[str, str],
 ) -> Node:
-    """The node that gets a volume: the `named` one, else a `preferred` one, else the one with the fewest pods.
+    """Choose the node for a volume: the `named` node, else a `preferred` node, else the node with the fewest pods.
 
-    `expected` has, by uid, the nodes that pods will run on because their volumes are there, or are about to be.
+    `expected` maps pod UIDs to the nodes on which the pods will run because their volumes are, or soon will be, there.
 
     Raises:
         BackupError: saying why the named node, or each node, does not suit the pods that use the volume.

@@ -12,7 +12,7 @@ from master.controllers.util.volumes import Item
 
 
 def directory_of(volume: Item) -> volume_transfers.Directory | None:
-    """Where a volume's data is; None unless it is of the built-in provisioner."""
+    """Return the node, path and identity of a volume's directory, or None if another provisioner made the volume."""
     node, identity = node_of(volume), volume.metadata.annotations.get(VOLUME_IDENTITY, "")
     path = host_path_of(volume)
     return volume_transfers.Directory(node, path, identity) if node and path else None

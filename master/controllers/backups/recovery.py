@@ -1,6 +1,7 @@
-"""Asks for the restore of the claims that a restored cluster or namespace waits for, until each has its data.
+"""Requests the restore of each claim in a restored cluster or namespace, and retries until the claim has its data.
 
-Writes the annotations of claims, and deletes a namespace's grant when none of its claims needs it.
+Writes the annotations of claims. Deletes a namespace's grant (the Secret that permits it to read the backups) when no
+claim needs the grant any more.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ from kybern.key import Key
 from master.controllers.util import indices
 from master.controllers.util.volumes import Item
 
-# A volume's node is chosen to suit its pod, so a claim without one waits: for the controllers to create it, or for a
-# StatefulSet to start the pods before it. Seconds since a claim of the namespace last got its data.
+# A volume's node is chosen to suit its pod, so a claim without a pod waits: for the controllers to create the pod, or
+# for a StatefulSet to start the preceding pods. The seconds count from the last restore in the namespace.
 POD_TIMEOUT, ORDERED_POD_TIMEOUT = 3.0, 120.0
 _FIRST_RETRY, _MAX_RETRY = 5.0, 600.0
 _POLL_INTERVAL = 1.0
@@ -34,14 +35,16 @@ _POLL_INTERVAL = 1.0
 
 @dataclass(slots=True)
 class _Attempts:
+    """The retry state of one claim's restore, with the UIDs of the nodes that were ready at the last attempt."""
+
     count: int = 0
-    # On the monotonic clock; None while the last one runs.
+    # The monotonic time of the next attempt, or None while an attempt is running.
     next: float | None = 0.0
     nodes: frozenset[str] = frozenset()
 
 
 class RecoveryController(Controller):
-    """One key is one namespace."""
+    """The controller that requests restores for claims which await their data. Each queue key is a namespace."""
 
     name = "recovery-controller"
 
@@ -55,7 +58,7 @@ class RecoveryController(Controller):
         self._sets = self.read(Kind(STATEFUL_SETS, StatefulSet))
         indices.by_claim(self._pods)
         indices.by_namespace(self._sets)
-        # By namespace: the attempts by claim UID, and since when none has been under way.
+        # For each namespace: the attempts by claim UID, and the time since which no restore has been running.
         self._attempts: dict[str, dict[str, _Attempts]] = {}
         self._quiet_since: dict[str, float] = {}
 
@@ -63,7 +66,7 @@ class RecoveryController(Controller):
         return [Key("", claim.namespace)] if AWAITED in claim.metadata.annotations else ()
 
     async def reconcile(self, key: Key) -> float | None:
-        """Ask for what is missing in a namespace."""
+        """Request the restores that are due in a namespace, and clean up after the claims that have their data."""
         namespace, now = key.name, self.clock.monotonic()
         claims = list(self._claims.indexed(AWAITED, namespace))
         waiting = [
@@ -95,11 +98,12 @@ class RecoveryController(Controller):
         return _POLL_INTERVAL
 
     def _is_due(self, claim: Item, attempts: _Attempts, nodes: frozenset[str]) -> bool:
+        """Whether to request a claim's restore now: its pod exists, the wait for the pod is over, or a retry is due."""
         now = self.clock.monotonic()
         if attempts.count:
             if attempts.next is None:
                 attempts.next = now + backoff.delay(attempts.count - 1, _FIRST_RETRY, _MAX_RETRY)
-            # A new node may be the one that it needs.
+            # A new node triggers a retry at once, because it may be the node that the claim needs.
             return now >= attempts.next or not nodes <= attempts.nodes
         if any(not pod.finished for pod in indices.with_claim(self._pods, claim.key)):
             return True
@@ -107,6 +111,7 @@ class RecoveryController(Controller):
         return now >= self._quiet_since.setdefault(claim.namespace, now) + timeout
 
     def _gets_pod_in_turn(self, claim: Item) -> bool:
+        """Whether the claim belongs to a StatefulSet's replica, whose pod may have to wait for earlier replicas."""
         stem, _, ordinal = claim.name.rpartition("-")
         return ordinal.isdecimal() and any(
             stem == f"{(template.get('metadata') or {}).get('name')}-{owner.name}"
@@ -116,6 +121,7 @@ class RecoveryController(Controller):
         )
 
     async def _ask(self, claim: Item, awaited: Awaited) -> None:
+        """Request the restore of a claim by writing the request annotation."""
         request = Request(
             id=f"{self.context.rng.getrandbits(64):016x}",
             action="restore",

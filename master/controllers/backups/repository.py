@@ -1,6 +1,7 @@
-"""The destination as this cluster may use it: only its owner writes there.
+"""A master's access to the backup destination. Only the cluster that owns a destination may write to it.
 
-Reads the Secrets. Creates the password's Secret and the ConfigMap `backup-state`, and writes to that.
+Reads the Secrets with the password and the credentials. Creates the password's Secret, and creates and updates the
+ConfigMap `backup-state`.
 """
 
 from __future__ import annotations
@@ -40,13 +41,16 @@ from master.controllers.backups.routing import Host, Routes, ThisHost
 
 TAKE_OVER = "kybern backup take-over"
 _ONLY_READS = f"so this cluster only reads it; set another destination, or run `{TAKE_OVER}` if this one replaces it"
-# Seconds for which one look at the owner's record serves the later writes of the same piece of work.
+# Seconds for which a successful ownership check covers further writes of the same operation.
 _OWNER_VALIDITY = 30.0
 _MAX_SAMPLES = 3
 
 
 class Destinations:
-    """Opens destinations. Methods raise BackupError, and StatusError when the API does not answer."""
+    """Opens backup destinations with their passwords and credentials, and keeps the ConfigMap `backup-state`.
+
+    Methods raise BackupError, and StatusError when the API does not answer.
+    """
 
     def __init__(
         self, client: Client, settings: LiveSettings, clock: Clock, ask: AskNode, host: Host | None = None
@@ -59,7 +63,7 @@ class Destinations:
         self._memory = Memory(clock.monotonic)
 
     async def open(self) -> OwnDestination:
-        """The one in the settings."""
+        """Open the destination that the cluster's settings name."""
         settings = self.settings.current.volume_backup
         if not settings.destination:
             raise BackupError(
@@ -74,7 +78,7 @@ class Destinations:
         return destination
 
     async def open_other(self, location: str, secret: Mapping[str, bytes]) -> Destination:
-        """Another one, to read from. `secret` has its password."""
+        """Open another destination for reading. `secret` holds its password and credentials."""
         # Legacy (0.2.0): nodes get another destination's password only if that version gave it to them.
         password = Password(keys.text_of(secret, "with the other destination's credentials", "password"))
         credentials = {key: value for key, value in secret.items() if key != "password"}
@@ -83,13 +87,14 @@ class Destinations:
         return destination
 
     async def _connect(self, destination: Destination, state: Mapping[str, str]) -> None:
+        """Configure a destination's link, and route its steps through nodes if this master lacks the directory."""
         link = destination.link
         link.cluster, link.memory = state[backup_state.CLUSTER_ID], self._memory
         if is_directory(destination.location) and not await self.routes.is_local(destination.location):
             link.local, link.steps = False, self.routes.on_a_node
 
     async def state(self) -> Mapping[str, str]:
-        """The data of the ConfigMap, with this cluster's id."""
+        """Return the data of the ConfigMap `backup-state`. Create the ConfigMap and the cluster's id if needed."""
         while True:
             document = await self._get(resources.CONFIG_MAPS, backup_state.NAME)
             stored = decode(document, ConfigMap) if document is not None else None
@@ -104,18 +109,19 @@ class Destinations:
                 await self.client.patch(resources.CONFIG_MAPS, backup_state.NAME, patch, SYSTEM)
 
     async def note(self, values: Mapping[str, str | None]) -> None:
-        """Change keys of the ConfigMap."""
+        """Set keys of the ConfigMap `backup-state`. A value of None removes the key."""
         await self.client.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": values}, SYSTEM)
 
     async def namespaces_backed_up(self, destination: str) -> set[str]:
-        """Those with a claim that says it has a backup there."""
+        """Return the namespaces with a claim whose last recorded backup went to this destination."""
         claims = (decode(item, Object) for item in (await self.client.list(PERSISTENT_VOLUME_CLAIMS)).items)
         outcomes = ((claim, volume_backups.last_backup(claim.metadata.annotations)) for claim in claims)
         return {claim.namespace for claim, last in outcomes if last is not None and last.destination == destination}
 
     async def _password(self, state: Mapping[str, str], destination: str) -> Password:
+        """Read the backup password from its Secret. Generate a password only if the cluster has never had one."""
         had = backup_state.HAD_PASSWORD in state
-        # Legacy (0.2.0): it left no other trace of its password than backups.
+        # Legacy (0.2.0): that version did not record that it had a password, so its backups are the only evidence.
         if (secret := await self._secret(PASSWORD_SECRET)) is None and not had:
             if not await self.namespaces_backed_up(destination):
                 fresh = await asyncio.to_thread(keys.secret_of, Password(keys.generate(), private=True))
@@ -154,7 +160,10 @@ class Destinations:
 
 
 class OwnDestination(Destination):
-    """For one piece of work. Methods raise BackupError, and StatusError when the API does not answer."""
+    """This cluster's configured backup destination, opened for one operation, with methods that write to it.
+
+    Methods raise BackupError, and StatusError when the API does not answer.
+    """
 
     def __init__(
         self, opener: Destinations, access: pb.BackupRepository, password: Password, state: Mapping[str, str]
@@ -168,20 +177,20 @@ class OwnDestination(Destination):
         self._state = state
 
     def tended(self, repository: Repository) -> Tended:
-        """What was known of a repository when this piece of work began."""
+        """Return a repository's maintenance record, as it was when this destination was opened."""
         record = volume_backups.decode(self._state.get(backup_state.REPOSITORY + repository.name), Tended)
         return record if record and record.destination == self.location else Tended(self.location, self._clock.now())
 
     @property
     def local(self) -> bool:
-        """Whether this master reaches it itself."""
+        """Whether this master accesses the destination directly, and not through a node."""
         return self.link.local
 
     async def check_owner(self, *, init: bool = False) -> Ownership:
-        """See to it that this cluster may write; it claims a destination that is nobody's.
+        """Verify that this cluster owns the destination and so may write. Claim the destination if it has no owner.
 
         Raises:
-            NotOwnerError: in a drill, and when it is another cluster's.
+            NotOwnerError: in a drill, and when another cluster owns the destination.
         """
         if self._opener.settings.current.drill:
             raise NotOwnerError(f"this cluster is a drill and writes nothing to {self.location} before `{TAKE_OVER}`")
@@ -190,7 +199,7 @@ class OwnDestination(Destination):
         async with self.repository(OWNER).turn:
             if not (ownership := await self._ownership_to_change(init=init)).cluster:
                 ours = await self._opener.namespaces_backed_up(self.location)
-                # Whatever opens with a password that was made up here is of this cluster too.
+                # A repository that opens with a password which this cluster generated also belongs to this cluster.
                 if await self._opens_any(ours) and not ours and not self.password.private:
                     raise NotOwnerError(f"{self.location} has the backups of another cluster, {_ONLY_READS}")
                 ownership = await self._claim(ownership)
@@ -200,7 +209,7 @@ class OwnDestination(Destination):
         return ownership
 
     async def _ownership_to_change(self, *, init: bool) -> Ownership:
-        """Read the record. Before a first one is written, find out whether this master or a node has to do that."""
+        """Read the ownership record. If there is none, find out whether this master or a node has to write it."""
         routes = self._opener.routes
         # Other work may have put the directory to use since it was opened.
         if not self.local and await routes.is_local(self.location):
@@ -217,7 +226,13 @@ class OwnDestination(Destination):
         return ownership
 
     async def _opens_any(self, ours: Collection[str]) -> bool:
-        """Whether it has repositories. A record under a password that opens none would lock the right one out."""
+        """Whether the password opens any existing repository. False means that there are no repositories.
+
+        An ownership record that is written with a wrong password would lock the right password out.
+
+        Raises:
+            WrongPasswordError: when the repositories that were tried all refuse the password.
+        """
         refusals = []
         others = {*await self.names(Ownership()), "default"} - {
             OWNER,
@@ -240,6 +255,7 @@ class OwnDestination(Destination):
         return False
 
     async def _claim(self, before: Ownership) -> Ownership:
+        """Record this cluster as the owner for the next term, and return the ownership as read back."""
         record = self.repository(OWNER)
         try:
             await record.step(pb.VolumeRequest.SNAPSHOTS)
@@ -249,7 +265,7 @@ class OwnDestination(Destination):
         return await self.ownership()
 
     async def take_over(self) -> str:
-        """Make this cluster the owner; returns the former one's id."""
+        """Make this cluster the owner of the destination, and return the id of the previous owner."""
         async with self.repository(OWNER).turn:
             if not (before := await self._ownership_to_change(init=True)).cluster:
                 await self._opens_any(())
@@ -258,15 +274,17 @@ class OwnDestination(Destination):
         return before.cluster
 
     async def prepare(self, repository: Repository, *, init: bool = False, expected: bool = False) -> Listing:
-        """Get a repository ready for a backup; returns what it has, without the backups that may be damaged.
+        """Get a repository ready for a backup: check ownership, and create the repository and its keys if needed.
+
+        Returns the repository's listing, without the backups that may be damaged.
 
         Raises:
-            NoRepositoryError: when it is `expected` to exist and does not.
+            NoRepositoryError: when the repository is `expected` to exist and does not.
         """
         if repository.secret and not self.password.private:
             raise BackupError("nodes may have seen the backups' password; run `kybern backup password --change`")
         route = self.local
-        # At the same time, because each takes half a second.
+        # The two calls run concurrently, because each takes half a second.
         ownership, listing = await asyncio.gather(
             self.check_owner(init=init), repository.listing(), return_exceptions=True
         )
@@ -291,13 +309,17 @@ class OwnDestination(Destination):
         )
 
     async def _register(self, repository: Repository, ownership: Ownership) -> None:
+        """Add a repository's name to the ownership record, unless the name is already there."""
         if repository.name not in ownership.repositories:
             record = self.repository(OWNER)
             async with record.turn:
                 await record.write_mark([f"repository={repository.name}"], self._clock.now())
 
     async def node_access(self, repository: Repository) -> pb.BackupRepository:
-        """What a node gets for a repository. Legacy (0.2.0): the owner adds the key that its repositories lack."""
+        """Return the location, credentials and password with which a node may open a repository.
+
+        Legacy (0.2.0): repositories of that version lack the key for nodes, so the owning cluster adds the key.
+        """
         if not await repository.has_current_key():
             # A restore must not fail for a full or locked destination if another key will do.
             with contextlib.suppress(BackupError):
@@ -317,7 +339,7 @@ class OwnDestination(Destination):
         warnings: Sequence[str] = (),
         notes: Notes | None = None,
     ) -> tuple[Backup, Listing]:
-        """Make a snapshot count, as a backup's last step. Returns the backup, and the listing with it."""
+        """Turn a snapshot into a completed backup by writing its mark. Return the backup and the updated listing."""
         await self.check_owner()
         if self.tended(repository).damage:
             command = backup_state.repair_command(repository.name)
@@ -335,8 +357,12 @@ class OwnDestination(Destination):
     async def tidy(
         self, repository: Repository, listing: Listing, settings: VolumeBackup, claims: Collection[str] = ()
     ) -> Listing:
-        """Remove leftovers and what retention does not cover; returns the rest. `claims` are uids of this cluster."""
-        # The old backups may be the only good ones, and restic frees nothing while data is missing.
+        """Remove expired backups and leftover snapshots, and return the remaining listing.
+
+        `claims` are the UIDs of this cluster's claims.
+        """
+        # A damaged repository is left alone: its old backups may be the only good backups, and restic frees nothing
+        # while data is missing.
         if not self.tended(repository).sound:
             return listing
         expired = retention.expired(listing.backups, retention.policy_of(settings), claims)

@@ -1,4 +1,4 @@
-"""Where the steps on a repository run: on this master, or on a node if only nodes have the directory."""
+"""Decides where restic runs: on this master, or on a node if only nodes have the destination's directory."""
 
 from __future__ import annotations
 
@@ -24,13 +24,16 @@ from master.controllers.util.volumes import Item
 
 _MAX_NODES_TRIED = 3
 _MAX_WITNESSES = 5
-# restic processes at once, by step. Those that read much have places of their own, so they hold up no backup.
+# The limits on concurrent restic processes. Steps that read much have separate limits, so they delay no backup.
 _MAX_PARALLEL = {Step.CHECK: 1, Step.REPAIR: 1, Step.PRUNE: 2}
 _MAX_PARALLEL_SHORT = 4
 
 
 class Host(Protocol):
-    """The master's own machine. Methods raise BackupError."""
+    """The interface to the master's own machine, for running restic and probing directories.
+
+    Methods raise BackupError.
+    """
 
     @property
     def cache(self) -> Path:
@@ -38,7 +41,7 @@ class Host(Protocol):
         ...
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Do a step."""
+        """Run one repository operation on this machine."""
         ...
 
     async def can_write(self, directory: str) -> bool:
@@ -46,15 +49,15 @@ class Host(Protocol):
         ...
 
     def decoy(self, directory: str) -> contextlib.AbstractAsyncContextManager[str]:
-        """For the block, the location of something new in a directory that the step FIND takes for a repository."""
+        """Create a temporary fake repository in a directory, and yield its location for nodes to look for."""
         ...
 
 
 class ThisHost:
-    """The real one."""
+    """The implementation of `Host` that runs restic on this machine, with limits on concurrent processes."""
 
     def __init__(self) -> None:
-        # systemd sets the variable. Otherwise it is where restic's own would be.
+        # systemd sets CACHE_DIRECTORY. Without it, the cache lies in the user's cache folder, as restic's own does.
         home = os.environ.get("XDG_CACHE_HOME") or Path(os.environ.get("HOME") or tempfile.gettempdir(), ".cache")
         self.cache = Path(os.environ.get("CACHE_DIRECTORY") or Path(home, "kybern"), "restic")
         self._steps = RepositorySteps(self.cache)
@@ -62,7 +65,7 @@ class ThisHost:
         self._short = asyncio.Semaphore(_MAX_PARALLEL_SHORT)
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Do a step."""
+        """Run one repository operation on this machine, as soon as the concurrency limit allows."""
         async with self._limits.get(request.step, self._short):
             try:
                 return await self._steps.run(request)
@@ -75,7 +78,10 @@ class ThisHost:
 
     @contextlib.asynccontextmanager
     async def decoy(self, directory: str) -> AsyncIterator[str]:
-        """The name is new, so no NFS client remembers that it is missing."""
+        """Create a temporary fake repository in a directory, and yield its location for nodes to look for.
+
+        The name is random, so no NFS client can have cached that the name does not exist.
+        """
         folder = Path(directory, f".probe-{secrets.token_hex(8)}")
         try:
             if (made := await look("install", "-D", "-m", "600", "/dev/null", folder / "config")).returncode != 0:
@@ -86,7 +92,10 @@ class ThisHost:
 
 
 class Routes:
-    """Methods raise BackupError, and StatusError when the API does not answer."""
+    """Finds out which machines can reach a directory destination, and runs repository operations on nodes.
+
+    Methods raise BackupError, and StatusError when the API does not answer.
+    """
 
     def __init__(self, client: Client, ask: AskNode, host: Host) -> None:
         self._client = client
@@ -98,12 +107,18 @@ class Routes:
         return sorted((node for node in nodes if node.ready), key=lambda node: node.name)
 
     async def is_local(self, directory: str) -> bool:
-        """Whether this master has a directory in use. An empty one may be where nodes have a share mounted."""
+        """Whether this master can write to a directory, and finds repositories in it.
+
+        An empty directory does not count, because it may be the mount point of a share that only nodes have mounted.
+        """
         request = pb.VolumeRequest(step=Step.REPOSITORIES, repository=pb.BackupRepository(location=directory))
         return await self.host.can_write(directory) and bool((await self.host.run(request)).ids)
 
     async def is_shared(self, directory: str) -> bool:
-        """Whether nodes see what this master writes to a directory. One alone may be the master's own machine."""
+        """Whether nodes see what this master writes to a directory.
+
+        If some node does not, at least two others must, because a single node may be the master's own machine.
+        """
         nodes = (await self._ready_nodes())[:_MAX_WITNESSES]
         try:
             async with self.host.decoy(directory) as location:
@@ -113,7 +128,10 @@ class Routes:
         return False not in answers or answers.count(True) > 1
 
     async def sees(self, node: Node, location: str, backup: str = "") -> bool | None:
-        """Whether a node finds a repository, or a backup in it; None if it does not say. It gets no key for that."""
+        """Ask a node whether it finds a repository, or a backup in the repository. No key is sent to the node.
+
+        Returns None if the node gives no answer.
+        """
         request = pb.VolumeRequest(step=Step.FIND, repository=pb.BackupRepository(location=location), backup=backup)
         try:
             await ask_node(self._ask, node, request)
@@ -122,14 +140,14 @@ class Routes:
         return True
 
     async def on_a_node(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Have a node do a step: one that has the repository's key anyway, if such a one is ready."""
+        """Run a repository operation on a ready node, preferably on a node that already gets the repository's key."""
         location = request.repository.location
         namespace, nodes = Path(location).name, await self._ready_nodes()
         volumes = (decode(item, Item) for item in (await self._client.list(PERSISTENT_VOLUMES)).items)
         holders = {node_of(v) for v in volumes if (v.spec.get("claimRef") or {}).get("namespace") == namespace}
         failures: list[BackupError] = []
         for node in ([node for node in nodes if node.name in holders] or nodes)[:_MAX_NODES_TRIED]:
-            # This step comes before all others that carry a key, and no key travels for nothing.
+            # FIND_KEY is the first step that carries a key. No key is sent to a node that lacks the repository.
             if request.step == Step.FIND_KEY and await self.sees(node, location) is False:
                 failures.append(NoRepositoryError(f"node {node.name} finds no repository at {location}"))
                 continue

@@ -1,4 +1,7 @@
-"""Finds the backup that a restore or move takes its files from. Reads the Secrets that grant other namespaces'."""
+"""Finds the backup from which a restore or move takes its files.
+
+Reads grants: the Secrets with which an administrator gives access to another namespace's backups.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from master.controllers.util.volumes import Item
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A backup in its repository."""
+    """The backup from which a restore or move takes its files: a repository and the backup's id."""
 
     repository: VolumeRepository
     id: str
@@ -32,13 +35,16 @@ class Source:
 
 
 class Sources:
-    """Methods raise BackupError, and StatusError when the API does not answer."""
+    """Finds the backup for a restore, or makes the backup for a move.
+
+    Methods raise BackupError, and StatusError when the API does not answer.
+    """
 
     def __init__(self, backups: Backups) -> None:
         self._backups = backups
 
     async def for_restore(self, claim: Item, request: Request, node: Node) -> tuple[Source, Backup]:
-        """The backup that a request names, which `node` is to restore."""
+        """Find the backup that a restore request names, and check that `node` can reach its repository."""
         name, namespace = request.source or claim.name, claim.namespace
         if request.grant:
             grant, secret = await self._grant(claim, request)
@@ -58,7 +64,10 @@ class Sources:
         return Source(repository, backup.id), backup
 
     async def _grant(self, claim: Item, request: Request) -> tuple[Grant, dict[str, bytes]]:
-        """With one error for all that can be wrong, so that a tenant learns nothing about the Secrets there."""
+        """Read and verify the grant that a request names. Return the grant and the other data of its Secret.
+
+        Every kind of invalid grant gives the same error, so that a tenant learns nothing about Secrets in kube-system.
+        """
         data: dict[str, bytes] = {}
         try:
             secret = decode(await self._backups.controller.client.get(resources.SECRETS, request.grant, SYSTEM), Secret)
@@ -79,6 +88,6 @@ class Sources:
         await repository.check_seen_by(target)
 
     async def for_move(self, claim: Item) -> Source:
-        """A new backup of a claim that no pod uses."""
+        """Back up a claim whose pods have stopped, and return the new backup as the source of a move."""
         last = await self._backups.run(claim, stopped=True)
         return Source(await self._backups.repository(claim.namespace), last.id)

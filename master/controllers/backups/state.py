@@ -1,4 +1,4 @@
-"""What the work on backups reads of the cluster."""
+"""The caches of API objects that the backup controller reads."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from master.controllers.util.volumes import Item
 
 @dataclass(frozen=True, slots=True)
 class ClusterCaches:
-    """The informers that all controllers share."""
+    """The shared informers that backups read, with lookups between claims, volumes and pods."""
 
     claims: Informer[Item]
     volumes: Informer[Item]
@@ -29,7 +29,10 @@ class ClusterCaches:
         return sorted((c for c in self.claims.all() if c.namespace == namespace), key=lambda c: c.revision)
 
     def volume_of(self, claim: Item) -> Item | None:
-        """The volume that names the claim as the claim names it. A tenant can write any name into a claim."""
+        """Return the volume that is bound to a claim, or None.
+
+        The volume must refer back to the claim, because a tenant can write any volume's name into a claim.
+        """
         volume = self.volumes.get(Key("", claim.spec.get("volumeName") or ""))
         return volume if volume is not None and (volume.spec.get("claimRef") or {}).get("uid") == claim.uid else None
 

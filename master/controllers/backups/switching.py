@@ -1,10 +1,12 @@
-"""Changes volumes to new directories, all of them or none, and cleans up. Writes PersistentVolumes and claims' holds.
+"""Switches a group of volumes to new directories atomically, and cleans up afterwards.
 
-Each volume first notes its new directory and the other volumes, and gets a hold that keeps pods away. One conditional
-write then changes the first volume. From there on, whoever leads changes the others too; until then, whoever leads
-can call it off, with a write to that same volume. The holds go last, so no pod sees a mixture.
+Each volume first records its new directory and the other volumes, and gets a hold: an annotation that keeps new pods
+away. One conditional write then switches the first volume, and commits the transfer. After that write, any leader
+switches the other volumes too. Before it, any leader can abort the transfer by writing to that same volume. The holds
+are removed last, so no pod sees a mixture of old and new data.
 
-The nodes are asked before another leader's transfer is called off, and before any directory is removed.
+The nodes are asked before another leader's transfer is aborted, and before any directory is removed. Writes
+PersistentVolumes and the holds of claims.
 """
 
 from __future__ import annotations
@@ -60,18 +62,18 @@ _MAX_CONFLICTS = 5
 
 
 def transfer_in(volume: Item | None) -> Transfer | None:
-    """The transfer that a volume is part of."""
+    """Return the record of the restore, move or import that a volume is part of, or None."""
     return transfer_of(volume.metadata.annotations) if volume is not None else None
 
 
 def is_switched(volume: Item) -> bool:
-    """Whether a volume has the new directory of its transfer."""
+    """Whether a volume already points to the new directory of its transfer."""
     return (transfer := transfer_in(volume)) is not None and host_path_of(volume) == transfer.target.path
 
 
 @contextlib.contextmanager
 def unless_gone() -> Iterator[None]:
-    """For a write with a uid: the object may be deleted, or replaced by another with its name."""
+    """Suppress the errors of a write with a UID precondition whose object has been deleted or replaced."""
     try:
         yield
     except StatusError as error:
@@ -80,23 +82,26 @@ def unless_gone() -> Iterator[None]:
 
 
 class Switching:
-    """Methods raise BackupError, and StatusError when the API does not answer."""
+    """Begins, commits and aborts the switch of PersistentVolumes to new directories, and removes the unused ones.
+
+    Methods raise BackupError, and StatusError when the API does not answer.
+    """
 
     def __init__(self, backups: Backups) -> None:
         self._ask = backups.ask
         self._events = backups.controller.events
         self._client = backups.controller.client
         self._nodes = backups.caches.nodes
-        # By volume, the target of the open transfer that was begun here. Controllers start anew in each epoch of the
-        # store, so the record of such a transfer is not older than the disks.
+        # For each volume, the target of the open transfer that this instance began. Controllers restart in each epoch
+        # of the store, so the record of such a transfer cannot lag behind the nodes' disks.
         self._begun: dict[str, Directory] = {}
 
     async def find(self, name: str) -> Item | None:
-        """A volume, by a live read."""
+        """Read a PersistentVolume from the API, bypassing the cache. Return None if it does not exist."""
         try:
             return decode(await self._client.get(PERSISTENT_VOLUMES, name), Item)
         except StatusError as error:
-            # The name may be a tenant's, and none that a volume can have.
+            # The name may come from a tenant's claim, and so may be invalid.
             if error.reason not in (Reason.NOT_FOUND, Reason.BAD_REQUEST):
                 raise
             return None
@@ -117,7 +122,10 @@ class Switching:
                 return
 
     async def begin(self, name: str, old_path: str, transfer: Transfer, notes: Mapping[str, str]) -> None:
-        """Note the new directory before it exists, so that it is never forgotten. `notes` keep new pods away."""
+        """Record a transfer on a volume before the new directory exists, so that the directory is never orphaned.
+
+        `notes` are further annotations, such as the hold that keeps new pods away.
+        """
 
         def change(volume: Item) -> Document:
             if volume.deleting or host_path_of(volume) != old_path:
@@ -130,8 +138,8 @@ class Switching:
         await self._update(name, change)
 
     async def commit(self, begun: Mapping[str, Transfer], obsolete: Mapping[str, Directory | None]) -> None:
-        """Make the transfer of these volumes take effect. `obsolete` is what each may remove afterwards."""
-        # The first comes last, so that the others have all that another leader needs to change them.
+        """Commit a transfer by switching its first volume. `obsolete` has each volume's old directory to remove."""
+        # The first volume is written last, so that by then another leader has all it needs to switch the others.
         for index, (name, transfer) in reversed(list(enumerate(begun.items()))):
 
             def change(volume: Item, transfer: Transfer = transfer, decides: bool = index == 0) -> Document:
@@ -145,6 +153,7 @@ class Switching:
             await self._update(name, change)
 
     def _switch(self, volume: Item, transfer: Transfer) -> Document:
+        """Return the patch that points a volume to the new directory and node of its transfer."""
         target = transfer.target
         node = self._nodes.get(Key("", target.node)) or msgspec.convert({"metadata": {"name": target.node}}, Node)
         affinity, named = node_affinity_of(node)
@@ -164,9 +173,9 @@ class Switching:
         return {"metadata": meta, "spec": spec}
 
     async def end(self, name: str) -> bool:
-        """Complete a volume's transfer if it has taken effect, or else call it off; and let pods start again.
+        """Complete a volume's transfer if it is committed, or else abort it, and let pods start again.
 
-        Returns False while a node that does not answer leaves it open whether the transfer has taken effect.
+        Returns False while the outcome is unknown because a node does not answer.
         """
         if (volume := await self.find(name)) is None or (own := transfer_in(volume)) is None or own.ended:
             self._begun.pop(name, None)
@@ -189,6 +198,7 @@ class Switching:
         return ending is not Ending.WAIT
 
     async def _ending_of(self, members: Sequence[tuple[Item, Transfer]]) -> Ending:
+        """Inspect the old and new directories on their nodes, and decide how an interrupted transfer ends."""
         targets = [await self._look(member, transfer.target) for member, transfer in members]
         sources = [await self._look_at_source(member) for member, _ in members]
         return evidence.ending_of(
@@ -198,7 +208,7 @@ class Switching:
         )
 
     async def _catch_up(self, members: Sequence[tuple[Item, Transfer]]) -> None:
-        """Complete a transfer that has taken effect in a history which the store has lost."""
+        """Complete a transfer that was committed, but whose commit the store has lost in a restore."""
         for member, _ in members:
             # The store may have brought back pods that use the old directory.
             for pod in await self._pods_with(member):
@@ -207,14 +217,16 @@ class Switching:
         await self._complete(members)
 
     async def _call_off(self, members: Sequence[tuple[Item, Transfer]]) -> None:
+        """Abort a transfer: mark it as ended on every volume, and release the holds of the volumes that had data."""
         for member, transfer in members:
-            # Not read again: a change of the first volume whose answer was lost must make this fail.
+            # The volume is not read again, so that this write fails after a commit whose response was lost.
             hold = {} if transfer.new_for else {VOLUME_HOLD: None}
             values = {TRANSFER: encode(replace(transfer, ended=True)), **hold}
             meta = {"uid": member.uid, "resourceVersion": member.metadata.resource_version, "annotations": values}
             await self._client.patch(PERSISTENT_VOLUMES, member.name, {"metadata": meta})
 
     async def _complete(self, members: Sequence[tuple[Item, Transfer]]) -> None:
+        """Switch the remaining volumes of a committed transfer, then release the holds of claims and volumes."""
         for member, transfer in members:
             if not is_switched(member):
                 await self._update(member.name, functools.partial(self._switch, transfer=transfer))
@@ -232,7 +244,10 @@ class Switching:
             )
 
     async def settle(self, name: str) -> bool:
-        """End a volume's transfer, however far it got; returns False while a directory is left to remove."""
+        """End a volume's transfer at whatever stage it is, and remove the unused directory and the record.
+
+        Returns False if the clean-up is incomplete and has to be retried.
+        """
         if not await self.end(name):
             return False
         if (volume := await self.find(name)) is None or TRANSFER not in volume.metadata.annotations:
@@ -253,7 +268,10 @@ class Switching:
         return True
 
     async def bound_pods(self, namespace: str, claims: Sequence[Key]) -> list[Pod]:
-        """The pods with a node that have one of the claims. A live read: the cache may miss one just scheduled."""
+        """Return the scheduled, unfinished pods that use any of the claims.
+
+        The pods are read from the API, because the cache may miss a pod that has just been scheduled.
+        """
         pods = (decode(item, Pod) for item in (await self._client.list(resources.PODS, namespace)).items)
         return [pod for pod in pods if pod.spec.node_name and not pod.finished and set(claims) & set(claims_of(pod))]
 
@@ -269,7 +287,10 @@ class Switching:
         return await self.bound_pods(claim.namespace, [claim])
 
     async def _remove_leftovers(self, volume: Item) -> None:
-        """A scheduler that had not seen the hold yet may have sent a pod to the old node, where it would wait."""
+        """Delete the controller-owned pods of a volume that are bound to a node which does not have the volume.
+
+        A scheduler that had not seen the hold yet may have sent a pod to the old node, where the pod would be stuck.
+        """
         directory = planning.directory_of(volume)
         for pod in await self._pods_with(volume):
             if (
@@ -281,12 +302,16 @@ class Switching:
                 await self.delete_pod(pod)
 
     def _node_with(self, volume: Item, directory: Directory) -> Node | None:
-        """The node that has a directory; None if it is fenced. A replicated file system is where its primary is."""
+        """Return the node that has a directory (for a replicated volume, the primary), or None if it is fenced."""
         record = _record_of(volume, directory)
         node = self._nodes.get(Key("", directory.node if record is None else record.disputed or record.primary))
         return None if planning.is_fenced(node) else node
 
     async def _look(self, volume: Item, directory: Directory, *, confirm: bool = False) -> Seen:
+        """Ask a directory's node for its state.
+
+        With `confirm`, the node also records that the directory is in effect.
+        """
         if (node := self._node_with(volume, directory)) is None:
             return Seen.FENCED
         if not node.ready:
@@ -303,12 +328,12 @@ class Switching:
         return evidence.seen_in(response)
 
     async def _look_at_source(self, volume: Item) -> Seen | None:
-        """Look at the directory of a volume that is not switched; None if no pod has ever had it."""
+        """Inspect the old directory of a volume that is not switched. Return None if no pod has ever used it."""
         source = planning.directory_of(volume)
         return await self._look(volume, source) if source is not None and source.identity else None
 
     async def _dispose(self, volume: Item, transfer: Transfer) -> bool:
-        """Remove the directory that a volume does not name after its transfer; returns False while that has to wait."""
+        """Delete or set aside the directory that a transfer has left unused. Return False if that has to wait."""
         directory = _leftover(volume, transfer)
         # A target is confirmed before its source goes, so a missing source always has a confirmed target.
         target = await self._look(volume, transfer.target, confirm=is_switched(volume))
@@ -320,7 +345,8 @@ class Switching:
         else:
             source = await self._look_at_source(volume)
             if _record_of(volume, directory) is not None and replication.of_volume(volume) is None:
-                # The copies of a conversion go as a whole, with the transfer. Nodes keep those that a claim has had.
+                # The replicas of an aborted conversion are removed as a whole, together with the transfer's record.
+                # Nodes keep any replica that a claim has used.
                 if target is Seen.MISSING or source is None or source.exists:
                     return True
                 disposal = Disposal.WAIT
@@ -332,6 +358,7 @@ class Switching:
         return await self._remove(volume, directory, disposal)
 
     async def _remove(self, volume: Item, directory: Directory, disposal: Disposal) -> bool:
+        """Have a directory's node carry out a disposal. Return False if the disposal has to be retried."""
         if (node := self._node_with(volume, directory)) is None:
             self._give_up(volume, directory)
             return True
@@ -352,13 +379,14 @@ class Switching:
         return False
 
     def _give_up(self, about: Item, directory: Directory | None) -> None:
+        """Record a warning event which says that a leftover directory stays on its node."""
         if directory is not None:
             text = f"{directory.path} on node {directory.node} is left over from a transfer, and stays there"
             self._events.record(about, "VolumeFailedDelete", text, type=WARNING)
 
 
 def undecided(transfer: Transfer) -> str:
-    """The message about a transfer that `Switching.end` cannot end yet."""
+    """Return the message for an interrupted transfer whose outcome is unknown because a node does not answer."""
     return (
         f"an interrupted transfer may have left the claim's newest data on node {transfer.target.node}, "
         "which cannot be checked now. Bring that node back, or fence it"
@@ -371,7 +399,7 @@ def _record_of(volume: Item, directory: Directory) -> replication.Replication | 
 
 
 def _overwritten(volume: Item) -> pb.TrashEntry | None:
-    """What the trash notes of a volume's old files; None unless a restore or import has replaced them."""
+    """Return the trash entry for a volume's old files, or None unless a restore or import has replaced them."""
     if (transfer := transfer_in(volume)) is None or not transfer.overwrites or not is_switched(volume):
         return None
     return pb.TrashEntry(
@@ -383,5 +411,5 @@ def _overwritten(volume: Item) -> pb.TrashEntry | None:
 
 
 def _leftover(volume: Item, transfer: Transfer) -> Directory | None:
-    """The directory that the volume does not need."""
+    """Return the directory to remove after a transfer: the old directory after a switch, and otherwise the new."""
     return transfer.obsolete if is_switched(volume) else transfer.target

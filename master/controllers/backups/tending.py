@@ -1,6 +1,6 @@
-"""Looks after the destination and its repositories: ownership, keys, retention, checks, and requests for these.
+"""Maintains the backup destination and its repositories: ownership, keys, retention and integrity checks.
 
-Writes the ConfigMap `backup-state`.
+Tasks run on a schedule or at a user's request. Writes the ConfigMap `backup-state`.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ from master.controllers.backups.repository import OwnDestination
 Chore = Literal["rekey", "tidy", "check", "repair"]
 
 _SURVEY_INTERVAL, _SURVEY_RETRY_INTERVAL = 600.0, 60.0
-# Also how long a result waits for whoever has asked, and a damaged repository for its next check.
+# The interval of retention runs and of checks of a damaged repository, and the lifetime of a request's result.
 _DAY = timedelta(days=1)
 _replace = msgspec.structs.replace
 
 
 def chores(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: datetime) -> dict[Chore, datetime]:
-    """When each is due for a repository. Pure."""
+    """Return the time at which each maintenance task is next due for a repository. Pure."""
     due: dict[Chore, datetime | None] = {"rekey": now if tended.keys != keys else None}
-    # Those of the cluster itself are tidied by whoever writes them.
+    # The code that backs up the cluster's state and images applies retention to those repositories itself.
     if not name.startswith("_"):
         due["tidy"] = tended.tidied + _DAY if tended.tidied and tended.policy == _policy(settings) else now
-    # A time ahead is of a clock that was wrong.
+    # A time in the future comes from a clock that was wrong.
     last = tended.checked or tended.since
     due["check"] = schedule.next_time(settings.check_schedule, last) if last <= now + _DAY else now
     if not tended.sound and due["check"] is not None:
@@ -53,7 +53,7 @@ def chores(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: da
 
 
 def _verdict(name: str, tended: Tended) -> str:
-    """What is wrong with a repository that is not sound, and what to type."""
+    """Return a message that describes a repository's damage and the commands that deal with it."""
     if tended.damage:
         return f"{tended.damage}. New backups may be damaged too, until you run `{backup_state.repair_command(name)}`"
     named = ", ".join(f"{backup} ({claim})" for backup, claim in tended.broken.items())
@@ -64,27 +64,35 @@ def _verdict(name: str, tended: Tended) -> str:
 
 
 def _policy(settings: VolumeBackup) -> str:
+    """Return the retention policy as a string, which is stored to detect a change of the policy."""
     return "/".join(map(str, retention.policy_of(settings).values()))
 
 
 def _keys(destination: OwnDestination) -> str:
-    """Through nodes a repository gets only their key, and the user's once a master sees it."""
+    """Return a string that identifies the keys which the repositories should have.
+
+    A repository that is reached through nodes gets only the nodes' key. It gets the user's key once a master reaches
+    the repository directly.
+    """
     return destination.password.fingerprint + ("" if destination.local else "/nodes")
 
 
 class Tending:
-    """The caller runs one thing at a time for each repository. Methods raise StatusError."""
+    """Runs the scheduled and the requested maintenance of backup repositories, and records the results.
+
+    The caller runs one operation at a time for each repository. Methods raise StatusError.
+    """
 
     def __init__(self, backups: Backups, state: Informer[ConfigMap]) -> None:
         self._backups = backups
         self._destinations = backups.destinations
         self._controller = backups.controller
         self._state = state
-        # While this cluster owns the destination: its location, its repositories, and the name of their keys.
+        # While this cluster owns the destination: its location, its repositories, and the result of `_keys`.
         self._surveyed: tuple[str, frozenset[str], str] = "", frozenset(), ""
-        # Those that the owner's record names. Any other may be somebody else's, in the same directory.
+        # The repositories in the ownership record. Any other repository in the directory may be somebody else's.
         self._registered: frozenset[str] = frozenset()
-        # What was last written, which the cache may not show yet.
+        # The records and the answers that were last written, which the cache may not show yet.
         self._tended: dict[str, Tended] = {}
         self._answered: set[str] = set()
 
@@ -94,7 +102,10 @@ class Tending:
         return stored.data if stored is not None else {}
 
     async def survey(self) -> float | None:
-        """Find out what this cluster may do at the destination; returns the seconds until the next time."""
+        """Check that the destination is usable and owned, record its status, and queue its repositories.
+
+        Returns the seconds until the next survey, or None if no destination is set.
+        """
         settings, now = self._backups.settings, self._controller.clock.now()
         self._surveyed = "", frozenset(), ""
         if not settings.destination:
@@ -127,6 +138,7 @@ class Tending:
         return _SURVEY_RETRY_INTERVAL if status.problem else _SURVEY_INTERVAL
 
     async def _look(self, status: Status) -> Status:
+        """Open the destination, verify ownership and list the repositories. Return the updated status."""
         destination = await self._destinations.open()
         ownership = await destination.check_owner()
         names = {
@@ -135,7 +147,7 @@ class Tending:
         }
         private = destination.password.private
         if not private and CLUSTER in names and destination.local:
-            # Only a password that no node has seen ever gets to open it.
+            # The cluster's repository only ever gets a password that no node has seen, so opening it proves that.
             with contextlib.suppress(BackupError):
                 if private := await destination.repository(CLUSTER).has_current_key():
                     await self._destinations.note({backup_state.PRIVATE: destination.password.fingerprint})
@@ -146,6 +158,7 @@ class Tending:
         return _replace(status, password_exposed=not private, through_nodes=not destination.local)
 
     def _record(self, name: str, location: str) -> Tended:
+        """Return a repository's maintenance record, or a new record if there is none for this destination."""
         tended = self._tended.get(name) or decode(self._data.get(REPOSITORY + name), Tended)
         if tended is None or tended.destination != location:
             tended = self._tended[name] = Tended(location, self._controller.clock.now())
@@ -158,25 +171,25 @@ class Tending:
         return chores(name, self._record(name, location), keys, settings, self._controller.clock.now())
 
     def due_in(self, name: str) -> float | None:
-        """The seconds until a repository needs something; 0 or less if it does now."""
+        """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""
         due = min(self._chores(name).values(), default=None)
         return (due - self._controller.clock.now()).total_seconds() if due is not None else None
 
     async def tend(self, name: str) -> None:
-        """Do the first of a repository's chores that is due."""
+        """Run the first maintenance task that is due for a repository. A failure is recorded and not raised."""
         due, now = self._chores(name), self._controller.clock.now()
         if (chore := next((chore for chore, when in due.items() if when <= now), None)) is not None:
             with contextlib.suppress(BackupError):
                 await self._do(name, chore)
 
     async def _do(self, name: str, chore: Chore) -> str:
-        """Do a chore and record the outcome; returns it in words."""
+        """Run a maintenance task, record its outcome, and return a message for the user."""
         settings, now = self._backups.settings, self._controller.clock.now()
         tended = _replace(self._record(name, settings.destination), failed=None, error="")
         try:
             destination = await self._destinations.open()
             repository = destination.repository(name)
-            # What only reads is not for the owner alone.
+            # A check only reads, so it does not require ownership.
             if chore != "check":
                 await destination.check_owner()
             async with repository.turn:
@@ -185,11 +198,11 @@ class Tending:
             foreign = isinstance(error, WrongPasswordError) and name not in (OWNER, *self._registered)
             absent = isinstance(error, NoRepositoryError) and not await self._is_expected(name)
             if not foreign and not absent:
-                # Nothing would try a repair again, and so take the error away.
+                # A failed repair is not recorded, because no retry would ever clear the error.
                 if chore != "repair":
                     await self._write(name, _replace(tended, failed=now, error=f"{chore}: {error}"))
                 raise
-            # There is nothing of ours to look after.
+            # The repository is somebody else's or does not exist, so it needs no maintenance.
             idle = Tended(tended.destination, now, self._surveyed[2], now, _policy(settings))
             await self._write(name, idle)
             if foreign:
@@ -201,11 +214,12 @@ class Tending:
         return {"rekey": "has the current password", "tidy": "is tidy"}.get(chore, "all data can be read")
 
     async def _is_expected(self, name: str) -> bool:
-        """The repository of a namespace without claims may have been removed on purpose."""
+        """Whether a repository should exist. If no claim has a backup there, it may have been removed on purpose."""
         location = self._backups.settings.destination
         return name.startswith("_") or name in await self._destinations.namespaces_backed_up(location)
 
     async def _chore(self, chore: Chore, destination: OwnDestination, repository: Repository, tended: Tended) -> Tended:
+        """Carry out one maintenance task on an open repository, and return the updated maintenance record."""
         settings, now = self._backups.settings, self._controller.clock.now()
         if chore == "rekey":
             if repository.secret and not destination.password.private:
@@ -213,13 +227,13 @@ class Tending:
             await repository.rekey()
             self._surveyed = *self._surveyed[:2], _keys(destination)
             return _replace(tended, keys=_keys(destination))
-        # Before a check, it tells a destination that does not answer from one that is damaged.
+        # Listing first keeps a check from mistaking an unreachable destination for a damaged one.
         listing = await repository.listing()
         if chore == "tidy":
             await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
             return _replace(tended, tidied=now, policy=_policy(settings))
         damage, lacking = await repository.check(repair=chore == "repair")
-        # Only a repair tells lost data from a lost index, so no other backups are called broken.
+        # Only a repair can tell lost data from a lost index, so a check marks no further backups as broken.
         if chore == "check" and not tended.broken.keys() >= set(lacking):
             damage = "data is missing"
         if damage:
@@ -232,14 +246,17 @@ class Tending:
         self._tended[name] = tended
 
     def request_for(self, name: str) -> tuple[str, Request] | None:
-        """A request that waits for a repository, with its id."""
+        """Return the id and the content of an unanswered maintenance request for a repository, or None."""
         requests = backup_state.records(self._data, REQUEST, Request)
         self._answered &= requests.keys()
         waiting = ((key, r) for key, r in requests.items() if r.repository == name and key not in self._answered)
         return next(waiting, None)
 
     async def answer(self, key: str, request: Request) -> None:
-        """Do what a request asks for, and put the result in its place."""
+        """Carry out a maintenance request, and replace it with its result in the ConfigMap.
+
+        The work is cancelled if the request is withdrawn.
+        """
         try:
             message = await unless(self._state, lambda: REQUEST + key not in self._data, self._perform(key, request))
         except BackupError as error:
@@ -252,6 +269,7 @@ class Tending:
         self._answered.add(key)
 
     async def _perform(self, key: str, request: Request) -> str:
+        """Carry out the action of a request, and return a message for the user."""
         revision = self._data.get(backup_state.REVISION + key)
         if request.is_destructive and await has_epoch_changed(self._controller.client, [revision]):
             raise BackupError(

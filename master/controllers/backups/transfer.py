@@ -1,7 +1,8 @@
-"""Restores, moves and imports: new directories are filled, and then take the place of the claims' old ones together.
+"""Transfers: the restores, moves, imports and conversions that give claims new directories.
 
-Until then the old directories are untouched, so an interruption changes nothing. Afterwards nothing names them, so a
-node that returns neither uses nor removes them. Creates PersistentVolumes; deletes the pods that use the claims.
+The new directories are filled first, and then replace the old directories all at once. Until then the old directories
+are untouched, so an interruption changes nothing. Afterwards no volume refers to them, so a node that returns neither
+uses nor removes them. Creates PersistentVolumes, and deletes the pods that use the claims.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ Asked = Sequence[tuple[Item, Request]]
 
 _POLL_INTERVAL = 0.5
 _BIND_TIMEOUT, _COPIES_TIMEOUT = 30.0, 120.0
-# Seconds that pods have to go, beyond their grace period.
+# Seconds that pods get to terminate, in addition to their grace period.
 _STOP_TIMEOUT = 120.0
 _MAX_GRACE = 3600
 # Seconds that nodes have to reach a new leader, and between two attempts to ask them.
@@ -56,7 +57,7 @@ _RECONNECT_INTERVAL = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What was done, and what the user should know besides."""
+    """The result of a successful transfer of one claim: a message and warnings for the user."""
 
     message: str
     warnings: tuple[str, ...] = ()
@@ -64,7 +65,7 @@ class Outcome:
 
 @dataclass(slots=True)
 class _Part:
-    """One claim of a transfer. `old` is None if it has no volume yet."""
+    """One claim's share of a transfer. `node` is the target, and `old` is None if the claim has no volume yet."""
 
     claim: Item
     request: Request
@@ -82,9 +83,10 @@ class _Part:
 
 
 class Transfers:
-    """Methods raise BackupError, and StatusError when the API does not answer.
+    """Restores, imports, moves and converts the volumes of claims.
 
-    Those that act take the claims of one namespace, and return an outcome for each. Call `end` after them, always.
+    Each of these operations takes claims of one namespace, returns an outcome for each claim, and must always be
+    followed by `end`. Methods raise BackupError, and StatusError when the API does not answer.
     """
 
     def __init__(self, backups: Backups) -> None:
@@ -97,7 +99,7 @@ class Transfers:
         self.settle = self._switching.settle
 
     async def restore(self, asked: Asked, progress: Progress) -> list[Outcome]:
-        """Give claims the files of backups."""
+        """Restore backups into new directories, stop the claims' pods, and switch the claims to those directories."""
         parts = await self._replacing(asked)
         sources = [await self._sources.for_restore(part.claim, part.request, part.node) for part in parts]
         await self._begin(parts, "restored")
@@ -113,7 +115,7 @@ class Transfers:
         return [Outcome(text, tuple(part.warnings)) for part, text in zip(parts, outcomes, strict=True)]
 
     async def import_(self, asked: Asked, progress: Progress) -> list[Outcome]:
-        """Give claims the files of the archives that their user sends to their nodes meanwhile."""
+        """Replace the claims' files with the archives that the user uploads to the nodes during this call."""
         parts = await self._replacing(asked)
         await self._begin(parts, "imported")
         for part in parts:
@@ -123,9 +125,9 @@ class Transfers:
         return [Outcome(f"imported on node {part.node.name}", tuple(part.warnings)) for part in parts]
 
     async def move(self, asked: Asked, progress: Progress) -> list[Outcome]:
-        """Take claims' files to another node, through backups."""
+        """Move the claims' volumes to another node, by a backup and a restore while their pods are stopped."""
         parts, homes = [], {}
-        # Whatever can fail beforehand should, while the pods still run.
+        # All checks come first, so that a failure is found while the pods still run.
         for claim, request in asked:
             old, homes[claim.name] = self._backups.source(claim)
             if record := self._backups.replication(claim):
@@ -149,7 +151,7 @@ class Transfers:
         return [moved.get(claim.name) or Outcome(f"is on node {request.node} already") for claim, request in asked]
 
     async def convert(self, asked: Asked, progress: Progress) -> list[Outcome]:
-        """Take claims' files into replicated file systems, as a move does."""
+        """Convert the claims' local volumes to replicated volumes, copying the files as a move does."""
         parts = []
         for claim, request in asked:
             old, home = self._backups.source(claim)
@@ -169,7 +171,10 @@ class Transfers:
         return [done.get(claim.name) or Outcome("is replicated already") for claim, _ in asked]
 
     async def _check_quota(self, claim: Item, kind: Item) -> None:
-        """A converted claim keeps the name of its class, by which quotas count."""
+        """Refuse a conversion to a storage class that a ResourceQuota limits.
+
+        Quotas count by the claim's class name, which a conversion does not change.
+        """
         for item in (await self._client.list(RESOURCE_QUOTAS, claim.namespace)).items:
             quota = decode(item, Item)
             if any(key.startswith(f"{kind.name}.storageclass.storage.k8s.io/") for key in quota.spec.get("hard") or ()):
@@ -179,6 +184,7 @@ class Transfers:
                 )
 
     async def _copy_all(self, parts: Sequence[_Part], homes: Mapping[str, Node], verb: str, progress: Progress) -> None:
+        """Begin a transfer, stop the pods, copy each claim's files to its new directory, and commit."""
         await self._begin(parts, verb)
         await self._stop_pods(parts, progress)
         for part in parts:
@@ -186,7 +192,7 @@ class Transfers:
         await self._commit(parts, [await self._state(part) for part in parts])
 
     async def end_earlier(self, claim: Item) -> None:
-        """End the transfer that a claim is still part of. No other may begin before that."""
+        """Complete or abort a claim's previous transfer, which must end before a new transfer begins."""
         if (found := await self._transfer_of(claim)) is None:
             return
         name, transfer = found
@@ -197,7 +203,7 @@ class Transfers:
             await asyncio.sleep(_RECONNECT_INTERVAL)
 
     async def end(self, claim: Item, request: Request) -> Outcome | None:
-        """Complete or call off the transfer that a claim is part of. Returns an outcome if the request took effect."""
+        """Complete or abort the transfer that a claim is part of. Return an outcome if the request took effect."""
         if (found := await self._transfer_of(claim)) is None:
             return None
         name, transfer = found
@@ -213,11 +219,11 @@ class Transfers:
         return Outcome(f"the {request.action} is done: its data is on node {transfer.target.node}")
 
     async def is_undecided(self, claim: Item) -> bool:
-        """Whether a claim's transfer has not ended. It may have taken effect in a history that the store has lost."""
+        """Whether a claim has a transfer that has not ended. A restored store may have lost the transfer's commit."""
         return (found := await self._transfer_of(claim)) is not None and not found[1].ended
 
     async def tidy(self, claim: Item) -> None:
-        """`settle` for a claim's volume."""
+        """End a claim's transfer, if it has one, and remove the directory that the transfer has left unused."""
         if (found := await self._transfer_of(claim)) is not None:
             await self.settle(found[0])
 
@@ -230,7 +236,7 @@ class Transfers:
         return (volume.name, transfer) if claim.uid in owners else None
 
     async def _replacing(self, asked: Asked) -> list[_Part]:
-        """Check that the claims may get other files, and choose their nodes."""
+        """Plan a restore or import: check that each claim's files may be replaced, and choose the target nodes."""
         parts: list[_Part] = []
         for claim, request in asked:
             old = self._backups.directory(claim) if claim.spec.get("volumeName") else None
@@ -254,6 +260,7 @@ class Transfers:
         return node
 
     async def _replace(self, parts: Sequence[_Part], progress: Progress) -> None:
+        """Stop the pods, check again that the old files may be replaced, and commit the transfer."""
         await self._stop_pods(parts, progress)
         states = []
         for part in parts:
@@ -266,7 +273,10 @@ class Transfers:
     async def _check_replaceable(
         self, claim: Item, old: Directory | None, request: Request
     ) -> pb.VolumeResponse | None:
-        """The state of the directory that is to be replaced; None if there is none, or its node is fenced."""
+        """Raise BackupError unless a claim's old directory may be replaced, and return the directory's state.
+
+        Returns None if there is no old directory, or if its node is fenced.
+        """
         node = self._live_node(old)
         if old is None or node is None:
             return None
@@ -297,13 +307,14 @@ class Transfers:
         await self._sources.prepare_move(part.claim, home, part.node)
 
     async def _copy(self, part: _Part, home: Node, progress: Progress) -> None:
+        """Copy a claim's files to the new directory through a backup, and compare the digests of both directories."""
         await progress(part.claim, f"backing up on node {home.name}")
         source = await self._sources.for_move(part.claim)
         await progress(part.claim, f"restoring on node {part.node.name}")
         await source.fill(part.node, part.directory)
         await progress(part.claim, "comparing the copy with the original")
         copy = await self._ask(part.node, Step.DIGEST, part.directory)
-        # Last, so that it has whatever was written to it meanwhile.
+        # The original is hashed last, so that its digest covers anything that was written during the copy.
         original = await self._ask(home, Step.DIGEST, message_of(self._backups.directory(part.claim)))
         if not copy.digest or copy.digest != original.digest:
             known = f": {'; '.join(original.warnings)}" if original.warnings else ""
@@ -314,11 +325,13 @@ class Transfers:
         part.warnings += original.warnings
 
     def _check_pods(self, claim: Item) -> None:
+        """Raise BackupError if a pod without a controller uses the claim, because nothing would recreate that pod."""
         for pod in self._caches.pods_of(claim.key):
             if pod.spec.node_name and pod.controller is None and not pod.deleting:
                 raise BackupError(f"pod {pod.name} uses the claim, and nothing would create it again; delete it first")
 
     def _live_node(self, directory: Directory | None) -> Node | None:
+        """Return a directory's node, or None if there is no directory or the node is fenced."""
         node = self._caches.nodes.get(Key("", directory.node)) if directory is not None else None
         return None if planning.is_fenced(node) else node
 
@@ -327,6 +340,7 @@ class Transfers:
         chosen = {part.claim.key: part.node.name for part in earlier}
 
         def home(key: Key) -> str:
+            """Return the node that has or will get a claim's volume, or an empty string if that is unknown."""
             other = caches.claims.get(key)
             if other is None or key in chosen or VOLUME_HOLD in other.metadata.annotations:
                 return chosen.get(key, "")
@@ -350,13 +364,15 @@ class Transfers:
         return await ask_node(self._backups.ask, node, pb.VolumeRequest(step=step, directory=directory))
 
     async def _state(self, part: _Part) -> pb.VolumeResponse | None:
+        """Inspect a claim's old directory. Return None if there is none, or if its node is fenced."""
         node = self._live_node(part.old)
         return None if node is None or part.old is None else await self._ask(node, Step.INSPECT, message_of(part.old))
 
     async def _begin(self, parts: Sequence[_Part], verb: str) -> None:
+        """Choose the new directories, create any missing volumes, and record the transfer and a hold on each volume."""
         rng = self._controller.context.rng
         volumes = {_volume_name(part.claim): f"{rng.getrandbits(64):016x}" for part in parts}
-        # First what may be refused.
+        # The new volumes are built before anything is written, because building one may be refused.
         documents = [None if part.old is not None else self._new_volume(part) for part in parts]
         for part, document in zip(parts, documents, strict=True):
             claim, name = part.claim, _volume_name(part.claim)
@@ -380,7 +396,7 @@ class Transfers:
             await self._until(_volume_name(part.claim), lambda record: record is None or not record.blank)
 
     async def _until(self, name: str, holds: Callable[[Replication | None], bool]) -> None:
-        """Wait while nodes make or give up the copies of a volume."""
+        """Wait until a volume's replication record satisfies `holds`, while nodes create or remove the copies."""
         deadline = self._controller.clock.monotonic() + _COPIES_TIMEOUT
         while (volume := await self._switching.find(name)) is not None:
             record = replication.record_of(volume.metadata.annotations)
@@ -407,14 +423,15 @@ class Transfers:
         return kind, kind.parameters.get("path") or self._controller.context.cluster.volumes_dir
 
     def _new_volume(self, part: _Part) -> Document:
-        """A volume that is reserved for a claim, and not bound to it before it has the data."""
+        """Build a PersistentVolume that is reserved for a claim, but is not bound until it has the data."""
         kind, root = self._class_for(part.claim, class_of(part.claim))
         document = new_volume(part.claim, kind, part.node, root)
-        # With these it could not be deleted after a failure.
+        # With the claim's UID and the finalizers, the volume could not be deleted after a failure.
         del document["spec"]["claimRef"]["uid"], document["metadata"]["finalizers"]
         return document
 
     async def _create(self, part: _Part, document: Document) -> None:
+        """Create a claim's PersistentVolume, or adopt the existing volume of that name."""
         name, deadline = document["metadata"]["name"], self._controller.clock.monotonic() + _BIND_TIMEOUT
         while self._controller.clock.monotonic() < deadline:
             try:
@@ -424,7 +441,7 @@ class Transfers:
                     raise
             else:
                 return
-            # It is an earlier attempt's, or the provisioner was faster.
+            # The existing volume is from an earlier attempt, or the provisioner has created it first.
             if (volume := await self._switching.find(name)) is not None and not volume.deleting:
                 if (volume.spec.get("claimRef") or {}).get("uid"):
                     part.old, part.transfer = planning.directory_of(volume), replace(part.transfer, new_for="")
@@ -433,7 +450,7 @@ class Transfers:
         raise BackupError(f"volume {name} is still being deleted")
 
     async def _stop_pods(self, parts: Sequence[_Part], progress: Progress) -> None:
-        """Return once no pod can write to an old directory: each is gone, and its node says so or is fenced."""
+        """Delete the claims' pods, and wait until each old directory's node reports it as unused or is fenced."""
         parts = [part for part in parts if part.old is not None]
         if not parts:
             return
@@ -456,7 +473,7 @@ class Transfers:
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def _commit(self, parts: Sequence[_Part], states: Sequence[pb.VolumeResponse | None]) -> None:
-        """Make the new directories the volumes'. `states` are those of the old ones."""
+        """Make the final checks, and switch the volumes to their new directories. `states` describe the old ones."""
         obsolete: dict[str, Directory | None] = {}
         for part, state in zip(parts, states, strict=True):
             claim, old, name = part.claim, part.old, _volume_name(part.claim)
@@ -474,7 +491,10 @@ class Transfers:
         await self._switching.commit({_volume_name(part.claim): part.transfer for part in parts}, obsolete)
 
     def _may_remove(self, volume: Item, old: Directory, state: pb.VolumeResponse | None) -> bool:
-        """Not if its files are to be retained, or another volume or a pod's hostPath names it or a part of it."""
+        """Whether a volume's old directory may be removed after the switch.
+
+        The directory stays if the reclaim policy retains its files, or if another volume or a hostPath points into it.
+        """
         if state is None or state.missing:
             return False
         if volume.spec.get("persistentVolumeReclaimPolicy") != "Delete" and state.has_files:

@@ -1,4 +1,4 @@
-"""Lets the backups of a node's volumes take turns, so that no tenant can hold the node."""
+"""Makes the backups on each node take turns, so that no tenant can monopolize a node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ SLICE = 15.0
 
 @dataclass(eq=False)
 class _Line:
-    # Its waiters come in the order of arrival.
+    """The queue of waiting and running backups of one node."""
+
+    # The lock serves its waiters in the order of their arrival.
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     # When each running backup began.
@@ -24,10 +26,11 @@ class _Line:
 
 
 class NodeTurns:
-    """One backup at a time, but a slow or hung one is joined by the next after a slice of time.
+    """Limits the concurrent backups on each node.
 
-    The slice doubles with each that runs. So few ever run together, and no number of them closes the node for good.
-    A namespace has at most one place in the line, because its work is done one piece after the other.
+    One backup runs at a time, but if it is slow or hangs, the next backup starts too after a time slice. The slice
+    doubles with each running backup, so few backups ever run together, and no number of hung backups blocks the node
+    for good. A namespace has at most one place in the queue, because its operations run one after the other.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -36,7 +39,7 @@ class NodeTurns:
 
     @contextlib.asynccontextmanager
     async def take(self, node: str) -> AsyncIterator[None]:
-        """Wait for a turn, which lasts for the block."""
+        """Wait until a backup may start on a node, and count the backup as running for the duration of the block."""
         line = self._lines.setdefault(node, _Line())
         async with line.lock:
             while line.running:

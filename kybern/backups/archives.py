@@ -12,30 +12,32 @@ from kybern.backups.errors import BackupError
 from kybern.backups.restic import Restic, Saved
 
 FILE_NAME = "backup.tar"
-# What ends an archive.
+# Two blocks of zeros end a tar archive.
 END = bytes(2 * tarfile.BLOCKSIZE)
 _CHUNK_BYTES = 512 << 10
 
 
 def header(name: str, size: int) -> bytes:
-    """What goes before a member's content. Its name has at most 100 bytes. Pure."""
+    """Return the tar header for a member of this size. The name may have at most 100 bytes. Pure."""
     entry = tarfile.TarInfo(name)
     entry.size, entry.mode = size, 0o600
     return entry.tobuf(tarfile.GNU_FORMAT)
 
 
 def padding(size: int) -> bytes:
-    """What follows a member's content. Pure."""
+    """Return the zeros that pad a tar member of this size to a whole block. Pure."""
     return bytes(-size % tarfile.BLOCKSIZE)
 
 
 def member(name: str, content: bytes) -> bytes:
-    """A whole member. Pure."""
+    """Return a complete tar member: header, content and padding. Pure."""
     return header(name, len(content)) + content + padding(len(content))
 
 
 async def save(restic: Restic, chunks: AsyncGenerator[bytes, None], host: str, tags: Sequence[str]) -> Saved:
-    """Write an archive as a snapshot. If `chunks` raises, restic is stopped before it sees the end.
+    """Stream a tar archive into a new restic snapshot.
+
+    If `chunks` raises, restic is stopped before it sees the end of its input, so no truncated snapshot is saved.
 
     Raises:
         BackupError: when restic fails.
@@ -65,7 +67,7 @@ async def save(restic: Restic, chunks: AsyncGenerator[bytes, None], host: str, t
 
 
 class Reader:
-    """An archive as restic delivers it. Methods raise BackupError."""
+    """A sequential reader of the tar archive that `restic dump` streams. Methods raise BackupError."""
 
     def __init__(self, source: socket.socket, dumping: asyncio.Task[None]) -> None:
         self._source = source
@@ -73,7 +75,7 @@ class Reader:
         self._left = self._padding = 0
 
     async def next(self) -> tarfile.TarInfo | None:
-        """The next member, however much of the one before was read; None at the end."""
+        """Skip the rest of the current member, and return the next member's header, or None at the end."""
         async for _ in self.chunks():
             pass
         block = (await self._exactly(self._padding + tarfile.BLOCKSIZE))[self._padding :]
@@ -87,7 +89,7 @@ class Reader:
         return entry
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """The rest of the current member."""
+        """Yield the unread content of the current member in chunks."""
         while self._left:
             chunk = await self._exactly(min(self._left, _CHUNK_BYTES))
             self._left -= len(chunk)
@@ -105,7 +107,7 @@ class Reader:
 
 @contextlib.asynccontextmanager
 async def reading(restic: Restic, snapshot: str) -> AsyncIterator[Reader]:
-    """Read a snapshot's archive. Nothing is written to the repository."""
+    """Yield a `Reader` for the tar archive in a snapshot. Nothing is written to the repository."""
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
 

@@ -1,7 +1,8 @@
-"""A backup of the cluster's state: a master's files, and the store's keys at one revision.
+"""Writes and reads a backup of the cluster's state: a master's files, and the store's keys at one revision.
 
-It is one archive, with the members `files/NAME` and `keys/NUMBER.jsonl`. Keys rather than the store's own snapshot file
-come from an outside etcd too, and can be chosen and changed before a store has them.
+The backup is one tar archive, with the members `files/NAME` and `keys/NUMBER.jsonl`. It holds keys instead of the
+store's own snapshot file, because keys can also be read from an external etcd, and can be filtered and changed before
+they are loaded into a store.
 """
 
 from __future__ import annotations
@@ -22,21 +23,21 @@ from kybern.client.store import StoreClient
 from kybern.document import Document
 from kybern.formats.snapshots import KeyLine
 
-# The hosts of the snapshots in the repositories of the state and of the images.
+# The restic host names of the snapshots of the cluster's state and of the pushed images.
 STATE_HOST, IMAGES_HOST = "cluster", "images"
-# Of a state's backup: the id of the images' backup that goes with it.
+# The tag on a backup of the state that holds the id of the matching backup of the images.
 IMAGES_TAG = "images"
-# How the keys of the pushed images begin.
+# The prefix of the store's keys for pushed images.
 IMAGES_KEYS = b"/kybern/images/"
 _FILES, _KEYS = "files/", "keys/"
 _PAGE_SIZE = 200
-# Kybern's own keys; an outside etcd may hold others' too.
+# Only Kybern's own key ranges are saved, because an external etcd may also hold other programs' keys.
 _RANGES = ((b"/kybern/", b"/kybern0"), (REGISTRY, b"/registry0"))
 
 
 @dataclass(slots=True)
 class SavedState:
-    """Files by name, and values by key as the store had them: encrypted ones stay so."""
+    """The content of a cluster backup: a master's files, and the store's keys. Encrypted values stay encrypted."""
 
     files: dict[str, bytes] = field(default_factory=dict)
     keys: dict[bytes, bytes] = field(default_factory=dict)
@@ -44,52 +45,52 @@ class SavedState:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """An object of a backup."""
+    """An API object from a cluster backup: its key in the store and its decoded document."""
 
     key: bytes
     document: Document
 
     @property
     def plural(self) -> str:
-        """The resource of a built-in kind, or the group of a custom one."""
+        """The plural resource name of a built-in object, or the API group of a custom resource."""
         return self.key.split(b"/")[2].decode()
 
     @property
     def resource(self) -> Resource:
-        """Its resource, in the version that it is stored in."""
+        """The object's API resource, in the version in which the object is stored."""
         group, _, version = self.document["apiVersion"].rpartition("/")
         plural = self.key.split(b"/")[-3 if self.namespace else -2].decode()
         return Resource(group, version, self.document["kind"], plural, namespaced=bool(self.namespace))
 
     @property
     def metadata(self) -> Document:
-        """Its metadata."""
+        """The object's metadata."""
         metadata: Document = self.document["metadata"]
         return metadata
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The object's name."""
         return str(self.metadata["name"])
 
     @property
     def namespace(self) -> str:
-        """Its namespace; empty if its kind has none."""
+        """The object's namespace, or an empty string for a cluster-scoped object."""
         return str(self.metadata.get("namespace", ""))
 
     @property
     def annotations(self) -> Mapping[str, str]:
-        """Its annotations."""
+        """The object's annotations."""
         return self.metadata.get("annotations") or {}
 
     @property
     def spec(self) -> Document:
-        """Its spec; empty if it has none."""
+        """The object's spec, or an empty document if it has none."""
         return self.document.get("spec") or {}
 
     @property
     def controller(self) -> Document:
-        """The reference to the object that manages it; empty if there is none."""
+        """The owner reference to the object's controller, or an empty document if there is none."""
         return next((owner for owner in self.metadata.get("ownerReferences") or () if owner.get("controller")), {})
 
     @property
@@ -101,11 +102,11 @@ class Stored:
 
     @property
     def deleting(self) -> bool:
-        """Whether it was deleted, and waited for its finalizers."""
+        """Whether the object was being deleted at the time of the backup."""
         return "deletionTimestamp" in self.metadata
 
     def undelete(self) -> None:
-        """Remove the marks of a deletion."""
+        """Cancel the object's pending deletion by removing its deletion timestamp and grace period."""
         for name in ("deletionTimestamp", "deletionGracePeriodSeconds"):
             self.metadata.pop(name, None)
 
@@ -114,9 +115,10 @@ class Stored:
 
 
 async def write_state(out: IO[bytes], files: Mapping[str, bytes], store: StoreClient, wanted: bytes) -> list[bytes]:
-    """Write the archive; returns the values of the keys that begin with `wanted`.
+    """Write the files and the store's keys to `out` as a tar archive.
 
-    Keys that expire, which are events and the signs of life of masters, are left out.
+    Returns the values of the keys that begin with `wanted`. Keys with a lease, such as events and the masters'
+    registrations, are left out.
 
     Raises:
         StoreUnavailableError, StoreRefusedError, CompactedError: when the store does not deliver.
@@ -141,10 +143,10 @@ async def write_state(out: IO[bytes], files: Mapping[str, bytes], store: StoreCl
 
 
 async def read_state(restic: Restic, backup: str) -> SavedState:
-    """What a backup holds.
+    """Read the files and the store's keys from a cluster backup into memory.
 
     Raises:
-        BackupError: when it cannot be read whole.
+        BackupError: when the backup cannot be read completely.
     """
     state, decoder = SavedState(), msgspec.json.Decoder(KeyLine)
     async with archives.reading(restic, backup) as archive:
@@ -161,7 +163,7 @@ async def read_state(restic: Restic, backup: str) -> SavedState:
 
 
 def objects_in(keys: Mapping[bytes, bytes], keyring: Keyring) -> Iterator[Stored]:
-    """The objects among a store's keys, decrypted, but not those that cannot be read. Pure."""
+    """Decrypt and decode the API objects among a store's keys, skipping any that are unreadable. Pure."""
     for key, value in keys.items():
         if key.startswith(REGISTRY):
             try:
@@ -173,7 +175,7 @@ def objects_in(keys: Mapping[bytes, bytes], keyring: Keyring) -> Iterator[Stored
 
 
 def unreadable(keys: Iterable[bytes], objects: Iterable[Stored], namespace: str) -> list[str]:
-    """The keys of a namespace's objects that `objects_in` has left out, without their common prefix. Pure."""
+    """Return the keys of a namespace's objects that could not be decoded, without the registry prefix. Pure."""
     missing = {key for key in keys if key.startswith(REGISTRY)} - {stored.key for stored in objects}
     paths = (key.removeprefix(REGISTRY).decode(errors="replace") for key in missing)
     return sorted(path for path in paths if path.split("/")[1:-1][-1:] == [namespace])

@@ -1,6 +1,7 @@
-"""Finds damage in a repository, and repairs it as far as that can be done.
+"""Finds damage in a restic repository, and repairs as much as possible.
 
-restic stores no data again that its index has. So a backup is sound only once damaged data has left the index.
+restic does not upload data that its index already lists. New backups are therefore sound only after the damaged data
+has been removed from the index.
 """
 
 from __future__ import annotations
@@ -32,24 +33,24 @@ _BATCH = 20
 
 
 def only_lacks_data(errors: str) -> bool:
-    """Whether all that `restic check` complains of is data that a backup would store again. Pure."""
+    """Whether `restic check` reports only missing data, which a new backup would upload again. Pure."""
     return all(line.startswith(_LACKING) for line in errors.splitlines() if line)
 
 
 def in_words(errors: str) -> str:
-    """What `restic check` has found. Pure."""
+    """Summarize the errors of `restic check` in a short phrase for the user. Pure."""
     found = [words for words, pattern in _KINDS.items() if re.search(pattern, errors, re.MULTILINE)]
     first = next((line for line in errors.splitlines() if line and not line.startswith(_LACKING)), "")
     return ", and ".join(found) or (f"restic: {first[:_MAX_LINE_LENGTH]}" if first else "data is missing")
 
 
 async def check(restic: Restic) -> pb.VolumeResponse:
-    """Read all data back. Writes nothing."""
+    """Verify all data of a repository, without writing. Return the damage, or the snapshots that lack data."""
     return await _verdict(restic, await restic.check())
 
 
 async def repair(restic: Restic, location: str, scratch: Path) -> pb.VolumeResponse:
-    """Drop the data that cannot be read, and keep every backup. Answers as `check` does afterwards."""
+    """Remove unreadable data from a repository, keeping every backup. Report what remains wrong, as `check` does."""
     errors = await restic.check()
     for _ in range(_ROUNDS):
         if not errors:
@@ -57,7 +58,7 @@ async def repair(restic: Restic, location: str, scratch: Path) -> pb.VolumeRespo
         packs = " ".join(re.findall(r"^restic repair packs ([0-9a-f ]+)$", errors, re.MULTILINE)).split()
         for start in range(0, len(packs), _BATCH):
             await _salvage(restic, packs[start : start + _BATCH], scratch)
-        # The cache may have good copies of what is damaged.
+        # The cache is bypassed, because its good copies could hide damage in the repository.
         await restic.run("repair", "index", "--quiet", "--no-cache")
         if only_lacks_data(errors := await restic.check()):
             break
@@ -70,6 +71,7 @@ async def repair(restic: Restic, location: str, scratch: Path) -> pb.VolumeRespo
 
 
 async def _salvage(restic: Restic, packs: list[str], scratch: Path) -> None:
+    """Run `restic repair packs` in a temporary folder, to rescue the readable data of damaged pack files."""
     try:
         await asyncio.to_thread(scratch.mkdir, mode=0o700, parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="repair-", dir=scratch) as folder:
@@ -79,6 +81,7 @@ async def _salvage(restic: Restic, packs: list[str], scratch: Path) -> None:
 
 
 async def _verdict(restic: Restic, errors: str) -> pb.VolumeResponse:
+    """Convert the errors of `restic check` to a response: the ids of snapshots that lack data, or else a warning."""
     if not errors:
         return pb.VolumeResponse()
     if only_lacks_data(errors):
@@ -90,7 +93,10 @@ async def _verdict(restic: Restic, errors: str) -> pb.VolumeResponse:
 
 
 async def _keep_backups(restic: Restic, broken: list[str]) -> list[str]:
-    """Returns the backups among broken snapshots. Marks are written anew and leftovers go: they block pruning."""
+    """Clean up the broken snapshots that are not backups, and return the short ids of the broken backups.
+
+    Broken marks are rewritten and broken leftovers are removed, because they would block pruning.
+    """
     everything, prefixes, backups = await restic.snapshots(), tuple(broken), []
     leftovers = marks.sort_out([snapshots.message_of(snapshot) for snapshot in everything]).leftovers
     for snapshot in (snapshot for snapshot in everything if snapshot.id.startswith(prefixes)):

@@ -1,7 +1,7 @@
-"""A destination: its repositories, and the record of which cluster owns it.
+"""A backup destination: its restic repositories, and the record of which cluster owns the destination.
 
-The record is a repository of its own, of snapshots that only have tags. It also names the other repositories, which
-restic cannot list in a bucket.
+The ownership record is a separate repository, whose snapshots carry only tags. The record also names the other
+repositories, because restic cannot list the repositories in a bucket.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SSH_KEY, KNOWN_HOSTS = "ssh-privatekey", "known_hosts"
 
 
 def access_to(destination: str, credentials: Mapping[str, bytes], secret: str = "") -> pb.BackupRepository:
-    """How to log in at a destination, from the data of the Secret with this name. Pure.
+    """Build the location and credentials for a destination from the data of the Secret named `secret`. Pure.
 
     Raises:
         BackupError: saying what the Secret lacks.
@@ -58,16 +58,22 @@ def is_repository_name(name: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Ownership:
-    """What the record says. `cluster` is empty for a destination that nobody has claimed."""
+    """A destination's ownership record: the owning cluster, and the registered repositories.
+
+    `cluster` is empty if no cluster has claimed the destination.
+    """
 
     cluster: str = ""
-    # Counts the owners.
+    # The term increases with each change of owner.
     term: int = 0
     repositories: frozenset[str] = frozenset()
 
 
 class Destination:
-    """Only reads. Methods raise BackupError."""
+    """Read access to a backup destination: a directory, bucket or SFTP server that holds restic repositories.
+
+    Methods raise BackupError.
+    """
 
     def __init__(self, access: pb.BackupRepository, password: Password, steps: Steps) -> None:
         self.link = Link(access, password, steps)
@@ -75,22 +81,22 @@ class Destination:
         self.password = password
 
     def repository(self, name: str) -> Repository:
-        """A namespace's repository, or `CLUSTER` or `IMAGES`. It need not exist."""
+        """Return a handle for the repository of a namespace, `CLUSTER` or `IMAGES`. The repository need not exist."""
         if not is_repository_name(name):
             raise BackupError(f"{name!r} is not the name of a namespace")
         return Repository(self.link, name)
 
     async def node_access(self, repository: Repository) -> pb.BackupRepository:
-        """What a node gets for a repository."""
+        """Return the location, credentials and password with which a node may open a repository."""
         return await repository.node_access()
 
     async def ownership(self) -> Ownership:
-        """Read the record."""
+        """Read the destination's ownership record. The result is empty if there is no record."""
         try:
             records = [marks.tags_of(s) for s in (await self.repository(OWNER).step(Step.SNAPSHOTS)).backups]
         except NoRepositoryError:
             return Ownership()
-        # Two clusters that claim it at once agree on the winner.
+        # The higher id breaks a tie, so two clusters that claim the destination at once agree on the winner.
         term, cluster = max(((marks.number(t, "term"), t["owner"]) for t in records if "owner" in t), default=(0, ""))
         return Ownership(cluster, term, frozenset(tags["repository"] for tags in records if "repository" in tags))
 
@@ -99,8 +105,8 @@ class Destination:
         return (await self.ownership()).cluster
 
     async def names(self, ownership: Ownership | None = None) -> list[str]:
-        """The repositories."""
-        # Legacy (0.2.0): repositories that only it has written to are found only in a directory.
+        """Return the sorted names of the destination's repositories."""
+        # Legacy (0.2.0): that version did not register its repositories, so they can be found only in a directory.
         ownership = ownership or await self.ownership()
         known = {*ownership.repositories, *([OWNER] if ownership.cluster else [])}
         if is_directory(self.location):

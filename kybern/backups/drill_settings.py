@@ -1,4 +1,7 @@
-"""The settings of a restored cluster: those by which it would take something from the original are withheld. Pure."""
+"""Computes the settings for a drill: a restored cluster that runs while the original may still exist. Pure.
+
+Settings with which the drill would take addresses or load balancers from the original are withheld.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ _WITHHELD = (*_ADDRESSES, "cloud_provider")
 
 @dataclass(frozen=True, slots=True)
 class DrillSettings:
-    """`base` is for the files and `stored` for the ConfigMap. `withheld` comes back at the end of the drill."""
+    """The settings of a restored cluster during its drill, with notes for the user.
+
+    `base` goes into the configuration files and `stored` into the ConfigMap. `withheld` is applied when the drill ends.
+    """
 
     base: Cluster
     stored: Document
@@ -28,7 +34,7 @@ class DrillSettings:
 
 
 def for_drill(base: Cluster, stored: Document, destination: str, networks: Sequence[IPv4Network]) -> DrillSettings:
-    """The original's settings for a drill whose first master is on these networks.
+    """Adapt the original cluster's settings for a drill whose first master is on these networks.
 
     Raises:
         ValueError: naming a setting that is not valid.

@@ -1,4 +1,4 @@
-"""What can go wrong with a backup, and how that travels from a node to a master."""
+"""The errors of backups, and their conversion to and from the API status that a node sends to a master."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class NoSpaceError(BackupError):
 
 
 class NotOwnerError(BackupError):
-    """This cluster may only read the destination."""
+    """This cluster may not write to the destination, because it is not the owner or is in a drill."""
 
 
 # The whole message of a WrongPasswordError from restic.
@@ -36,14 +36,14 @@ _NO_SPACE = ("no space left on device", "disk quota exceeded", "quota exceeded",
 
 
 def from_words(message: str) -> BackupError:
-    """The error for a message that is all there is to go by."""
+    """Classify an error message by its text, and return the matching kind of BackupError."""
     if message == WRONG_PASSWORD:
         return WrongPasswordError(message)
     return (NoSpaceError if any(words in message.lower() for words in _NO_SPACE) else BackupError)(message)
 
 
 def to_status(error: Exception) -> StatusError:
-    """A step's failure as a node reports it."""
+    """Convert the error of a backup step to the StatusError that a node sends to the master."""
     if isinstance(error, NoRepositoryError):
         return StatusError(404, Reason.NOT_FOUND, str(error))
     if isinstance(error, LockedError):
@@ -52,7 +52,7 @@ def to_status(error: Exception) -> StatusError:
 
 
 def from_status(error: StatusError) -> BackupError:
-    """The reverse of `to_status`."""
+    """Convert a StatusError from a node back to the matching kind of BackupError."""
     if error.reason == Reason.NOT_FOUND:
         return NoRepositoryError(error.message)
     return LockedError(error.message) if error.reason == Reason.CONFLICT else from_words(error.message)

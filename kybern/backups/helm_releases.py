@@ -1,7 +1,7 @@
-"""Moves a Helm release, as its Secret stores it, to another namespace. Pure.
+"""Rewrites the Secret of a Helm release for another namespace. Pure.
 
-Any user of a namespace can write such a Secret, and it is unpacked on the administrator's machine. So its size is
-limited, and it is searched in linear time.
+Any user of a namespace can write such a Secret, and the release is unpacked on the administrator's machine. The
+unpacked size is therefore limited, and the search takes linear time.
 """
 
 from __future__ import annotations
@@ -24,11 +24,14 @@ _GZIP_MAGIC = b"\x1f\x8b"
 
 
 class ReleaseError(Exception):
-    """A release cannot be moved. With an unchanged copy, Helm would upgrade and uninstall the original's objects."""
+    """A Helm release cannot be rewritten for another namespace.
+
+    An unchanged copy is no substitute, because Helm would then upgrade and uninstall the original's objects.
+    """
 
 
 def renamed(encoded: str, source: str, target: str) -> str:
-    """The Secret's value `release` for the namespace `target`.
+    """Rewrite the encoded `release` value of a Helm Secret from the namespace `source` to `target`.
 
     Raises:
         ReleaseError: when the release is too large or cannot be read.

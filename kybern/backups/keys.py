@@ -1,4 +1,4 @@
-"""The user's one password, its Secret, and the passwords that nodes get in its place. Pure."""
+"""The user's backup password, its Secret, and the derived passwords that nodes get for single repositories. Pure."""
 
 from __future__ import annotations
 
@@ -18,17 +18,21 @@ from kybern.backups.errors import BackupError
 from kybern.document import Document
 
 SYSTEM = "kube-system"
-# On the Secret: the fingerprint of its password, if no node has ever been given it. It does not outlive an edit.
+# This annotation on the Secret says that no node has ever been given the password. Its value is the password's
+# fingerprint, so editing the password invalidates the annotation.
 PRIVATE = "backup.kybern.io/private"
-# It is one variable of restic's environment.
+# The length is limited because the password is passed to restic in an environment variable.
 MAX_LENGTH = 1024
 
 
 class Password(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A password, with those that it has replaced, newest first. They open what has not got the new one yet."""
+    """The backup password, with the previous passwords, newest first.
+
+    The previous passwords open the repositories that have no key for the current password yet.
+    """
 
     text: str
-    # No node has seen it, so it may protect the cluster's own state.
+    # Whether no node has seen the password. Only such a password may protect the backups of the cluster's state.
     private: bool = False
     previous: tuple[Password, ...] = ()
 
@@ -37,7 +41,7 @@ class Password(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def all(self) -> tuple[Password, ...]:
-        """This one and the previous ones, each once."""
+        """The current password and the previous passwords, without duplicates."""
         distinct: dict[str, Password] = {}
         for one in (self, *self.previous):
             distinct.setdefault(one.text, Password(one.text, one.private))
@@ -45,42 +49,45 @@ class Password(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def fingerprint(self) -> str:
-        """Tells passwords apart without giving them away."""
+        """A short hash that identifies the password without revealing it."""
         return derive(self.text, "/fingerprint")[:16]
 
 
 def generate() -> str:
-    """A new password."""
+    """Return a new random password."""
     return secrets.token_urlsafe(32)
 
 
 @functools.lru_cache(maxsize=4096)
 def derive(password: str, repository: str) -> str:
-    """The password that nodes get for one repository. It takes some 50 ms, and can never change."""
+    """Derive from the user's password the password that nodes get for one repository.
+
+    The derivation takes about 50 ms. It must never change, because existing repositories depend on the result.
+    """
     salt = f"kybern backup key {repository}".encode()
     return hashlib.scrypt(password.encode(), salt=salt, n=1 << 14, r=8, p=1, dklen=32).hex()
 
 
 def in_file(content: bytes) -> str:
-    """The password in a user's file, as restic reads it: without a byte order mark and the space around it.
+    """Decode a password file as restic does: without a byte order mark and without surrounding whitespace.
 
     Raises:
-        UnicodeDecodeError: unless it is UTF-8, or UTF-16 with its mark.
+        UnicodeDecodeError: unless the content is UTF-8, or UTF-16 with a byte order mark.
     """
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return content.decode("utf-16" if is_wide else "utf-8-sig").strip()
 
 
 def data_of(secret: Secret) -> dict[str, bytes]:
-    """A Secret's values."""
+    """Return a Secret's data with the values decoded from base64."""
     return {key: base64.b64decode(value) for key, value in secret.data.items()}
 
 
 def text_of(data: Mapping[str, bytes], secret: str, key: str) -> str:
-    """A value without the line break that a file ends with, as restic reads a password file.
+    """Return one value of a Secret as text, stripped of whitespace as restic strips a password file.
 
     Raises:
-        BackupError: when it is missing, or no text.
+        BackupError: when the value is missing or is not text.
     """
     value = data.get(key, b"").strip()
     with contextlib.suppress(UnicodeDecodeError):
@@ -90,10 +97,10 @@ def text_of(data: Mapping[str, bytes], secret: str, key: str) -> str:
 
 
 def password_of(secret: Secret) -> Password:
-    """The password in its Secret.
+    """Read the current and the previous backup passwords from their Secret.
 
     Raises:
-        BackupError: when it has none.
+        BackupError: when the Secret has no password, or the previous passwords cannot be decoded.
     """
     data = data_of(secret)
     text = text_of(data, PASSWORD_SECRET, "password")
@@ -105,7 +112,7 @@ def password_of(secret: Secret) -> Password:
 
 
 def secret_of(password: Password) -> Document:
-    """The Secret that holds a password."""
+    """Build the document of the Secret that holds the backup password."""
     values = {"password": password.text.encode()}
     if previous := password.all[1:]:
         values["previous"] = msgspec.json.encode(previous)

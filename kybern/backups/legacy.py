@@ -1,4 +1,4 @@
-"""Legacy (0.2.0): lists and removes backups for its masters, which know nothing of marks."""
+"""Legacy (0.2.0): lists and removes backups for masters of that version, which do not know about marks."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ async def _listing(restic: Restic) -> marks.Listing:
 
 
 async def mark(restic: Restic, snapshot: str) -> None:
-    """Make a snapshot count, in the master's place."""
+    """Write the mark that turns a snapshot into a completed backup, because an old master does not write it."""
     sequence = (await _listing(restic)).next_sequence
     await snapshots.write_mark(restic, marks.mark_tags(snapshot, "", sequence, marks.Notes()), datetime.now(UTC))
 
 
 async def list_backups(restic: Restic) -> pb.VolumeResponse:
-    """The step LIST: only the snapshots that count, oldest first."""
+    """Serve the LIST step: return the snapshots that are completed backups, oldest first."""
     response = await snapshots.read(restic)
     by_id = {snapshot.id: snapshot for snapshot in response.backups}
     return pb.VolumeResponse(backups=[by_id[backup.id] for backup in marks.sort_out(response.backups).backups])
 
 
 async def forget(restic: Restic, request: pb.VolumeRequest) -> None:
-    """The step FORGET: one backup, or those of a claim that retention does not cover."""
+    """Serve the FORGET step: remove one backup, or a claim's expired backups, along with any leftovers."""
     listing = await _listing(restic)
     uids = {tag.removeprefix("uid=") for tag in request.tags}
     if request.backup:

@@ -1,7 +1,8 @@
-"""What counts as a backup: a snapshot that a mark names. Pure.
+"""Marks: the commit records that turn restic snapshots into completed backups. Pure.
 
-A mark is an empty snapshot, written last. Unlike `restic tag`, it needs no exclusive lock, which a lost machine could
-deny it. Its tags say which cluster made the backup, and give it the next number of the repository's sequence.
+A mark is an empty snapshot that is written last, and names the snapshot with the data. Unlike `restic tag`, writing a
+mark needs no exclusive lock, which the stale lock of a lost machine could block. The mark's tags say which cluster made
+the backup, and give the backup the repository's next sequence number.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import msgspec
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.pb.v1 import node_agent_pb2 as pb
 
-# Legacy (0.2.0): it takes a snapshot without this tag for a backup, so every snapshot has it, marks included.
+# Legacy (0.2.0): that version treats any snapshot without this tag as a backup, so all snapshots and marks have it.
 PARTIAL = "partial"
 HOST = "kybern-mark"
 # A tag is one argument of a command, and Linux allows 128 KiB for that.
@@ -27,20 +28,20 @@ _MAX_DIGITS = 19
 
 
 class Notes(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a mark keeps besides the backup's identity."""
+    """The extra metadata that is stored with a backup: its warnings, and the claim's labels and annotations."""
 
     warnings: tuple[str, ...] = ()
-    # Those of the claim.
+    # The labels and annotations of the claim.
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
 
     def packed(self) -> str:
-        """As the value of a tag, which can have no comma."""
+        """Encode the notes as the value of a restic tag, which must not contain a comma."""
         return base64.urlsafe_b64encode(zlib.compress(msgspec.json.encode(self))).decode()
 
     @classmethod
     def unpacked(cls, text: str) -> Notes:
-        """The reverse of `packed`."""
+        """Decode notes from the value of a tag. An unreadable value gives notes that contain a warning."""
         if not text:
             return cls()
         try:
@@ -52,7 +53,7 @@ class Notes(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """A repository's snapshots, sorted out."""
+    """A repository's snapshots, classified as completed backups, their marks, and leftovers."""
 
     # Oldest first.
     backups: Sequence[Backup] = ()
@@ -63,7 +64,7 @@ class Listing:
     next_sequence: int = 1
 
     def snapshots_of(self, backups: Iterable[Backup]) -> list[str]:
-        """The ids of all that makes up these backups."""
+        """Return the ids of the data snapshots and the marks of these backups."""
         return [one for backup in backups for one in (*self.marks.get(backup.id, ()), backup.id)]
 
 
@@ -73,19 +74,23 @@ def tags_of(snapshot: pb.VolumeBackup) -> dict[str, str]:
 
 
 def number(tags: Mapping[str, str], key: str) -> int:
-    """A tag's value; 0 unless it is a number."""
+    """Return a tag's value as an integer, or 0 if the tag is missing or is not a number."""
     text = tags.get(key, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) <= _MAX_DIGITS else 0
 
 
 def mark_tags(snapshot: str, cluster: str, sequence: int, notes: Notes) -> list[str]:
-    """The tags of a snapshot's mark."""
+    """Return the tags for the mark that records a snapshot as a completed backup."""
     noted = [f"notes={notes.packed()}"] if notes != Notes() else []
     return [PARTIAL, f"marks={snapshot}", f"cluster={cluster}", f"sequence={sequence}", *noted]
 
 
 def sort_out(snapshots: Sequence[pb.VolumeBackup], cluster: str = "", *, damaged: bool = False) -> Listing:
-    """Tell backups from leftovers. Where snapshots are `damaged`, nothing is a leftover: its other half may be one."""
+    """Classify a repository's snapshots as completed backups, marks and leftovers.
+
+    `damaged` means that some snapshots are unreadable. Nothing counts as a leftover then, because the matching mark or
+    data may be among the unreadable snapshots.
+    """
     marks: dict[str, list[pb.VolumeBackup]] = {}
     data = []
     for snapshot in snapshots:
@@ -109,7 +114,10 @@ def sort_out(snapshots: Sequence[pb.VolumeBackup], cluster: str = "", *, damaged
 
 
 def _backup(snapshot: pb.VolumeBackup, mark: pb.VolumeBackup | None, cluster: str) -> Backup:
-    """Legacy (0.2.0): its backups have no mark, and their time is that of a node's clock."""
+    """Build a `Backup` from a snapshot and its mark.
+
+    Legacy (0.2.0): backups of that version have no mark, and their time comes from a node's clock.
+    """
     tags, identity = tags_of(snapshot), tags_of(mark) if mark is not None else {}
     notes = Notes.unpacked(identity.get("notes", ""))
     return Backup(

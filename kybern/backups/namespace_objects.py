@@ -22,27 +22,27 @@ from kybern.backups.cluster_state import Stored
 from kybern.backups.new_cluster import MIRROR_POD, annotate, is_local
 from kybern.document import Document
 
-# What pods look for comes first. LimitRanges and quotas come before all that makes pods, and after the rest, which
-# may be older than they are and beyond them.
+# The objects that pods depend on come first. LimitRanges and quotas come before everything that creates pods, but after
+# the other objects, which may predate the limits and exceed them.
 _FIRST = (
     "serviceaccounts", "secrets", "configmaps", "roles", "rolebindings", "networkpolicies", "persistentvolumeclaims",
     "limitranges", "services", "endpoints", "endpointslices", "resourcequotas", "controllerrevisions", "replicasets",
 )  # fmt: skip
-# What the cluster makes again by itself, and what is true only of the moment.
+# These resources are not restored, because the cluster recreates them or they are short-lived.
 _TRANSIENT = ("events", "leases", "csistoragecapacities", "podcertificaterequests")
-# An owner that exists would take these for its own, and might run an old template.
+# Rollout history. An existing owner would adopt these objects, and might then run an old template.
 HISTORY = ("controllerrevisions", "replicasets")
 _KEPT_METADATA = ("name", "labels", "annotations")
 _JOB_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
 _SLICE_MANAGERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
-# The field manager of a restored object until it gets its own back.
+# The field manager of a restored object until its saved managedFields are put back.
 MANAGER = "kybern-restore"
 _HELM_NAMESPACE = "meta.helm.sh/release-namespace"
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
-    """The objects of a namespace that are restored, in the order of their creation."""
+    """Select the objects of a namespace to restore, sorted in the order in which they must be created."""
     own = [stored for stored in objects if stored.namespace == namespace]
     selecting = {stored.name for stored in own if stored.plural == "services" and stored.spec.get("selector")}
     by_uid = {stored.metadata.get("uid"): stored for stored in own}
@@ -59,7 +59,7 @@ def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
 
 
 def left_out(objects: Sequence[Stored], namespace: str) -> dict[str, list[Stored]]:
-    """The objects of a namespace that are not restored and that the cluster does not make again, by the reason."""
+    """Return the objects of a namespace that are neither restored nor recreated by the cluster, grouped by reason."""
     by_reason: dict[str, list[Stored]] = {}
     for stored in objects:
         if stored.namespace == namespace and (reason := _why_left_out(stored)):
@@ -83,6 +83,7 @@ def _why_left_out(stored: Stored) -> str:
 
 
 def _is_restored(stored: Stored, selecting: set[str]) -> bool:
+    """Whether an object is restored. `selecting` has the names of the Services that have a selector."""
     if stored.plural in _TRANSIENT or _why_left_out(stored):
         return False
     labels = stored.metadata.get("labels") or {}
@@ -100,7 +101,7 @@ def _is_restored(stored: Stored, selecting: set[str]) -> bool:
 
 
 def needed(objects: Sequence[Stored], own: Sequence[Stored]) -> list[Stored]:
-    """What a namespace's objects need outside it: CRDs, storage and priority classes, and the roles that they bind."""
+    """Return the cluster-scoped objects that `own` depend on: CRDs, storage and priority classes, ClusterRoles."""
     wanted = set()
     for stored in own:
         if "." in stored.plural:
@@ -115,17 +116,18 @@ def needed(objects: Sequence[Stored], own: Sequence[Stored]) -> list[Stored]:
 
 
 def differs(stored: Stored, live: Document) -> bool:
-    """Whether an object that `needed` has named has another content in the cluster than in the backup."""
+    """Whether a cluster-scoped object has different content in the cluster and in the backup."""
     # A restore never sets globalDefault, and a controller writes the rules of an aggregated role.
     ignored = {"metadata", "status", "globalDefault", *(["rules"] if "aggregationRule" in live else [])}
     return any(stored.document.get(name) != live.get(name) for name in {*stored.document, *live} - ignored)
 
 
 def namespace_changes(stored: Stored, live: Document, part: str) -> tuple[dict[str, str], dict[str, str]]:
-    """Which of the saved `labels` or `annotations` to add to a namespace that exists, and which it then still lacks.
+    """Split a namespace's saved labels or annotations into those to add to the live namespace and those withheld.
 
-    `live` is its metadata. Under another name it gets only the Pod Security labels, which restrain the users whose
-    RoleBindings come back: the rest might give it to the original's owner, such as a Helm release.
+    `part` is `labels` or `annotations`, and `live` is the existing namespace's metadata. Existing values are never
+    changed. A namespace with a new name gets only the Pod Security labels, which restrain the users whose RoleBindings
+    are restored. The other keys might hand the namespace to the original's owner, such as a Helm release.
     """
     present, added, lacking = live.get(part) or {}, {}, {}
     for key, value in rewritten(stored, live["name"], "")["metadata"].get(part, {}).items():
@@ -163,10 +165,12 @@ def pod_spec(stored: Stored) -> Document:
 
 
 def rewritten(stored: Stored, target: str, backup: str) -> Document:
-    """An object as it is created in the namespace `target`, or outside any.
+    """Return the document with which a saved object is created, without the fields that the cluster assigns.
+
+    References to the object's namespace are changed to `target`, and an annotation names the `backup`.
 
     Raises:
-        ReleaseError: for a Helm release that cannot follow a new name.
+        ReleaseError: when a Helm release cannot be rewritten for the new namespace.
     """
     document: Document = metadata.copy_json(stored.document)
     document["metadata"] = {key: document["metadata"][key] for key in _KEPT_METADATA if key in document["metadata"]}
@@ -207,7 +211,7 @@ def _drop_job_uid(job: Document) -> None:
 
 def _rewrite_secret(secret: Document, source: str, target: str) -> None:
     if secret.get("type") == "kubernetes.io/service-account-token":
-        # The token is of an account that is gone; a controller fills in a new one.
+        # The token belongs to a service account that no longer exists. A controller fills in a new token.
         secret.pop("data", None)
         annotate(secret, {"kubernetes.io/service-account.uid": None})
     elif secret.get("type") == helm_releases.SECRET_TYPE and source != target and "release" in secret.get("data", {}):
@@ -222,7 +226,10 @@ def _rename_subjects(binding: Document, source: str, target: str) -> None:
 
 
 def hold_claim(document: Document, volume: Stored | None, awaited: Awaited | None) -> None:
-    """Make a rewritten claim one that no pod gets without its data. `volume` is the one that it had."""
+    """Prepare a claim's document for a restore, with a hold that keeps pods away while its data is missing.
+
+    `volume` is the claim's volume in the saved state, and `awaited` names the backup to restore.
+    """
     meta, spec = document["metadata"], document["spec"]
     had_data = bool(spec.get("volumeName")) or VOLUME_HOLD in meta["annotations"]
     restored_from = meta["annotations"][recovery.RESTORED_FROM]
@@ -242,11 +249,14 @@ def hold_claim(document: Document, volume: Stored | None, awaited: Awaited | Non
 
 
 def service_variants(document: Document, *, renamed: bool) -> Iterator[Document]:
-    """A Service with its addresses and node ports, and then without those that may be taken or out of range."""
+    """Yield the versions of a Service to try in turn: as saved, without cluster IPs, and also without node ports.
+
+    The saved values may be taken or out of range. A `renamed` namespace gets only the last version.
+    """
     spec = document["spec"]
     if not renamed:
         yield document
-    # A copy's address would be missing when the original is restored.
+    # A renamed copy must not take the address, which a later restore of the original would need.
     if spec.get("clusterIP") != "None":
         spec = {key: value for key, value in spec.items() if key not in ("clusterIP", "clusterIPs", "ipFamilies")}
     if not renamed:
@@ -257,15 +267,15 @@ def service_variants(document: Document, *, renamed: bool) -> Iterator[Document]
 
 
 def lacks_relations(live: Document, backup: str) -> bool:
-    """Whether an object with this metadata is as a restore of the backup has created it, before `relations`."""
+    """Whether a restore of this backup created the object, and has not yet set its owners and field managers."""
     managers = {entry.get("manager") for entry in live.get("managedFields") or ()}
     return (live.get("annotations") or {}).get(recovery.RESTORED_FROM) == backup and MANAGER in managers
 
 
 def relations(stored: Stored, uids: Mapping[str, str]) -> Document:
-    """The metadata that an object gets once all exist: its owners, and who manages which fields.
+    """Return the ownerReferences and managedFields that a restored object gets once all objects exist.
 
-    `uids` has the new UIDs by the old ones. Without the managers, server-side apply would meet conflicts.
+    `uids` maps the saved UIDs to the new UIDs. Without the field managers, server-side apply would report conflicts.
     """
     owners = [o | {"uid": uids[o["uid"]]} for o in stored.metadata.get("ownerReferences") or () if o["uid"] in uids]
     managers = [entry for entry in stored.metadata.get("managedFields") or () if not entry.get("subresource")]

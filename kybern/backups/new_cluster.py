@@ -1,6 +1,7 @@
-"""Turns the keys of a backup into those of a new cluster, whose machines are all new. Pure.
+"""Rewrites the store keys of a backup for a new cluster on new machines. Pure.
 
-What named the original's machines is left out, claims are held until they have their data, and the cluster is a drill.
+Everything that refers to the original's machines is removed, and claims are held until they have their data. The new
+cluster starts as a drill.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from kybern.document import Document
 from kybern.key import Key
 
 _SYSTEM = recovery.NAMESPACE
-# The keys that are about the original's machines, or about what it has done with them.
+# The prefixes of the keys that describe the original cluster's machines and their activity.
 _OF_THE_ORIGINAL = (
     b"/kybern/alerts/", b"/kybern/claims/podcidr/", b"/kybern/fences/", b"/kybern/masters/",
     *(REGISTRY + path.encode() for path in (
@@ -49,7 +50,10 @@ MIRROR_POD = "kubernetes.io/config.mirror"
 
 @dataclass(slots=True)
 class NewCluster:
-    """The keys, and methods that change them. Objects are encrypted as the keyring says."""
+    """The store keys of a cluster that is being restored, with methods that adapt them to new machines.
+
+    Changed objects are encrypted with `keyring`.
+    """
 
     keys: dict[bytes, bytes]
     keyring: Keyring
@@ -64,12 +68,12 @@ class NewCluster:
         return [stored for stored in self.objects.values() if stored.plural == plural]
 
     def system(self, resource: Resource, name: str) -> Document:
-        """An object in kube-system; empty if there is none."""
+        """Return the document of an object in kube-system, or an empty document if the object does not exist."""
         stored = self.objects.get(_system_key(resource, name))
         return stored.document if stored is not None else {}
 
     def put_system(self, resource: Resource, name: str, data: Mapping[str, str], **annotations: str) -> None:
-        """Give a ConfigMap or Secret in kube-system this data, and these annotations too."""
+        """Create or update a ConfigMap or Secret in kube-system: replace its data, and add the annotations."""
         fresh = {"name": name, "namespace": _SYSTEM, "uid": str(uuid.uuid4()), "creationTimestamp": rfc3339(self.now)}
         new: Document = {"apiVersion": "v1", "kind": resource.kind, "metadata": fresh}
         new |= {"type": "Opaque"} if resource == resources.SECRETS else {}
@@ -82,7 +86,10 @@ class NewCluster:
         self.put_system(resources.SECRETS, name, (self.system(resources.SECRETS, name).get("data") or {}) | encoded)
 
     def undelete_claims_in_use(self) -> list[Stored]:
-        """Keep the deleted claims that pods still used, and return them. Call it while the pods are still there."""
+        """Cancel the deletion of the claims that pods still used, and return those claims.
+
+        Call this method before `leave_machines_behind`, which removes the pods.
+        """
         claims = saved_claims.undelete_in_use(self.objects.values())
         for claim in claims:
             self._put(claim)
@@ -92,7 +99,7 @@ class NewCluster:
         """Remove nodes, masters and all that was bound to them. Controllers then create their pods anew."""
         for key in [key for key in self.keys if key.startswith(_OF_THE_ORIGINAL)]:
             self._remove(key)
-        # Without its state, the cluster gives itself a new id.
+        # Without the ConfigMap `backup-state`, the new cluster generates its own id.
         for name in (recovery.BACKUPS, backup_state.NAME, reboots.NAME):
             self._remove(_system_key(resources.CONFIG_MAPS, name))
         for stored in (*self.all("endpoints"), *self.all("endpointslices")):
@@ -104,15 +111,16 @@ class NewCluster:
                 service.document["status"] = {"loadBalancer": {}}
                 self._put(service)
         for job in self.all("jobs"):
-            # The original has made that run.
+            # The original cluster has already started this run, so the run is not repeated.
             if job.controller.get("kind") == "CronJob" and not job.finished:
                 self._remove(job.key)
         for pod in self.all("pods"):
             self._renew_pod(pod)
 
     def _renew_pod(self, pod: Stored) -> None:
+        """Remove an unfinished pod that will be recreated or was being deleted, and reset a bare pod to Pending."""
         if pod.finished:
-            # Its Job may not have counted it yet.
+            # A finished pod is kept, because its Job may not have counted the pod yet.
             return
         if pod.controller or MIRROR_POD in pod.annotations or pod.deleting:
             self._remove(pod.key)
@@ -123,7 +131,10 @@ class NewCluster:
         self._put(pod)
 
     def hold_claims(self, awaited: Mapping[Key, Awaited]) -> None:
-        """Keep pods from every claim whose data is not there: until it is restored, or somebody decides otherwise."""
+        """Put a hold on every claim whose data is missing or shared with the original, and adapt the volumes.
+
+        The hold keeps pods away until the data is restored, or until a user releases the claim.
+        """
         volumes = {volume.name: volume for volume in self.all("persistentvolumes")}
         kept: set[str] = set()
         for claim in self.all("persistentvolumeclaims"):
@@ -143,7 +154,8 @@ class NewCluster:
             elif had_data:
                 values[VOLUME_HOLD] = recovery.NO_BACKUP
             if record := volume and replication.in_force(volume.annotations, volume.spec):
-                # Its copies are on the original's machines. The claim gets new ones, also if it was converted.
+                # The volume's copies are on the original's machines. The claim gets a new replicated volume, even if it
+                # was converted from another class.
                 claim.spec["storageClassName"], volume = record.storage_class, None
             if volume is not None and (backup is not None or not local):
                 kept.add(volume.name)
@@ -156,6 +168,7 @@ class NewCluster:
             self._renew_volume(volume, claimed=volume.name in kept)
 
     def _renew_volume(self, volume: Stored, *, claimed: bool) -> None:
+        """Keep, remove or protect a PersistentVolume. `claimed` means that a restored claim stays bound to it."""
         if is_local(volume):
             if claimed:
                 # No backup can be restored into a volume that is being deleted.
@@ -202,7 +215,7 @@ def is_on_machine(volume: Stored) -> bool:
 
 
 def own_labels(nodes: Iterable[Stored]) -> dict[str, dict[str, str]]:
-    """The labels that somebody gave to nodes, by node; those of Kybern and of the agent are left out."""
+    """Return the user-defined labels of each node, without the labels that Kybern and the agent set."""
     given = ("kubernetes.io/", "beta.kubernetes.io/", "kybern.io/", wellknown.LABEL_CONTROL_PLANE)
     labels = {
         node.name: {

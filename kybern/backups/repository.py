@@ -20,7 +20,8 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 
 # The repositories for which no node ever has a key. No namespace can have such a name.
 CLUSTER, IMAGES = "_cluster", "_images"
-# restic replaces its lock every five minutes while it lives. It would itself wait for thirty, by two machines' clocks.
+# A running restic renews its lock every five minutes. restic's own test for a stale lock takes thirty minutes, and
+# compares the clocks of two machines.
 LOCK_TIMEOUT = 360.0
 
 _TURNS: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -37,10 +38,13 @@ class Key:
 
 @dataclass(slots=True)
 class Memory:
-    """What saves calls of restic, each of which costs half a second for the password alone."""
+    """A cache of the keys that open repositories, and of when their locks were first seen.
+
+    The cache saves calls of restic, each of which takes half a second just to check the password.
+    """
 
     monotonic: Callable[[], float] = time.monotonic
-    # By location, the user's password, and whether nodes do the steps.
+    # The working key, by location, the user's password, and whether the steps run on this machine.
     keys: dict[tuple[str, Password, bool], Key] = field(default_factory=dict, repr=False)
     # By location and id: when a lock was first seen.
     locks: dict[str, dict[str, float]] = field(default_factory=dict)
@@ -48,40 +52,44 @@ class Memory:
 
 @dataclass(slots=True)
 class Link:
-    """How a destination is reached."""
+    """The connection to a destination: its credentials, its password, and the function that runs restic steps."""
 
-    # With the destination as its location, and no password.
+    # The location and credentials of the destination as a whole, without a password.
     access: pb.BackupRepository = field(repr=False)
     password: Password
     steps: Steps
     # Whether `steps` runs on this machine, and may thus be given any password.
     local: bool = True
-    # The id of the cluster that asks.
+    # The id of the cluster that uses this link.
     cluster: str = ""
     memory: Memory = field(default_factory=Memory)
 
 
 class Repository:
-    """Methods raise BackupError. It is for the caller to know whether it may write."""
+    """A handle for one restic repository, with operations on its keys, snapshots and locks.
+
+    Methods raise BackupError. They do not check ownership, so the caller must know whether it may write.
+    """
 
     def __init__(self, link: Link, name: str) -> None:
         self._link = link
         self.name = name
         self.location = f"{link.access.location.rstrip('/')}/{name}"
-        # Held by whatever in this process writes there and is not serialized otherwise.
+        # Writers in this process hold this lock, unless something else already serializes them.
         self.turn = _TURNS.setdefault(self.location, asyncio.Lock())
 
     @property
     def secret(self) -> bool:
-        """Whether nodes must never read it."""
+        """Whether the repository holds the cluster's state or images, which nodes must never read."""
         return self.name in (CLUSTER, IMAGES)
 
     @property
     def _remembered_as(self) -> tuple[str, Password, bool]:
+        """The key of this repository in `Memory.keys`."""
         return self.location, self._link.password, self._link.local
 
     async def _keys_of(self, password: Password) -> list[Key]:
-        """What the repository may have for a password, the one to use first."""
+        """Return the candidate keys for one of the user's passwords, the preferred key first."""
         own = Key(password.text, not password.private)
         if self.secret:
             return [Key(password.text, False)] if self._link.local else []
@@ -89,7 +97,10 @@ class Repository:
         return [derived, own] if self._link.local or own.for_nodes else [derived]
 
     async def _wanted(self) -> list[Key]:
-        """The keys that it should have. The user's password is not sent to a node just to become one."""
+        """Return the keys that the repository should have, the preferred key first.
+
+        If steps run on a node, the user's password is left out: it is not sent to a node merely to add a key.
+        """
         wanted = await self._keys_of(self._link.password)
         if not wanted:
             raise BackupError(f"this master does not see {self._link.access.location}, or cannot write there")
@@ -102,6 +113,7 @@ class Repository:
         return access
 
     async def _step(self, key: Key, step: Step.Step.ValueType, **fields: Any) -> pb.VolumeResponse:
+        """Run a step with the given key. If the repository is locked, remove stale locks and retry once."""
         request = pb.VolumeRequest(step=step, repository=self._access(key), **fields)
         try:
             return await self._link.steps(request)
@@ -110,7 +122,7 @@ class Repository:
         return await self._link.steps(request)
 
     async def _with_id(self, key: Key) -> tuple[Key | None, int]:
-        """The key if the repository has it, and then how many it has."""
+        """Try a key. Return the key with its id and the repository's number of keys, or (None, 0) if it is refused."""
         try:
             ids = (await self._step(key, Step.FIND_KEY)).ids
         except WrongPasswordError:
@@ -118,7 +130,7 @@ class Repository:
         return Key(key.password, key.for_nodes, ids[0]), len(ids)
 
     async def key(self) -> Key:
-        """The best key that opens it."""
+        """Find and cache a key that opens the repository, trying the current password before the previous ones."""
         if (known := self._link.memory.keys.get(self._remembered_as)) is not None:
             return known
         await self._wanted()
@@ -133,21 +145,21 @@ class Repository:
         )
 
     def forget_key(self) -> None:
-        """Look for a key again at the next use."""
+        """Drop the cached key, so that the next operation searches for a working key again."""
         self._link.memory.keys.pop(self._remembered_as, None)
 
     async def access(self) -> pb.BackupRepository:
-        """What restic needs on this machine."""
+        """Return the location, credentials and password with which restic opens the repository on this machine."""
         return self._access(await self.key())
 
     async def node_access(self) -> pb.BackupRepository:
-        """What a node may be given."""
+        """Return the location, credentials and password for a node. Fails if the key is not meant for nodes."""
         if not (key := await self.key()).for_nodes:
             raise BackupError(f"{self.location} has no key for nodes, and only the destination's owner can add one")
         return self._access(key)
 
     async def step(self, step: Step.Step.ValueType, **fields: Any) -> pb.VolumeResponse:
-        """Do a step with the best key."""
+        """Run one restic operation on the repository. If the cached key is refused, find another key and retry."""
         remembered = self._remembered_as in self._link.memory.keys
         try:
             return await self._step(await self.key(), step, **fields)
@@ -159,16 +171,16 @@ class Repository:
         return await self._step(await self.key(), step, **fields)
 
     async def listing(self) -> Listing:
-        """Its backups and leftovers."""
+        """Read the repository's snapshots, classified as backups, marks and leftovers."""
         response = await self.step(Step.SNAPSHOTS)
         return marks.sort_out(response.backups, self._link.cluster, damaged=response.damaged)
 
     async def backups(self) -> list[Backup]:
-        """Its backups, oldest first."""
+        """Return the repository's completed backups, oldest first."""
         return list((await self.listing()).backups)
 
     async def has(self, snapshot: str) -> bool:
-        """For a directory: whether a snapshot's file is there."""
+        """Whether a snapshot's file exists. This works only for a repository in a directory."""
         try:
             await self._step(Key("", True), Step.FIND, backup=snapshot)
         except NoRepositoryError:
@@ -176,7 +188,10 @@ class Repository:
         return True
 
     async def create(self) -> None:
-        """Create it, with its keys. The user's comes first, so whatever a node can write, the user can read."""
+        """Initialize the repository and add its keys.
+
+        The user's key is added first, so the user can read whatever a node can write.
+        """
         self.forget_key()
         *others, first = await self._wanted()
         await self._step(first, Step.INIT)
@@ -184,16 +199,17 @@ class Repository:
             await self._add(first, key)
 
     async def _add(self, opening: Key, key: Key) -> None:
+        """Add `key` to the repository, using the key `opening` to open it."""
         ids = (await self._step(opening, Step.ADD_KEY, new_password=key.password)).ids
         if ids and key == (await self._wanted())[0]:
             self._link.memory.keys[self._remembered_as] = Key(key.password, key.for_nodes, ids[0])
 
     async def has_current_key(self) -> bool:
-        """Whether the best key of all opens it."""
+        """Whether the repository opens with the preferred key of the current password."""
         return (await self.key()).password == (await self._wanted())[0].password
 
     async def add_keys(self) -> None:
-        """Give it the keys of the current password that it lacks."""
+        """Add the keys of the current password that the repository lacks."""
         self.forget_key()
         opening = await self.key()
         for key in reversed(await self._wanted()):
@@ -202,7 +218,7 @@ class Repository:
                 self.forget_key()
 
     async def rekey(self) -> None:
-        """Give it the keys of the current password, then remove those of previous ones. It can stop at any point."""
+        """Add the keys of the current password, then remove the keys of previous passwords. Safe to interrupt."""
         await self.add_keys()
         if not self._link.password.previous:
             return
@@ -216,26 +232,30 @@ class Repository:
                     surplus -= 1
 
     async def write_mark(self, tags: Sequence[str], when: datetime) -> pb.VolumeBackup:
-        """Write a snapshot that only has tags."""
+        """Write a mark, which is a snapshot that carries only tags, and return the mark."""
         mark = pb.VolumeBackup(claim=marks.HOST, tags=tags)
         mark.time.FromDatetime(when.replace(microsecond=0))
         mark.id = (await self.step(Step.MARK, tags=tags, time=mark.time)).ids[0]
         return mark
 
     async def remove(self, ids: Sequence[str]) -> None:
-        """Remove snapshots, and all data that no snapshot has."""
+        """Remove snapshots, and prune all data that no snapshot refers to."""
         await self.step(Step.PRUNE, ids=ids)
 
     async def check(self, *, repair: bool = False) -> tuple[str, Sequence[str]]:
-        """Read all data back. Returns the damage in words; or, if snapshots only lack data, their short ids."""
+        """Verify all data of the repository, and optionally repair it.
+
+        Returns a description of the damage, and the short ids of the affected snapshots if missing data is the only
+        damage. Both are empty for a sound repository.
+        """
         response = await self.step(Step.REPAIR if repair else Step.CHECK)
         return "; ".join(response.warnings), response.ids
 
     async def break_dead_locks(self, error: LockedError) -> None:
-        """Remove the locks if none has been renewed for a while, as those of a lost machine.
+        """Remove the repository's locks if none has been renewed for `LOCK_TIMEOUT`, as after a machine's loss.
 
         Raises:
-            LockedError: while one may be of a process that lives.
+            LockedError: while a lock may still belong to a running process.
         """
         memory, key = self._link.memory, await self.key()
         ids = (await self._link.steps(pb.VolumeRequest(step=Step.LOCKS, repository=self._access(key)))).ids

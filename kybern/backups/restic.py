@@ -1,4 +1,4 @@
-"""Runs restic on one repository. It reads and writes volumes only under confinement."""
+"""Runs restic on one repository. restic accesses volumes only inside a mount namespace that confines their links."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kybern.errors import UserError
 from kybern.linux import memory_file
 from kybern.pb.v1 import node_agent_pb2 as pb
 
-# For calls that move no data. restic itself retries an unreachable server for much longer.
+# The timeout for calls that transfer no data. restic itself retries an unreachable server for much longer.
 OPEN_TIMEOUT = 45.0
 CREDENTIALS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _STOP_TIMEOUT = 5.0
@@ -38,7 +38,8 @@ _ABSENT = ("no such file or directory", "key does not exist", "bucket does not e
 SSH_SAYS = "subprocess ssh: "
 _CONTAINS_ERRORS = "repository contains errors"
 _RETRY = " returned error, retrying after "
-# restic retries these for a quarter of an hour, although only a person can mend them.
+# These texts indicate configuration errors. restic retries them for a quarter of an hour, although only a person can
+# fix them.
 _MISTAKES = (
     "access key",
     "signature",
@@ -50,14 +51,14 @@ _MISTAKES = (
 # A server that is starting may refuse a good key for a moment.
 _MAX_MISTAKES = 3
 _DAMAGED = ("ciphertext verification failed", "invalid data returned", "not found in repository", "<data/", "<index/")
-# Nothing of the host's own configuration, keys or known hosts counts.
+# ssh ignores the host's own configuration, keys and known hosts.
 _SSH_OPTIONS = (
     "BatchMode=yes", "StrictHostKeyChecking=yes", "GlobalKnownHostsFile=/dev/null", "UpdateHostKeys=no",
     "IdentitiesOnly=yes", "IdentityAgent=none", "PreferredAuthentications=publickey", "ConnectTimeout=20",
     "ServerAliveInterval=15", "ServerAliveCountMax=8",
 )  # fmt: skip
 
-# Gets what ssh has said and the reasons for which restic has retried requests, also if restic is cancelled.
+# A callback that receives ssh's messages and the reasons for restic's retries, even if restic is cancelled.
 _Retried = Callable[[list[str]], None]
 
 
@@ -70,7 +71,7 @@ class Confinement(Protocol):
 
     @property
     def wrapper(self) -> tuple[str, ...]:
-        """What goes before a command."""
+        """The command prefix that runs a program inside the mount namespace."""
         ...
 
     def has(self, path: Path) -> bool:
@@ -86,31 +87,34 @@ class Snapshot(msgspec.Struct, frozen=True):
     paths: tuple[str, ...]
     hostname: str = ""
     tags: tuple[str, ...] | None = None
-    # Its first id, if `restic copy` or `restic tag` has given it another.
+    # The snapshot's original id, if `restic copy` or `restic tag` has given it a new id.
     original: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """A snapshot that was written. `unreadable` says why it lacks files, other than their being deleted meanwhile."""
+    """The result of `restic backup`: the new snapshot's id and size.
+
+    `unreadable` says why files are missing from the snapshot. Files that were deleted during the backup do not count.
+    """
 
     id: str
     unreadable: str
-    # Its regular files, each name counted, and their bytes.
+    # The number and total bytes of the regular files. Each hard link counts separately.
     files: int = 0
     size: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """Bytes of a backup or restore; `total` is 0 while it is unknown."""
+    """The progress of a backup or restore, in bytes. `total` is 0 while it is unknown."""
 
     done: int
     total: int
 
 
 class Options(TypedDict, total=False):
-    """How restic is run."""
+    """The optional arguments for a run of restic: its input and output, progress, confinement and directory."""
 
     stdin: bytes | int | IO[bytes]
     # Gets the output, which is then not returned.
@@ -122,10 +126,12 @@ class Options(TypedDict, total=False):
 
 
 class _MistakeError(Exception):
-    """The reason for which restic retries a request that cannot succeed."""
+    """restic keeps retrying a request that cannot succeed, for example because of wrong credentials."""
 
 
 class _Message(msgspec.Struct):
+    """One line of restic's JSON output."""
+
     message_type: str = ""
     message: str = ""
     snapshot_id: str = ""
@@ -138,7 +144,7 @@ class _Message(msgspec.Struct):
 
 
 def environment(repository: pb.BackupRepository, cache: Path, inherited: Mapping[str, str]) -> dict[str, str]:
-    """All of restic's variables. Pure.
+    """Return the complete set of environment variables for running restic on a repository. Pure.
 
     Raises:
         BackupError: for a bucket without credentials, for which restic would ask a cloud's metadata address.
@@ -151,7 +157,7 @@ def environment(repository: pb.BackupRepository, cache: Path, inherited: Mapping
     return variables | {
         "RESTIC_REPOSITORY": repository.location,
         "RESTIC_PASSWORD": repository.password,
-        # Every other key that it tries costs half a second.
+        # Without the hint, each wrong key that restic tries costs half a second.
         "RESTIC_KEY_HINT": repository.key_id,
         "RESTIC_CACHE_DIR": str(cache),
         "TZ": "UTC",
@@ -159,7 +165,7 @@ def environment(repository: pb.BackupRepository, cache: Path, inherited: Mapping
 
 
 def failure(stderr: str, code: int = 1) -> BackupError:
-    """The error for what restic wrote, and its exit code. Pure."""
+    """Convert restic's error output and exit code to the matching kind of BackupError. Pure."""
     last = next((m.message for m in _messages(stderr) if m.message_type == "exit_error"), stderr)
     text = " ".join(last[max(last.rfind("Fatal: "), 0) :].removeprefix("Fatal: ").split())
     if code == _WRONG_PASSWORD or text.startswith(WRONG_PASSWORD):
@@ -179,7 +185,10 @@ def failure(stderr: str, code: int = 1) -> BackupError:
 
 
 class Restic:
-    """Every method raises BackupError, and stops restic when it is cancelled."""
+    """Runs restic commands on one repository, as subprocesses.
+
+    Every method raises BackupError on failure, and stops restic when the call is cancelled.
+    """
 
     def __init__(self, repository: pb.BackupRepository, cache: Path) -> None:
         self._environment = environment(repository, cache, os.environ)
@@ -188,11 +197,11 @@ class Restic:
     async def run(
         self, *arguments: str, lock: bool = True, timeout: float | None = None, **options: Unpack[Options]
     ) -> str:
-        """Run any command; returns its output. Without `lock`, one that only reads writes nothing at all."""
+        """Run a restic command and return its output. With `lock=False`, a reading command writes nothing at all."""
         return (await self._checked([*([] if lock else ["--no-lock"]), *arguments], timeout, options))[0]
 
     async def check(self) -> str:
-        """Read all data back; returns what restic says is wrong with it."""
+        """Run `restic check --read-data`, and return its errors, or an empty string if the repository is sound."""
         # Without a lock, so that it works on a full disk and for a cluster that may not write.
         code, _, errors = await self._run(["--no-lock", "check", "--quiet", "--read-data"], {})
         if code != 0 and _CONTAINS_ERRORS not in errors:
@@ -200,11 +209,11 @@ class Restic:
         return errors if code != 0 else ""
 
     async def snapshots(self, *ids: str) -> list[Snapshot]:
-        """These snapshots, or all."""
+        """List the snapshots with these ids, or all snapshots if no id is given."""
         return (await self.readable_snapshots(*ids))[0]
 
     async def readable_snapshots(self, *ids: str) -> tuple[list[Snapshot], bool]:
-        """The same, and whether there are others that cannot be read."""
+        """List the snapshots with these ids, or all, and also return whether restic skipped unreadable snapshots."""
         output, errors = await self._checked(["snapshots", "--json", "--no-lock", "--", *ids], OPEN_TIMEOUT, {})
         try:
             return msgspec.json.decode(output, type=list[Snapshot] | None) or [], "Ignoring" in errors
@@ -236,7 +245,7 @@ class Restic:
         saved = _saved(output, errors)
         if code == 0:
             return saved
-        # restic's JSON does not say why. A file that is not there any more is no loss.
+        # restic's JSON does not say why a file was skipped. A file that has since been deleted is no loss.
         items = [message.item for message in _messages(errors) if message.item]
         left = await asyncio.to_thread(lambda: [item for item in items if volume.has(Path(item))])
         known = items and len(errors) < _MAX_STDERR_BYTES
@@ -257,6 +266,7 @@ class Restic:
             raise
 
     async def _checked(self, arguments: Sequence[str], timeout: float | None, options: Options) -> tuple[str, str]:
+        """Run restic with a timeout, and return stdout and stderr. Raise BackupError unless restic succeeds."""
         retries: list[str] = []
         try:
             async with asyncio.timeout(timeout):
@@ -273,10 +283,14 @@ class Restic:
     async def _run(
         self, arguments: Sequence[str], options: Options, retried: _Retried | None = None
     ) -> tuple[int, str, str]:
+        """Run restic and return its exit code, stdout and stderr.
+
+        If the repository is locked, unlock and retry once.
+        """
         try:
             result = await self._run_once(arguments, options, retried)
             if result[0] == _LOCKED:
-                # It removes only the locks of processes that are gone. restic locks before it reads its input.
+                # `unlock` removes only stale locks. The retry is safe, because restic locks before it reads its input.
                 await self._run_once(["unlock"], {})
                 return await self._run_once(arguments, options, retried)
         except OSError as error:
@@ -286,20 +300,24 @@ class Restic:
     async def _run_once(
         self, arguments: Sequence[str], options: Options, retried: _Retried | None = None
     ) -> tuple[int, str, str]:
-        """Not `kybern.command`, which kills: restic removes its lock only if it is interrupted."""
+        """Run one restic process, and return its exit code, stdout and stderr.
+
+        `kybern.command` is not used because it kills the process, and restic removes its lock only if it is
+        interrupted.
+        """
         program = await asyncio.to_thread(_program)
         inside, progress, stdin = options.get("inside"), options.get("progress"), options.get("stdin")
         variables = self._environment | {"PATH": f"{program.parent}:{self._environment.get('PATH', os.defpath)}"}
         if progress is not None:
             variables["RESTIC_PROGRESS_FPS"] = f"{1 / _PROGRESS_INTERVAL:g}"
         with contextlib.ExitStack() as files:
-            # In memory, because a full disk is when its messages matter.
+            # The output is kept in memory, because restic's messages matter most when the disk is full.
             output, errors = files.enter_context(memory_file("output")), files.enter_context(memory_file("errors"))
-            # restic passes on what ssh says only if it reads that before ssh has ended.
+            # ssh gets its own log, because restic forwards only the messages that it reads before ssh exits.
             ssh_log = files.enter_context(memory_file("ssh"))
             if isinstance(stdin, bytes):
                 stdin = files.enter_context(_holding(stdin))
-            # It ends with the daemon, and does not inherit the daemon's protection from the OOM killer.
+            # restic ends with the daemon, and does not inherit the daemon's protection from the OOM killer.
             wrapper = ("setpriv", "--pdeathsig", "INT", "choom", "-n", "500", "--", *(inside.wrapper if inside else ()))
             process = await asyncio.create_subprocess_exec(
                 *wrapper, program.name, "--cleanup-cache", *self._connection(files, ssh_log), *arguments,
@@ -325,14 +343,14 @@ class Restic:
             return code, _text(output, -1), ssh_output + _text(errors, _MAX_STDERR_BYTES) + _end_of_rest(errors)
 
     def _connection(self, files: contextlib.ExitStack, ssh_log: IO[bytes]) -> list[str]:
-        """The options that name the CA, or the key and the known hosts. None of them reaches a disk."""
+        """Return restic's options for the CA, or for the SSH key and known hosts. These files exist only in memory."""
 
         def path(data: bytes) -> str:
             return _path_of(files.enter_context(_holding(data)))
 
         repository = self._repository
         if is_sftp(repository.location):
-            # ssh refuses a key whose last line has no end.
+            # ssh refuses a key without a final newline.
             key, hosts = (path(data.strip() + b"\n") for data in (repository.ssh_key, repository.known_hosts))
             settings = (*_SSH_OPTIONS, f"IdentityFile={key}", f"UserKnownHostsFile={hosts}")
             words = ["-F", "/dev/null", "-E", _path_of(ssh_log), *(f"-o {setting}" for setting in settings)]
@@ -341,12 +359,14 @@ class Restic:
 
 
 def _path_of(file: IO[bytes]) -> str:
-    # Not /proc/self: ssh closes the descriptors that it inherits.
+    """Return a path in /proc through which a child process can open one of this process's files."""
+    # The path has this process's PID instead of `self`, because ssh closes the descriptors that it inherits.
     return f"{Path('/proc/self').resolve()}/fd/{file.fileno()}"
 
 
 @contextlib.contextmanager
 def _holding(data: bytes) -> Iterator[IO[bytes]]:
+    """Yield a private in-memory file that contains `data`."""
     with memory_file("restic") as file:
         os.fchmod(file.fileno(), 0o600)
         file.write(data)
@@ -360,6 +380,7 @@ def _backup_command(host: str, tags: Sequence[str], options: Options) -> list[st
 
 
 def _saved(output: str, errors: str) -> Saved:
+    """Parse the summary from the JSON output of `restic backup`."""
     if (summary := next((message for message in _messages(output) if message.snapshot_id), None)) is None:
         raise failure(errors or "it has written no snapshot")
     return Saved(summary.snapshot_id, "", summary.total_files_processed, summary.total_bytes_processed)
@@ -367,7 +388,7 @@ def _saved(output: str, errors: str) -> Saved:
 
 @functools.cache
 def _program() -> Path:
-    """A failure is not cached, so a restic that is installed later is found."""
+    """Return the path of restic. A failure is not cached, so a restic that is installed later is found."""
     try:
         return restic_program.find()
     except UserError as error:
@@ -380,6 +401,7 @@ async def _wait(
     errors: IO[bytes],
     progress: Callable[[Progress], None] | None,
 ) -> int:
+    """Wait for restic's exit code while reporting progress. Give up early on a configuration error."""
     while process.returncode is None:
         if mistake := _mistake(_tail(errors)):
             raise _MistakeError(mistake)
@@ -394,7 +416,7 @@ async def _wait(
 async def _stop(process: asyncio.subprocess.Process) -> None:
     for number in (signal.SIGINT, signal.SIGKILL):
         if process.returncode is None:
-            # A process in a hung file system does not even die.
+            # The wait is limited, because even SIGKILL does not end a process in a hung file system.
             with contextlib.suppress(ProcessLookupError, TimeoutError):
                 process.send_signal(number)
                 async with asyncio.timeout(_STOP_TIMEOUT):
@@ -407,19 +429,23 @@ def _retry_reasons(errors: str) -> list[str]:
 
 
 def _mistake(errors: str) -> str:
-    """Why restic cannot open the repository, if waiting will not help. Work that has begun is never given up."""
+    """Return the configuration error that keeps restic from opening the repository, or an empty string.
+
+    Errors after the repository has been opened are ignored, so that work in progress is never abandoned.
+    """
     last = [line for line in errors.splitlines()[-_MAX_MISTAKES:] if "(<config/" in line]
     reasons = [reason for reason in _retry_reasons("\n".join(last)) if any(m in reason.lower() for m in _MISTAKES)]
     return reasons[-1] if len(reasons) == _MAX_MISTAKES else ""
 
 
 def _complaints(ssh_log: IO[bytes], errors: IO[bytes]) -> list[str]:
+    """Return ssh's latest messages, followed by the reasons for restic's latest retries."""
     of_ssh = [line[:_MAX_ERROR_LENGTH] for line in _tail(ssh_log).splitlines() if line.strip()]
     return of_ssh + _retry_reasons(_tail(errors))
 
 
 def _tail(file: IO[bytes]) -> str:
-    # Not with seek: restic writes at the same offset.
+    # Seeking would move the file offset that restic shares and writes at.
     start = max(os.fstat(file.fileno()).st_size - _MAX_STATUS_BYTES, 0)
     return os.pread(file.fileno(), _MAX_STATUS_BYTES, start).decode(errors="replace")
 
@@ -430,7 +456,7 @@ def _text(file: IO[bytes], limit: int) -> str:
 
 
 def _end_of_rest(file: IO[bytes]) -> str:
-    """After any number of errors, restic's last lines sum them up."""
+    """Return the end of the unread part of a file. However many errors restic prints, its last lines sum them up."""
     file.seek(max(file.tell(), os.fstat(file.fileno()).st_size - _MAX_STDERR_BYTES))
     return file.read().decode(errors="replace")
 

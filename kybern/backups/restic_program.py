@@ -13,13 +13,14 @@ from pathlib import Path
 
 from kybern.errors import UserError
 
-# Older ones damage link targets that are not UTF-8, cannot restore holes, and have one exit code for every failure.
+# Older versions damage link targets that are not UTF-8, cannot restore sparse files, and have one exit code for every
+# failure.
 MIN_VERSION = (0, 17, 0)
 _TIMEOUT = 30
 
 
 def version_of(program: Path) -> tuple[int, ...]:
-    """A restic's version; empty if it is missing or does not run."""
+    """Return the version of a restic binary, or an empty tuple if the binary is missing or does not run."""
     try:
         output = subprocess.run(
             [program, "version"], capture_output=True, text=True, timeout=_TIMEOUT, check=True
@@ -31,10 +32,10 @@ def version_of(program: Path) -> tuple[int, ...]:
 
 
 def find(prefix: Path = Path(sys.prefix)) -> Path:
-    """The restic to use with the installation in `prefix`.
+    """Return the path of a recent enough restic: from the installation in `prefix`, or else from PATH.
 
     Raises:
-        UserError: when there is none, or only an old one.
+        UserError: when restic is not installed or is too old.
     """
     problem = "restic is not installed"
     system = shutil.which("restic")

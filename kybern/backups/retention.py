@@ -1,6 +1,7 @@
-"""Decides which backups go. Pure.
+"""Decides which backups have expired under the retention policy. Pure.
 
-The rules are those of `restic forget`, but "newest" goes by sequence, so a clock that was wrong pushes nothing out.
+The rules are those of `restic forget`, but backups are ordered by sequence number instead of time, so a wrong clock
+cannot make a newer backup expire.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from datetime import UTC
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.config.models import VolumeBackup
 
-# What the backups of one period have in common.
+# Backups belong to the same period if their times are equal in this format.
 _PERIODS = {"daily": "%Y-%j", "weekly": "%G-%V", "monthly": "%Y-%m"}
 
 
@@ -21,10 +22,11 @@ def policy_of(settings: VolumeBackup) -> dict[str, int]:
 
 
 def expired(backups: Iterable[Backup], keep: Mapping[str, int], claims: Collection[str] = ()) -> list[Backup]:
-    """The backups that `keep` does not cover.
+    """Return the backups that the retention policy `keep` does not retain.
 
-    Each claim counts by itself, by uid: the backups of a new, empty claim must not push out those of an earlier one
-    with its name. Those of another cluster's claim stay, unless its uid is among `claims`.
+    The policy applies to each claim UID separately, so that the backups of a new, empty claim do not displace the
+    backups of an earlier claim with the same name. Another cluster's backups never expire, unless their claim's UID is
+    in `claims`.
     """
     by_claim: dict[str, list[Backup]] = {}
     for backup in sorted(backups, key=lambda backup: backup.order, reverse=True):
@@ -35,6 +37,7 @@ def expired(backups: Iterable[Backup], keep: Mapping[str, int], claims: Collecti
 
 
 def _beyond(newest_first: list[Backup], keep: Mapping[str, int]) -> list[Backup]:
+    """Return the backups of one claim that no retention rule keeps. The newest backup is always kept."""
     kept = {backup.id for backup in newest_first[: max(keep.get("last", 1), 1)]}
     for period, pattern in _PERIODS.items():
         newest_of: dict[str, str] = {}

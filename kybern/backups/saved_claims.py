@@ -1,4 +1,4 @@
-"""Decides which claims of a saved state come back, which backup each gets, and what to say about that. Pure."""
+"""Decides which claims of a cluster backup are restored, which volume backup each gets, and what to warn of. Pure."""
 
 from __future__ import annotations
 
@@ -32,14 +32,15 @@ def undelete_in_use(objects: Collection[Stored]) -> list[Stored]:
 
 
 def undeleted_note(claim: Stored) -> str:
-    """The line about a claim that `undelete_in_use` has returned."""
+    """Return the note which tells the user that a deleted claim is restored because a pod still used it."""
     return f"note: claim {claim.namespace}/{claim.name} was deleted, but a pod still used it, so it is restored"
 
 
 def backup_for(claim: Stored, backups: Sequence[Backup], state: Backup | None) -> Backup | None:
-    """A claim's backup among those of its namespace, which are oldest first.
+    """Choose the volume backup to restore into a claim, or return None if the claim has no backup.
 
-    That is the one that goes with the backup `state` of the cluster, or without that the newest.
+    `backups` are the namespace's backups, oldest first. The choice is the backup that matches the cluster backup
+    `state`, or the newest backup if `state` is None.
     """
     own = [backup for backup in backups if backup.claim_uid == claim.metadata["uid"]]
     if state is None and own:
@@ -53,7 +54,7 @@ def backup_for(claim: Stored, backups: Sequence[Backup], state: Backup | None) -
 
 
 def _is_named(claim: Stored, backup: Backup) -> bool:
-    """Whether the claim was waiting for this backup when the state was saved, or else had it as its last."""
+    """Whether the claim's annotations name this backup: as the awaited backup, or else as the last backup."""
     if (awaited := recovery.awaited_of(claim.annotations)) is not None and awaited.backup:
         return backup.id == awaited.backup
     last = volume_backups.last_backup(claim.annotations)
@@ -61,7 +62,10 @@ def _is_named(claim: Stored, backup: Backup) -> bool:
 
 
 def warning_for(claim: Stored, chosen: Backup | None, backups: Sequence[Backup], state: Backup | None) -> str:
-    """How the choice of `backup_for` differs from what the user expects; empty if it does not."""
+    """Return a warning if a claim gets older or newer data than expected, or if its backup is elsewhere.
+
+    Returns an empty string if there is nothing to warn of.
+    """
     name, last = f"claim {claim.namespace}/{claim.name}", volume_backups.last_backup(claim.annotations)
     if chosen is None:
         return _other_backups(claim, backups)
@@ -75,11 +79,11 @@ def warning_for(claim: Stored, chosen: Backup | None, backups: Sequence[Backup],
 
 
 def _other_backups(claim: Stored, backups: Sequence[Backup]) -> str:
-    """Where the data of a claim without a backup may still be."""
+    """Return a message on where else the data of a claim without a backup may be, or an empty string."""
     places = []
     if (last := volume_backups.last_backup(claim.annotations)) is not None and last.id:
         places.append(f"Its backup {last.id[:8]} was written to {last.destination}.")
-    # A claim that a restore has created has a new UID, but so has a stranger with the same name. The user decides.
+    # A restored claim has a new UID, but so has an unrelated claim with the same name, so the user has to decide.
     if namesakes := [backup for backup in backups if backup.claim == claim.name]:
         places.append(
             f"Another claim of that name has {_dated(namesakes[-1])}; `kybern backup volume restore` reads that."

@@ -1,4 +1,4 @@
-"""Decides when a claim is backed up, and when that is late. Pure."""
+"""Decides when a claim's next backup is due, and when a backup is overdue. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _MIN_GRACE, _MAX_GRACE = timedelta(minutes=5), timedelta(hours=6)
 
 
 def _schedule_of(claim: Object, default: str) -> str:
-    # One that goes with its pod holds nothing to keep, and one that is held waits for its data.
+    # An ephemeral claim holds nothing worth keeping, and a claim with a hold is still waiting for its data.
     if volume_backups.is_going(claim) or VOLUME_HOLD in claim.metadata.annotations:
         return NEVER
     ephemeral = claim.controller is not None and claim.controller.kind == "Pod"
@@ -46,7 +46,10 @@ def next_backup(claim: Object, default: str, destination: str, now: datetime) ->
 
 
 def overdue_since(claim: Object, default: str, destination: str, since: datetime, now: datetime) -> datetime | None:
-    """When a backup that is late by now was due. `since` is when the destination and the default were set."""
+    """Return the time at which a claim's overdue backup was due, or None if no backup is overdue.
+
+    `since` is the time at which the destination and the default schedule were set.
+    """
     schedule = _schedule_of(claim, default)
     if schedule_problem(schedule) or (due := next_backup(claim, default, destination, now)) is None:
         return None

@@ -1,4 +1,4 @@
-"""Lists, writes and removes the snapshots of a repository, also where its disk is full."""
+"""Lists, writes and removes the snapshots of a repository. A reserve file lets removal work on a full disk."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _BATCH = 5000
 
 
 def message_of(snapshot: Snapshot) -> pb.VolumeBackup:
-    """A snapshot as steps report it."""
+    """Convert a restic snapshot to its protobuf message."""
     tags = [*(snapshot.tags or ()), *([f"original={snapshot.original}"] if snapshot.original else [])]
     message = pb.VolumeBackup(id=snapshot.id, claim=snapshot.hostname, tags=tags)
     message.time.FromDatetime(snapshot.time)
@@ -31,19 +31,19 @@ def message_of(snapshot: Snapshot) -> pb.VolumeBackup:
 
 
 async def read(restic: Restic) -> pb.VolumeResponse:
-    """All snapshots."""
+    """List all snapshots of a repository, and report whether any were unreadable."""
     snapshots, damaged = await restic.readable_snapshots()
     return pb.VolumeResponse(backups=map(message_of, snapshots), damaged=damaged)
 
 
 async def write_mark(restic: Restic, tags: Sequence[str], time: datetime) -> str:
-    """Write a snapshot that only has tags; returns its id."""
+    """Write a mark, which is a snapshot that carries only tags, and return its id."""
     arguments = ("--stdin", "--stdin-filename=mark", f"--time={time.astimezone(UTC):%Y-%m-%d %H:%M:%S}")
     return (await restic.save(*arguments, host=marks.HOST, tags=tags, stdin=b"\n", timeout=_MARK_TIMEOUT)).id
 
 
 async def remove(restic: Restic, ids: Sequence[str], reserve: Path | None = None) -> None:
-    """Remove snapshots, and all data that no snapshot has. `reserve` is a file to give up if there is no room."""
+    """Remove snapshots and prune unreferenced data. If the disk is full, delete the file `reserve` and retry."""
     try:
         await _remove(restic, ids)
     except NoSpaceError:
@@ -51,7 +51,7 @@ async def remove(restic: Restic, ids: Sequence[str], reserve: Path | None = None
             with contextlib.suppress(OSError):
                 await asyncio.to_thread(reserve.unlink)
         try:
-            # Repacking writes before it frees.
+            # Repacking is switched off, because it writes new files before it frees space.
             await _remove(restic, ids, "--max-repack-size=0")
         except NoSpaceError as error:
             hint = "restic must write before it can remove anything, so first free a few megabytes there yourself"
@@ -64,17 +64,17 @@ async def remove(restic: Restic, ids: Sequence[str], reserve: Path | None = None
 async def _remove(restic: Restic, ids: Sequence[str], *options: str) -> None:
     for start in range(0, len(ids), _BATCH):
         await restic.run("forget", "--quiet", "--", *ids[start : start + _BATCH])
-    # Not `forget --prune`, which does nothing when the snapshots are gone already.
+    # `forget --prune` is not used, because it does nothing when the snapshots are already gone.
     await restic.run("prune", "--quiet", *options)
 
 
 async def keep_reserve(reserve: Path | None) -> None:
-    """Set room aside for `remove`, if there is any."""
+    """Create the reserve file, which `remove` deletes to gain space on a full disk. Failures are ignored."""
 
     def write(path: Path) -> None:
         with contextlib.suppress(OSError):
             if not path.exists() or path.stat().st_size < RESERVE_BYTES:
-                # Random, for file systems that compress.
+                # Random data takes up space even on a file system that compresses.
                 path.write_bytes(os.urandom(RESERVE_BYTES))
 
     if reserve is not None:

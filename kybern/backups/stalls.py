@@ -1,4 +1,7 @@
-"""Notices a restic that hangs in a volume. It has no timeout for a file, and a backup may rightly take hours."""
+"""Detects that restic hangs while it accesses a volume.
+
+restic has no timeout for reading a file, and an overall timeout would not do, because a backup may take hours.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +12,20 @@ from pathlib import Path
 
 from kybern.backups.errors import BackupError
 
-# Below restic's five minutes between two renewals of its lock, which would look like progress.
+# The timeout is shorter than the five minutes between renewals of restic's lock, which would look like progress.
 STALL_TIMEOUT = 120.0
 _POLL_INTERVAL = 2.0
-# More than the Go runtime does by itself in that time.
+# The least activity that counts as progress. An idle Go runtime does less within the timeout.
 _MIN_BYTES, _MIN_CPU_SECONDS = 64 << 10, 2.0
-# Where the kernel has a thread wait that opens a FIFO without a writer.
+# The kernel functions in which a thread waits when it opens a FIFO that has no writer.
 _FIFO_WAITS = ("wait_for_partner", "fifo_open")
 
 
 async def wait(process: asyncio.subprocess.Process, timeout: float = STALL_TIMEOUT) -> int:
-    """The exit code of a process, once it has ended.
+    """Wait for a process to end and return its exit code, unless the process stalls.
 
     Raises:
-        BackupError: when it waits for a FIFO, or has neither read, written nor computed for `timeout` seconds.
+        BackupError: when the process blocks on a FIFO, or has neither read, written nor computed for `timeout` seconds.
     """
     proc, interval = Path(f"/proc/{process.pid}"), min(_POLL_INTERVAL, timeout)
     last, idle = (0, 0.0), 0.0
@@ -30,7 +33,7 @@ async def wait(process: asyncio.subprocess.Process, timeout: float = STALL_TIMEO
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(interval):
                 return await process.wait()
-        # It may just have ended.
+        # The process may just have ended.
         with contextlib.suppress(OSError):
             if _waits_for_fifo(proc):
                 raise BackupError("a file was replaced by a FIFO while the volume was read")

@@ -1,4 +1,4 @@
-"""The steps of `NodeAgent.Volume` that need no volume. A master does them itself, or has a node do them."""
+"""The steps (operations) of `NodeAgent.Volume` that involve only a repository. They run on a master or on a node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kybern.config.rules.volume_backup import is_directory
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 Step = pb.VolumeRequest
-# Does a step somewhere. Raises BackupError.
+# A function that runs a step, on this machine or on a node, and raises BackupError on failure.
 Steps = Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
 # The repository that records which cluster owns the destination. No namespace can have such a name.
@@ -35,7 +35,10 @@ class _Key(msgspec.Struct):
 
 
 class RepositorySteps:
-    """Does the steps on this machine. The caller ensures that only one at a time writes to a repository."""
+    """Runs repository operations, such as init, prune and check, with restic on this machine.
+
+    The caller ensures that only one operation at a time writes to a repository.
+    """
 
     def __init__(self, cache: Path) -> None:
         self._cache = cache
@@ -51,7 +54,7 @@ class RepositorySteps:
         }  # fmt: skip
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Do one step.
+        """Run the repository operation that the request names, and return its response.
 
         Raises:
             BackupError: with the reason in words for the user.
@@ -65,7 +68,7 @@ class RepositorySteps:
 
     async def _init(self, request: pb.VolumeRequest) -> None:
         await self._restic(request).run("init", timeout=OPEN_TIMEOUT)
-        # Its first backup may fill the disk.
+        # The reserve is created now, because the repository's first backup may fill the disk.
         await snapshots.keep_reserve(await _reserve(request))
 
     async def _mark(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
@@ -77,6 +80,7 @@ class RepositorySteps:
         await snapshots.remove(self._restic(request), request.ids, await _reserve(request))
 
     async def _find_key(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Return the ids of the repository's keys, starting with the key that the request's password opens."""
         output = await self._restic(request).run("key", "list", "--json", lock=False, timeout=OPEN_TIMEOUT)
         try:
             keys = msgspec.json.decode(output, type=list[_Key])
@@ -101,7 +105,10 @@ class RepositorySteps:
 
 
 async def _reserve(request: pb.VolumeRequest) -> Path | None:
-    """The destination's, unless the repository is on another file system."""
+    """Return the path of a repository's reserve file, or None unless the repository is in a directory.
+
+    Repositories share the destination's reserve file, unless they are on another file system.
+    """
 
     def folder(own: Path) -> Path:
         shared = own.with_name(OWNER)
@@ -115,10 +122,12 @@ async def _reserve(request: pb.VolumeRequest) -> Path | None:
 
 
 async def look(*arguments: str | Path) -> command.CommandResult:
-    """Run a program on a directory destination: unlike a thread, it can be killed when a share hangs.
+    """Run a command such as `test` or `find` on a directory destination, with a timeout.
+
+    Unlike a thread, a process can be killed when a network share hangs.
 
     Raises:
-        BackupError: when it does not end.
+        BackupError: when the command cannot be started or times out.
     """
     try:
         return await command.run_async(arguments, timeout=_LOOK_TIMEOUT, check=False)
@@ -127,6 +136,7 @@ async def look(*arguments: str | Path) -> command.CommandResult:
 
 
 async def _find(request: pb.VolumeRequest) -> None:
+    """Raise NoRepositoryError unless the repository, or the requested snapshot, exists in the directory."""
     root = Path(request.repository.location)
     file = root / "snapshots" / request.backup if request.backup else root / "config"
     if (await look("test", "-f", file)).returncode != 0:

@@ -1,7 +1,8 @@
 """A node's part of volume backups: restic, hooks and directories. Velero's counterpart is its node agent.
 
-It is imported when a master first asks for it. On disk it keeps restic's cache, and the hooks and pauses to end.
+The package is imported when a master first requests a step. On disk it keeps restic's cache, and records of pending
+post-hooks and paused containers.
 """
 
-# The folder for those, in the node's data directory.
+# The folder for those records, in the node's data directory.
 STATE = "backups"

@@ -1,6 +1,7 @@
-"""Looks at every file of a volume: how much there is, whether it changes, what restic cannot keep, and a digest.
+"""Scans the files of a volume: for their size, for changes, for what restic cannot preserve, and for a digest.
 
-A tree is given as a descriptor or a path. The functions that block call `tick` at each step, for `watched`.
+A directory tree is given as a descriptor or a path. Blocking functions call `tick` at each step, so that `watched` can
+detect a hang and cancel them.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ _BLOCK = 1 << 20
 # restic's smallest chunk. A restore writes up to so many zeros after each run of data in a sparse file.
 _CHUNK = 512 << 10
 _MAX_SILENT_GROWTH = 16 << 20
-# restic goes by paths, of at most 4096 bytes, and a restore puts that of its staging directory before them.
+# restic uses paths, which have at most 4096 bytes, and a restore prefixes them with its staging directory.
 _MAX_DIRECTORY_PATH = 3400
-# These belong to the directory's place, the host or the file system, not to the data.
+# These extended attributes describe the directory's location, the host or the file system, and not the data.
 _LOCAL_ATTRIBUTES = ("trusted.kybern.", "trusted.overlay.", "trusted.SGI_", "security.selinux", "btrfs.", "system.nfs4")
 
 _SOCKET = "sockets are left out"
@@ -43,10 +44,12 @@ _LONG = f"paths of more than {_MAX_DIRECTORY_PATH} bytes may be too long to rest
 
 
 async def watched(work: Callable[[Tick], T], timeout: float = PROBE_TIMEOUT) -> T:
-    """Run long blocking work, which ends at its next tick if this is cancelled.
+    """Run blocking work in a thread, with a watchdog. The work must call the `tick` function that it is given.
+
+    If this call is cancelled, the work ends at its next tick.
 
     Raises:
-        BackupError: when it has not ticked for `timeout` seconds.
+        BackupError: when the work has not ticked for `timeout` seconds.
     """
     ticks, wanted = 0, True
 
@@ -71,17 +74,17 @@ async def watched(work: Callable[[Tick], T], timeout: float = PROBE_TIMEOUT) -> 
 
 @dataclass(slots=True)
 class Contents:
-    """What a tree holds."""
+    """The result of scanning a directory tree: its size, a fingerprint, and what a backup would miss."""
 
-    # Differs once anything in it has changed, except through mmap.
+    # The fingerprint changes with any change in the tree, except for writes through mmap.
     fingerprint: int
-    # The bytes of its files, with and without holes.
+    # The bytes of the files, with and without the holes of sparse files.
     size: int = 0
     room: int = 0
-    # The regular files that have not changed since a given time, each name counted, and their bytes.
+    # The number and bytes of the regular files that are unchanged since a given time. Each hard link counts.
     settled_files: int = 0
     settled_size: int = 0
-    # Whether a file is mapped for writing, and the name of one that is so by a process that runs.
+    # Whether any file is mapped for writing, and the name of a file that an unfrozen process has mapped.
     mapped: bool = False
     unwatched: str = ""
     # What a restore would not give back, in words.
@@ -96,7 +99,10 @@ def measure(
     mapped: Mapping[FileKey, bool] | None = None,
     audit: bool = False,
 ) -> Contents:
-    """Look at every file of a tree. `mapped` is that of `processes.mapped_files`; `audit` looks for losses."""
+    """Scan the metadata of every file in a directory tree, and return the totals.
+
+    `mapped` is the result of `processes.mapped_files`. With `audit`, also list what a restore would not preserve.
+    """
     contents, linked = Contents(os.stat(root).st_ctime_ns), set[int]()  # noqa: PTH116
     examples, growth = dict[str, str](), 0
     for entry, status in _entries(root, tick):
@@ -139,6 +145,7 @@ def _entries(root: Path | int, tick: Tick) -> Iterator[tuple[tree.Entry, os.stat
 
 
 def _losses(entry: tree.Entry, status: os.stat_result) -> Iterator[str]:
+    """Yield a warning for each property of a file that a backup and restore would not preserve."""
     if stat.S_ISSOCK(status.st_mode):
         yield _SOCKET
     elif stat.S_ISDIR(status.st_mode):
@@ -152,7 +159,7 @@ def _losses(entry: tree.Entry, status: os.stat_result) -> Iterator[str]:
 
 
 def _path(entry: tree.Entry) -> str:
-    """For the calls that take no descriptor of a directory. They must not follow its last part."""
+    """Return an entry's path through /proc, for calls without `dir_fd`. They must not follow the last component."""
     return f"/proc/self/fd/{entry.parent}/{entry.name}"
 
 
@@ -176,7 +183,7 @@ def _attribute_names(path: str) -> list[str]:
 
 @contextmanager
 def _opened(entry: tree.Entry) -> Iterator[int]:
-    """A pod may have put a FIFO or a link in the file's place."""
+    """Open a file without blocking or following links, because a pod may have replaced it with a FIFO or a link."""
     descriptor = os.open(entry.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=entry.parent)
     try:
         yield descriptor
@@ -185,6 +192,7 @@ def _opened(entry: tree.Entry) -> Iterator[int]:
 
 
 def _next_data(descriptor: int, offset: int) -> int | None:
+    """Return the offset of the next data in a sparse file, or None if no data follows."""
     try:
         return os.lseek(descriptor, offset, os.SEEK_DATA)
     except OSError as error:
@@ -196,7 +204,7 @@ def _next_data(descriptor: int, offset: int) -> int | None:
 def _growth(entry: tree.Entry, holes: int, tick: Tick) -> int:
     """At most how many bytes of a sparse file's holes a restore fills."""
     filled = 0
-    # A file that has just been replaced is the next backup's.
+    # A file that has just been replaced is left to the next backup.
     with suppress(OSError), _opened(entry) as descriptor:
         start = _next_data(descriptor, 0)
         while start is not None:
@@ -212,7 +220,7 @@ def digest(root: int, tick: Tick = lambda: None) -> str:
 
     Sockets are left out. It depends neither on the file system nor on the order in which that lists a directory.
     """
-    # By inode: the sum over a directory's entries, and over the names of a file that has several.
+    # By inode: the sum of the hashes of a directory's entries, and the hashes of a file's hard links.
     below, names = defaultdict[int, int](int), defaultdict[int, list[int]](list)
     for entry, status in _entries(root, tick):
         if stat.S_ISSOCK(status.st_mode):
@@ -237,6 +245,7 @@ def _metadata(path: str, status: os.stat_result) -> tuple[object, ...]:
 
 
 def _content(entry: tree.Entry, status: os.stat_result, tick: Tick) -> object:
+    """Return what the digest covers of a file: a link's target, a device's number, or the data's size and hash."""
     if stat.S_ISLNK(status.st_mode):
         return os.readlink(os.fsencode(entry.name), dir_fd=entry.parent)
     if not stat.S_ISREG(status.st_mode):

@@ -18,7 +18,7 @@ from node.volumes.trash import Trash
 
 
 def missing(path: Path, expected: str) -> str:
-    """Why a path does not hold the data with this identity; empty if it does."""
+    """Return why a path does not hold the volume with the `expected` identity, or an empty string if it does."""
     verdict = identity.decide(identity.read(path), recorded=expected, accepted="", used=True, fresh="")
     return verdict.reason if isinstance(verdict, identity.DataLoss) else ""
 
@@ -29,19 +29,22 @@ def has_files(path: Path) -> bool:
 
 
 def staging_of(path: Path) -> Path:
-    """Where a directory is put together. Both names differ from others' in their last characters."""
+    """Return the path of the hidden staging directory in which a restore assembles the directory `path`.
+
+    A long name is cut at its start, because the last characters make the name unique.
+    """
     return path.with_name(f".{path.name[-200:]}.restoring")
 
 
 def begin_restore(path: Path, size: int) -> Path:
-    """Create the staging directory for `size` bytes.
+    """Check that the disk has room for `size` bytes, then create and return the staging directory for a restore.
 
     Raises:
         BackupError: when the path is taken or the disk has no room.
     """
     if os.path.lexists(path):
         raise BackupError(f"{path} exists already")
-    # The parent keeps the host's users out.
+    # The parent's mode keeps the host's users out of the volume.
     atomic_file.make_directories(path.parent, mode=0o700)
     if (free := shutil.disk_usage(path.parent).free) < size:
         raise BackupError(f"the backup has {size >> 20} MiB, and {path.parent} has room for {free >> 20} MiB")
@@ -56,7 +59,9 @@ def make_open(path: Path) -> None:
 
 
 def finish_restore(trash: Trash, path: Path, original: str, new_identity: str, size: int = 0) -> None:
-    """Give the restored copy of the directory `original` its place and its identity.
+    """Move the restored directory from staging to `path`, and give it a new identity.
+
+    `original` is the directory's path in the snapshot.
 
     Raises:
         BackupError: when the snapshot has no such directory, or no files although `size` bytes were measured for it.
@@ -80,7 +85,7 @@ def is_unmounted(path: Path) -> bool:
 
 
 def remove(trash: Trash, path: Path, expected: str, reason: Removal, claim: Claim | None = None) -> None:
-    """Remove what a restore has left, and the directory itself if it has this identity."""
+    """Discard a restore's staging directory, and also the directory itself if it has the `expected` identity."""
     if is_unmounted(path):
         raise OSError(errno.ENODEV, "its replicated volume is not mounted here", str(path))
     if not path.is_symlink():

@@ -1,7 +1,7 @@
 """Pauses containers for a backup, with the cgroup freezer.
 
-A process of its own thaws each container, even if the agent hangs or dies. In case both die, a file on the node's disk
-tells the next agent.
+A separate process thaws each container, even if the agent hangs or dies. In case that process dies too, a file on the
+node's disk tells the next agent to thaw the container.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ log = logging.getLogger(__name__)
 _FREEZE_INTERVAL = 0.02
 # Seconds that a runtime may take to notice that a container has ended.
 _EXIT_DELAY = 1.0
-# It thaws when its input ends or the time is up.
+# This script freezes a cgroup, and thaws it when the script's input is closed or the timeout expires.
 _KEEPER = 'trap "" INT TERM HUP; echo "$2" >"$1" || exit; timeout "$4" cat; echo "$3" >"$1"'
 
 
 class Freezing:
-    """The pauses of this node's containers."""
+    """Freezes this node's containers during a backup, and ensures that they are thawed again."""
 
     def __init__(self, folder: Path, runtime: Runtime, pauses: Pauses) -> None:
         self._folder = folder
@@ -40,16 +40,18 @@ class Freezing:
         self._pauses = pauses
 
     async def recover(self) -> None:
-        """Thaw what an earlier agent has left frozen."""
+        """Thaw the containers that a previous run of the agent has left frozen."""
         for record in await run_in_thread(lambda: list(self._folder.glob("*.frozen"))):
             await _thaw(record)
 
     @contextlib.asynccontextmanager
     async def paused(self, hooks: Sequence[pb.BackupHook]) -> AsyncIterator[set[str]]:
-        """Freeze those of the hooks' containers that run. Yields their ids, less any that is thawed to be stopped.
+        """Keep the hooks' running containers frozen for the duration of the block, and yield the set of their ids.
+
+        A container that is thawed early, in order to be stopped, is removed from the set.
 
         Raises:
-            BackupError: when one cannot be frozen, or the block outlasts a hook's timeout.
+            BackupError: when a container cannot be frozen, or the block outlasts a hook's timeout.
         """
         frozen: set[str] = set()
         strictest = min(hooks, key=lambda hook: hook.timeout, default=None)
@@ -68,6 +70,7 @@ class Freezing:
 
     @contextlib.asynccontextmanager
     async def _paused(self, hook: pb.BackupHook, frozen: set[str]) -> AsyncIterator[None]:
+        """Keep one hook's container frozen during the block, unless the container is not running."""
         ref = hook.container
         async with contextlib.AsyncExitStack() as stack:
             if container_id := await running_id(self._runtime, ref.pod_uid, ref.container):
@@ -75,13 +78,14 @@ class Freezing:
                     await stack.enter_async_context(self._frozen(hook, container_id, frozen))
                 except BackupError as error:
                     await asyncio.sleep(_EXIT_DELAY)
-                    # One that has just ended writes nothing either.
+                    # A container that has just exited cannot write either, so that is not an error.
                     if await running_id(self._runtime, ref.pod_uid, ref.container) == container_id:
                         raise BackupError(f"{name_of(ref.container, ref.pod)} cannot be paused: {error}") from error
             yield
 
     @contextlib.asynccontextmanager
     async def _frozen(self, hook: pb.BackupHook, container_id: str, frozen: set[str]) -> AsyncIterator[None]:
+        """Freeze a container through a separate process, wait until it is frozen, and thaw it after the block."""
         freezer = next(iter((await run_in_thread(lambda: processes.of_container(container_id))).values()), None)
         if freezer is None:
             raise BackupError("its cgroup was not found")
@@ -119,9 +123,11 @@ def _is_frozen(freezer: processes.Freezer) -> bool:
 
 
 async def _thaw(record: Path) -> None:
+    """Thaw the cgroup that a record file names, and delete the file. A failure is only logged."""
+
     def thaw() -> None:
         value, _, control = record.read_text().partition(" ")
-        # The cgroup goes with its container.
+        # The cgroup no longer exists if its container has been removed.
         with contextlib.suppress(FileNotFoundError), Path(control).open("r+") as file:
             file.write(value)
         record.unlink()

@@ -1,7 +1,8 @@
-"""Runs commands in containers around a backup.
+"""Runs commands in containers before and after a backup.
 
-A pre-hook may lock a database. So the post-hook that is owed for it is on the node's disk first, in a file named after
-the pod, and stays there until it has run or the pod is gone: whatever becomes of the backup, the master or the agent.
+A pre-hook may lock a database, so its post-hook must run whatever happens to the backup, the master or the agent. The
+pending post-hook is therefore first written to a file on the node, named after the pod. The file stays until the
+post-hook has run or the pod is gone.
 """
 
 from __future__ import annotations
@@ -37,14 +38,17 @@ _MAX_OUTPUT_LENGTH = 300
 # Seconds that a runtime may take to start a command, and to notice that a container has ended.
 _EXEC_DELAY, _EXIT_DELAY = 10.0, 1.0
 _POLL_INTERVAL, _MAX_RETRY_INTERVAL = 0.5, 10.0
-# Well within the time that systemd gives the agent to stop.
+# This timeout is well within the time that systemd gives the agent to stop.
 _CLOSE_TIMEOUT = 10.0
 _FAILED, _FAILED_TTL = reasons.POST_HOOK_FAILED, 3600.0
 _ERRORS = (BackupError, ContainerRuntimeError, OSError)
 
 
 class _PendingHook(msgspec.Struct, frozen=True):
-    """A post-hook, with the container in which its pre-hook was begun, and when, by CLOCK_BOOTTIME."""
+    """The stored record of a post-hook that still has to run.
+
+    `container_id` and `began` say in which container the pre-hook was started, and when, by CLOCK_BOOTTIME.
+    """
 
     pod: PodIdentity
     container: str
@@ -55,22 +59,25 @@ class _PendingHook(msgspec.Struct, frozen=True):
 
 
 class _NotRunningError(BackupError):
-    """A hook's container does not run, or has ended under it."""
+    """A hook's container is not running, or has exited while the hook ran."""
 
 
 def name_of(container: str, pod: str) -> str:
-    """A container, as messages name it."""
+    """Return the phrase that names a container and its pod in messages."""
     return f"container {container} of pod {pod}"
 
 
 async def running_id(runtime: Runtime, pod_uid: str, container: str) -> str:
-    """The id of a container's attempt that runs; empty if none does. Raises ContainerRuntimeError."""
+    """Return the runtime's id of a pod's running container, or an empty string. Raises ContainerRuntimeError."""
     attempts = await runtime.containers(pod_uid)
     return next((c.id for c in attempts if c.name == container and c.state is ContainerState.RUNNING), "")
 
 
 class Hooks:
-    """The hooks of this node's pods. One backup at a time has a pod, from its pre-hook to its post-hook."""
+    """Runs the backup hooks of this node's pods, and retries post-hooks that could not run.
+
+    A backup locks each pod from its pre-hook to its post-hook, so the hooks of two backups never interleave.
+    """
 
     def __init__(self, folder: Path, runtime: Runtime, blocking: Blocking = run_in_thread) -> None:
         self._folder = folder
@@ -81,12 +88,12 @@ class Hooks:
         self._retries: dict[str, asyncio.Task[None]] = {}
 
     async def recover(self) -> None:
-        """Begin to run the post-hooks that an earlier agent owed."""
+        """Start running, in the background, the post-hooks that a previous run of the agent has left pending."""
         for file in await self._blocking(lambda: list(self._folder.glob("*.json"))):
             self._retry(file.stem)
 
     async def close(self) -> None:
-        """Give the hooks of cancelled backups a moment to end. What is left is the next agent's."""
+        """Wait briefly for running hooks, then cancel them. The agent runs pending post-hooks at its next start."""
         if self._sessions:
             await asyncio.wait(self._sessions, timeout=_CLOSE_TIMEOUT)
         tasks = [*self._sessions, *self._retries.values()]
@@ -111,7 +118,8 @@ class Hooks:
                 ready.set()
                 await over.wait()
 
-        # A task of its own, which a cancelled backup leaves to finish: a post-hook must not overtake its pre-hook.
+        # The hooks run in a separate task that outlives a cancelled backup, so that no post-hook overtakes its
+        # pre-hook.
         session = self._spawn(run())
         session.add_done_callback(lambda _: ready.set())
         try:
@@ -136,6 +144,7 @@ class Hooks:
 
     @contextlib.asynccontextmanager
     async def _around(self, hook: pb.BackupHook, warnings: list[str]) -> AsyncIterator[None]:
+        """Lock one pod, record its post-hook on disk, and run its hooks before and after the block."""
         ref = hook.container
         pod, name = PodIdentity(ref.namespace, ref.pod, ref.pod_uid), name_of(ref.container, ref.pod)
         async with self._locks.setdefault(pod.uid, asyncio.Lock()):
@@ -167,7 +176,10 @@ class Hooks:
                 warnings.append(str(error))
 
     async def _run(self, kind: str, command: Sequence[str], owed: _PendingHook, container_id: str) -> None:
-        """Raises ContainerRuntimeError only if the runtime is away, so that nobody knows whether the command ran."""
+        """Execute a hook's command in a container, and raise BackupError if the command fails.
+
+        ContainerRuntimeError means that the runtime is unavailable, so it is unknown whether the command ran.
+        """
         if not command:
             return
         hook = f"the {kind} in {name_of(owed.container, owed.pod.name)}"
@@ -195,7 +207,10 @@ class Hooks:
         raise BackupError(text)
 
     async def _watch_timeout(self, container_id: str, timeout: float, pids: set[int]) -> None:
-        """No runtime tells a command's PID. It is among those that began with it and still run at its timeout."""
+        """Collect in `pids` the possible PIDs of a hook that times out, and keep killing their orphaned children.
+
+        No runtime reports a command's PID, so the candidates are the commands that started with the hook and still run.
+        """
         began = time.clock_gettime(time.CLOCK_BOOTTIME)
         await asyncio.sleep(timeout - _POLL_INTERVAL)
         pids.update(await self._blocking(lambda: processes.execs(container_id, began, began + _EXEC_DELAY)))
@@ -209,7 +224,7 @@ class Hooks:
         return below(self._folder, FileName(f"{pod_uid}.json"))
 
     async def _settle(self, owed: _PendingHook, *, pre_may_run: bool) -> None:
-        """Run a post-hook. One that fails is reported; one that cannot run yet is tried again later."""
+        """Run a pending post-hook. Report a finding if it fails, or schedule a retry if it cannot run yet."""
         if not owed.command:
             return
         about = Ref("Pod", owed.pod.name, owed.pod.namespace)
@@ -221,7 +236,7 @@ class Hooks:
             self._retry(owed.pod.uid)
             raise
         except BackupError:
-            # Without the hook's output, which those who may read nodes must not see.
+            # The finding omits the hook's output, because anybody who may read Nodes can see the finding.
             cause = f"The backup's post-hook in container {owed.container} failed, so its data may still be locked."
             step = Next("Run the hook by hand", f"kubectl -n {about.namespace} describe pod {about.name}")
             problems().report(Finding(_FAILED, cause, step, about), ttl=_FAILED_TTL)
@@ -239,17 +254,21 @@ class Hooks:
             raise _NotRunningError(f"the post-hook in {name} runs once that has started again")
 
     async def _forget(self, pod_uid: str) -> None:
+        """Delete the record of a pod's pending post-hook."""
         await self._blocking(lambda: self._file(pod_uid).unlink(missing_ok=True))
 
     async def _await_pre_hook(self, owed: _PendingHook) -> None:
-        """A command goes on when the agent that started it dies, and may not have taken its lock yet."""
+        """Wait until a pre-hook that may still be running has ended or timed out.
+
+        A command keeps running when the agent that started it dies, and may not have taken its lock yet.
+        """
         while time.clock_gettime(time.CLOCK_BOOTTIME) < owed.began + owed.timeout and await self._blocking(  # noqa: ASYNC110
             lambda: bool(processes.execs(owed.container_id, owed.began, owed.began + _EXEC_DELAY))
         ):
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def _settle_earlier(self, pod_uid: str) -> bool:
-        """Try the post-hook that is on the disk, if there is one; returns whether none is owed any more."""
+        """Try to run a pod's recorded post-hook, if there is one. Return False if the post-hook is still pending."""
         try:
             owed = msgspec.json.decode(await self._blocking(self._file(pod_uid).read_bytes), type=_PendingHook)
             await self._settle(owed, pre_may_run=True)
@@ -263,6 +282,8 @@ class Hooks:
         return True
 
     def _retry(self, pod_uid: str) -> None:
+        """Start a background task that retries a pod's pending post-hook, unless such a task exists."""
+
         async def retry() -> None:
             backoff = Backoff(base=_POLL_INTERVAL, cap=_MAX_RETRY_INTERVAL)
             while True:

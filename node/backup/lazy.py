@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 async def steps_on_demand(
     data_dir: Path, runtime: Runtime, pauses: Pauses, keeper: TrashKeeper | None = None
 ) -> AsyncIterator[Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]]]:
-    """`VolumeSteps.run`, once the containers that an earlier agent has left frozen are thawed."""
+    """Yield a function that runs volume steps, and that imports the backup code at its first call.
+
+    Containers that a previous run of the agent has left frozen are thawed first.
+    """
 
     @cache
     def load() -> VolumeSteps:

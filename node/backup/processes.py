@@ -1,4 +1,4 @@
-"""What /proc says about containers: their freezers, commands that run in them, mapped files. Blocks unless pure."""
+"""Reads containers' cgroup freezers, exec processes and mapped files from /proc. Functions block unless pure."""
 
 from __future__ import annotations
 
@@ -15,13 +15,18 @@ from node.runtime.stats import cgroups
 # In /proc/PID/maps: a writable shared mapping, with the inode and the name of its file.
 _SHARED_FILE = re.compile(rb"^\S+ .w.s \S+ \S+ (\d+) +.*/(.*)$", re.M)
 
-# The device in /proc/PID/maps is not that of stat(2) on Btrfs and overlays, and the path is the container's.
+# A file is identified by its inode and base name. The device in /proc/PID/maps differs from that of stat(2) on Btrfs
+# and overlays, and the full path is the container's.
 FileKey = tuple[int, str]
 
 
 @dataclass(frozen=True, slots=True)
 class Freezer:
-    """The freezer of a cgroup: what is written to `control`, and what `state` says once all processes stand still."""
+    """The files and values that operate a cgroup's freezer, for cgroup v1 or v2.
+
+    `freeze` or `thaw` is written to the file `control`. The file `state` contains `frozen` once all processes have
+    stopped.
+    """
 
     control: Path
     freeze: str
@@ -49,7 +54,7 @@ def _membership(process: Path) -> str:
 
 
 def of_container(container_id: str) -> dict[Path, Freezer]:
-    """A container's processes, by their directories in /proc."""
+    """Map the /proc directory of each of a container's processes to the container's freezer."""
     processes = {}
     for process in cgroups.PROC.glob("[0-9]*"):
         with contextlib.suppress(OSError):
@@ -83,7 +88,10 @@ def execs(container_id: str, earliest: float, latest: float) -> set[int]:
 
 
 def kill_orphans(container_id: str, commands: Collection[int]) -> None:
-    """Kill what those of the commands that have ended have left. The runtime gives each a session of its own."""
+    """Kill the processes that exited exec commands have left behind in a container.
+
+    `commands` are PIDs. The runtime starts each command in its own session, which identifies the command's children.
+    """
     processes = _live_processes(container_id)
     for pid, status in processes.items():
         if status.session in commands and status.session not in processes:
@@ -91,9 +99,9 @@ def kill_orphans(container_id: str, commands: Collection[int]) -> None:
 
 
 def mapped_files(frozen: Collection[str] = ()) -> dict[FileKey, bool]:
-    """The files that this host's processes can write through mmap, and whether one of those is not frozen.
+    """Return the files on this host that are mapped for writing, and for each whether an unfrozen process maps it.
 
-    `frozen` has the ids of containers. Such a write need not change the file's times.
+    `frozen` has the ids of the frozen containers. A write through mmap need not change the file's timestamps.
     """
     files: dict[FileKey, bool] = {}
     for process in cgroups.PROC.glob("[0-9]*"):

@@ -1,4 +1,4 @@
-"""Has restic read a volume that pods may be writing to, and finds out whether the result shows one moment."""
+"""Backs up a volume that pods may be writing to, and detects whether the snapshot is consistent."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ SIZE, ROOM = "bytes=", "room="
 
 
 class Reader:
-    """`folder` has what must outlast the agent: post-hooks and pauses to end, and the volumes with mapped files."""
+    """Takes restic snapshots of this node's volumes, with the hooks and pauses of their pods.
+
+    `folder` holds the records that must survive a restart of the agent: pending post-hooks, paused containers, and the
+    volumes with memory-mapped files.
+    """
 
     def __init__(self, folder: Path, runtime: Runtime, pauses: Pauses) -> None:
         self._folder = folder
@@ -36,16 +40,16 @@ class Reader:
         self._freezing = Freezing(folder, runtime, pauses)
 
     async def recover(self) -> None:
-        """End the pauses of an earlier agent, and begin to run the post-hooks that it owed."""
+        """Thaw the containers that a previous run of the agent left frozen, and start its pending post-hooks."""
         await self._freezing.recover()
         await self._hooks.recover()
 
     async def close(self) -> None:
-        """The agent stops."""
+        """Wait briefly for running hooks and then cancel them, because the agent is stopping."""
         await self._hooks.close()
 
     async def read(self, request: pb.VolumeRequest, restic: Restic, volume: Confinement) -> pb.VolumeResponse:
-        """Write a snapshot. The response has it, `changed` and `warnings`."""
+        """Back up a volume. The response has the snapshot, whether files changed meanwhile, and any warnings."""
         warnings: list[str] = []
         # restic skips files whose times are as in the last backup, and a mapping may have changed them since.
         mark = self._folder / f"{hashlib.sha256(os.fsencode(volume.path)).hexdigest()}.mapped"
@@ -66,7 +70,7 @@ class Reader:
             began = time.time_ns() - 1_000_000_000
             before = first = await measure(audit=True)
             if pausing:
-                # This pass is never marked: it only makes the pause short.
+                # This first pass never becomes a backup. It uploads most of the data, so that the pause is short.
                 await restic.backup(volume, request.claim, [PARTIAL])
             async with self._freezing.paused(pausing) as frozen:
                 if pausing:
@@ -95,7 +99,7 @@ class Reader:
 
 
 def _check_complete(saved: Saved, found: Contents) -> None:
-    """Whatever restic reports, a snapshot must have all files that did not change while it was written."""
+    """Raise BackupError if a snapshot has fewer files or bytes than stayed unchanged, whatever restic reported."""
     if saved.files < found.settled_files or saved.size < found.settled_size:
         raise BackupError(
             f"restic saved {saved.files} files with {saved.size} bytes, but the volume has at least "

@@ -22,7 +22,7 @@ def digests(root: int) -> dict[str, str]:
 
 
 def write(root: int, file: pb.VolumeFile, piece: pb.ArchivePiece) -> None:
-    """Take a piece of a file. With the last piece, the whole file gets its place.
+    """Write one piece of an uploaded file. After the last piece, verify the file and rename it into place.
 
     Raises:
         BackupError: when the path is not valid, pieces are missing, or the file to be replaced has changed.
@@ -50,7 +50,10 @@ def write(root: int, file: pb.VolumeFile, piece: pb.ArchivePiece) -> None:
 
 
 def _set_owner_and_mode(root: int, incoming: int, file: pb.VolumeFile) -> None:
-    """A service may have made the earlier version its own, and must be able to read the new version too."""
+    """Give an uploaded file the owner and mode of the file that it replaces, or else the requested ones.
+
+    A service may have taken ownership of the earlier version, and must be able to read the new version too.
+    """
     uid, gid, mode = file.uid, file.gid, file.mode
     with suppress(FileNotFoundError):
         status = os.lstat(file.path, dir_fd=root)
@@ -60,7 +63,7 @@ def _set_owner_and_mode(root: int, incoming: int, file: pb.VolumeFile) -> None:
 
 
 def _make_parents(root: int, file: pb.VolumeFile) -> None:
-    """A new folder gets the owner and the mode of the folder around it."""
+    """Create a file's missing parent folders, each with the owner and the mode of the folder that contains it."""
     for parent in reversed(PurePosixPath(file.path).parents[:-1]):
         with suppress(FileExistsError):
             os.mkdir(parent, 0o700, dir_fd=root)

@@ -33,27 +33,31 @@ exec "$@"
 
 
 class TrashSteps:
-    """Does the steps. Methods raise BackupError, OSError and VolumeError."""
+    """Serves the masters' requests to list, measure, read and purge the removed volumes in this node's trash.
+
+    Methods raise BackupError, OSError and VolumeError.
+    """
 
     def __init__(self, keeper: TrashKeeper) -> None:
         self._keeper = keeper
-        # By the entry's name. A file system must not be mounted twice, so a new reader ends the earlier one.
+        # The running exports, by entry name. A file system must not be mounted twice, so a new reader ends the earlier
+        # export.
         self._exports: dict[str, _Export] = {}
         self._starting = asyncio.Lock()
 
     async def list(self, _: pb.VolumeRequest) -> pb.VolumeResponse:
-        """All entries."""
+        """Return all entries of the trash, with warnings about what could not be listed."""
         entries, failures = await self._keeper.entries()
         return pb.VolumeResponse(trash=map(_message_of, entries), warnings=failures)
 
     async def measure(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """The size of an entry, and the room on its disk."""
+        """Return the size of a trash entry, and the spare space on its disk."""
         entry = await self._find(request.entry)
         (used, _), (spare, _) = await self._keeper.usage(entry), await self._keeper.spare(entry.folder)
         return pb.VolumeResponse(used_bytes=used, spare_bytes=max(spare, 0))
 
     async def read(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """The piece of an entry's archive at an offset."""
+        """Return the piece of a trash entry's tar archive at the requested offset. An empty piece marks the end."""
         async with self._starting:
             export = self._exports.get(request.entry)
             if export is None or export.reader != request.reader:
@@ -64,22 +68,24 @@ class TrashSteps:
                 export = self._exports[request.entry] = _Export(entry, request.reader)
         await self._keeper.hold(export.entry)
         if not (data := await export.read(request.offset)):
-            # tar does not miss the files that a purge has taken before tar came to their directory.
+            # The entry must still exist: tar does not notice files that a purge deleted before tar reached their
+            # directory.
             await self._find(request.entry)
         return pb.VolumeResponse(archive=data)
 
     async def purge(self, request: pb.VolumeRequest) -> None:
-        """Delete an entry for good."""
+        """Delete a trash entry permanently."""
         entry = await self._find(request.entry)
         await self._end(request.entry)
         await self._keeper.purge(entry, "an administrator has asked for it")
 
     async def close(self) -> None:
-        """End all reading."""
+        """Stop all running exports of trash entries."""
         for name in tuple(self._exports):
             await self._end(name)
 
     async def _end(self, name: str) -> None:
+        """Stop the export of an entry, if one is running."""
         if (export := self._exports.pop(name, None)) is not None:
             export.task.cancel()
             await asyncio.wait([export.task])
@@ -93,7 +99,7 @@ class TrashSteps:
 
 
 class _Export:
-    """A run of tar. It keeps one piece, which can be read again until the reader asks for the next."""
+    """A tar process that streams one trash entry. The current piece can be reread until the next is requested."""
 
     def __init__(self, entry: Entry, reader: str) -> None:
         self.entry = entry
@@ -159,6 +165,7 @@ async def _next_piece(stream: asyncio.StreamReader) -> bytes:
 
 
 def _command(entry: Entry) -> list[str]:
+    """Return the command that packs a trash entry with tar. A replicated volume's copy is mounted first."""
     words = ["setpriv", "--pdeathsig", "KILL", "env", f"--chdir={entry.data}"]
     if is_copy(entry):
         directory = entry.record.claim.directory if entry.record and entry.record.claim else ""

@@ -1,4 +1,4 @@
-"""Rewrites the next steps of findings, which daemons word for a login on a server, for `kybern cluster status`."""
+"""Rewrites the advice in findings for `kybern cluster status`. Daemons assume a user who is logged in to a server."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _JOURNAL = re.compile(r"journalctl -u kybern-(store|master|node)( -n \d+)?")
 
 
 def for_laptop(finding: Finding) -> Finding:
-    """The finding with a step that needs no login, if there is such a step. Pure."""
+    """Replace a finding's next step with a `kybern cluster` command for the user's computer, if one exists. Pure."""
     command, step = finding.next.command.removeprefix("sudo "), finding.next
     if journal := _JOURNAL.fullmatch(command):
         step = Next("Read the daemon's log", f"kybern cluster logs --of {journal[1]}")

@@ -1,6 +1,6 @@
-"""Brings the cluster file's endpoint, authentication, audit policy and proxy ports into the machines' own files.
+"""Writes the cluster file's endpoint, authentication, audit policy and proxy ports into the machines' own files.
 
-The files are edited here and without their models, so that it works for machines of any version.
+The files are edited on this computer as plain YAML, without their typed models, so machines may run any version.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ class Change:
 
 
 def change_for(machine: Machine, wanted: Inventory) -> Change:
-    """What a member lacks. It has no files if the machine matches. Pure."""
+    """Compute the file edits, commands and restarts that make a member match the cluster file. Pure.
+
+    The result has no files if the machine already matches.
+    """
     files = machine.facts.files
     names = [name for name in ("cluster.yaml", "master.yaml", "node.yaml") if name in files]
     before, after = ({name: yaml_file.parse(files[name]) for name in names} for _ in range(2))
@@ -73,7 +76,7 @@ def _set_endpoint(documents: Mapping[str, Any], endpoint: str) -> None:
 
 
 def _configure_master(config: dict[str, Any], machine: Machine, wanted: Inventory) -> dict[str, Any]:
-    """Change the content of master.yaml; returns the documents that it then names, by file."""
+    """Edit the parsed master.yaml in place, and return the documents that it now refers to, by file name."""
     if wanted.authentication is not None:
         config["authentication"] = f"/etc/kybern/{_AUTHENTICATION}" if wanted.authentication else None
     if wanted.audit_policy is not None:
@@ -88,7 +91,10 @@ def _configure_master(config: dict[str, Any], machine: Machine, wanted: Inventor
 
 
 def restored_fields(files: Mapping[str, bytes]) -> dict[str, Any]:
-    """The fields of a cluster file that give all masters what the backup has given the first. Pure."""
+    """Read the authentication and audit policy from a restored master's files, as fields of a cluster file. Pure.
+
+    With these fields, the other masters get the same configuration.
+    """
     authenticates = yaml_file.parse(files["master.yaml"]).get("authentication")
     return {
         "authentication": _parse(files, _AUTHENTICATION) if authenticates else None,
@@ -97,7 +103,7 @@ def restored_fields(files: Mapping[str, bytes]) -> dict[str, Any]:
 
 
 def _parse(files: Mapping[str, bytes], name: str) -> Any:
-    """None for a file that is missing or is not YAML."""
+    """Parse one of the files as YAML. Return None if the file is missing or invalid."""
     try:
         return yaml_file.parse(files[name])
     except (KeyError, ValueError):
@@ -111,7 +117,7 @@ def _dump(document: object) -> bytes:
 async def configure(
     machines: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], report: Report
 ) -> bool:
-    """Change one machine after the other, the masters first; returns whether any lacked something.
+    """Update the machines' configuration files one machine at a time, masters first. Return whether any changed.
 
     Raises:
         HostError: at the first machine whose daemon refuses the change. That machine gets its old files back.

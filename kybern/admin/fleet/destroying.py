@@ -30,7 +30,7 @@ done
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """How a cluster ends. `confirm` gets the lines of a warning, and raises to stop."""
+    """The options of `kybern cluster destroy`. `confirm` is given the lines of a warning, and raises to cancel."""
 
     confirm: Callable[[Sequence[str]], None]
     keep_volumes: bool = False
@@ -85,7 +85,10 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
 async def _at_stake(
     fleet: Fleet, doomed: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], *, keep_volumes: bool
 ) -> list[str]:
-    """Name the claims, and the folders that the API does not know. Without the API, the folders' names have to tell."""
+    """Return warning lines that list the cluster's claims, and the volume folders that the API does not know.
+
+    If the API is down, only the folders are listed.
+    """
     fate = "stay on the disks" if keep_volumes else "will be deleted; --keep-volumes leaves them on the disks"
     listings = await on_all(shells[machine.name].ask(_LIST_FOLDERS) for machine in doomed)
     folders = [f"  {m.name}: {line}" for m, text in zip(doomed, listings, strict=True) for line in text.splitlines()]
@@ -106,6 +109,7 @@ async def _at_stake(
 
 
 async def _drop_contexts(request: up.Request, master: Shell, report: Report) -> None:
+    """Remove the cluster's entries from the user's kubeconfig."""
     credentials, _ = await masters.credentials(master)
     documents = kubeconfig.read(request.kubeconfigs)
     file, name = kubeconfig.place(documents, request.inventory.name, credentials)

@@ -22,7 +22,7 @@ _DRAIN_ONLY = "--drain-only"
 
 @dataclass(frozen=True, slots=True)
 class Emptying:
-    """What is to be done with the pods and volumes of a machine that runs. `plan` makes it."""
+    """The plan for draining a running machine and moving its volumes before its removal. `plan` creates it."""
 
     machine: Shell
     master: Shell
@@ -31,11 +31,13 @@ class Emptying:
     options: frozenset[str]
     drains: bool
     moves: bool
-    # What the user is told before the question.
+    # The lines that are shown before the user is asked to confirm.
     warning: Sequence[str]
 
     async def run(self, report: Report) -> list[str]:
-        """Drain the machine and move its volumes; returns what to say in the end about the volumes that stay.
+        """Drain the machine and move its volumes.
+
+        Return the final report's lines on the volumes that were not moved.
 
         Raises:
             UserError: when pods do not leave, or the machine must stay for the sake of a volume.
@@ -47,7 +49,8 @@ class Emptying:
             await self.machine.change(f"kybern reset {_DRAIN_ONLY}", report, verbose=True)
         if self.moves:
             await volumes.move_off(name, self.master, self.inventory, report)
-        # All that may have taken hours, in which a second copy may have failed.
+        # The volumes are checked again, because the drain and the moves may take hours, and a second copy may have
+        # failed.
         storage = await volumes.look(self.master, self.inventory)
         if self.drains:
             require_other_copies(name, storage.last_copies(name))
@@ -63,7 +66,11 @@ class Emptying:
 
     @property
     def reset_command(self) -> str:
-        """It keeps the volumes even if the API knows of none: a folder there may be the last copy of something."""
+        """The `kybern reset` command line for the machine.
+
+        The command keeps the volumes even if the API knows of none, because a folder may hold the last copy of some
+        data.
+        """
         words = ["kybern", "reset", "--yes"]
         if not self.drains or _DRAIN_ONLY in self.options:
             words.append("--no-drain")
@@ -73,7 +80,7 @@ class Emptying:
 
 
 async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bool) -> Emptying:
-    """Look at a machine's volumes. Changes nothing.
+    """Inspect the volumes of a machine that is to be removed, and plan its drain and the moves. Changes nothing.
 
     Raises:
         UserError: when the volumes cannot be listed, or the machine must stay for the sake of a volume.
@@ -100,7 +107,7 @@ async def reset_options(machine: Shell) -> frozenset[str]:
 
 
 async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> list[str]:
-    """What to tell the user about the volumes of a machine that is gone."""
+    """Return warning lines that list the volumes whose only data is on a machine that is gone."""
     try:
         claims = (await volumes.look(master, inventory)).describe(name, datetime.now(UTC))
     except HostError as error:
@@ -115,7 +122,10 @@ def _has_destination(settings: Document) -> bool:
 
 
 def _require_no_transfer(name: str, storage: Storage) -> None:
-    """A move goes on in the cluster when the command that has asked for it is interrupted."""
+    """Raise UserError if a volume is being moved or restored to or from the machine.
+
+    The cluster continues a move even after the command that requested the move was interrupted.
+    """
     at_stake = {volume.name for volume in storage.at_stake(name)}
     for volume in storage.volumes:
         transfer = transfer_of(volume.metadata.annotations)
@@ -125,6 +135,7 @@ def _require_no_transfer(name: str, storage: Storage) -> None:
 
 
 def _require_kept(name: str, storage: Storage, options: frozenset[str]) -> None:
+    """Raise UserError if the machine has volumes, and its version of `kybern reset` cannot keep them."""
     if KEEP_VOLUMES not in options and (claims := storage.describe(name, datetime.now(UTC))):
         listed = ", ".join(claim.strip() for claim in claims)
         raise UserError(

@@ -1,4 +1,4 @@
-"""Looks at a machine: its system, its addresses, and the cluster that it is in. Runs facts.sh there."""
+"""Gathers the facts about a machine by running facts.sh there: its system, its addresses and its cluster."""
 
 from __future__ import annotations
 
@@ -22,28 +22,28 @@ from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import BUSY, LOCK_TIMEOUT, HostError, Report, Shell, resource
 from kybern.config import yaml_file
 
-# A digest of the machine's place in a cluster.
+# A shell function that prints a checksum of the machine's cluster membership: its CA and its roles.
 _STAMP = "stamp() { { cat /etc/kybern/pki/ca.crt; ls /etc/kybern/{store,node}.yaml; true; } 2>/dev/null | cksum; }\n"
-# Links of containers and virtual machines, and Kybern's own.
+# The name prefixes of the network interfaces of containers, virtual machines and Kybern itself.
 _OTHER_LINKS = ("docker", "br-", "veth", "ky", "virbr", "lxcbr", "lxdbr", "incusbr", "cni", "flannel", "podman")
 
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """What a machine's files say about its place in a cluster."""
+    """A machine's membership in a cluster, as read from its files: name, role, address and the known masters."""
 
     cluster: str
-    # The CAs that it trusts; there are two while one replaces the other.
+    # The CAs that the machine trusts. There are two during a CA replacement.
     cas: frozenset[str]
     name: str
     role: str
     address: str
-    # The masters that it knows of: name and address.
+    # The addresses of the masters that the machine knows, by name.
     masters: Mapping[str, str]
     endpoint: str = ""
-    # Whether it has got as far as starting. A master that has not may be missing from the store.
+    # Whether the join got as far as starting the daemons. If not, a master may be missing from the store.
     complete: bool = True
-    # The daemons that it is configured for, and which do not run or would not after a reboot.
+    # The configured daemons that are not running, or not enabled at boot.
     stopped: tuple[str, ...] = ()
     # The sections `ports` and `cluster` of its cluster.yaml.
     ports: Mapping[str, int] = field(default_factory=dict)
@@ -54,14 +54,14 @@ class Membership:
     lost_api_address: str = ""
     # Empty unless its cluster was restored from a backup.
     restore_id: str = ""
-    # What the cluster's first CA shares with its successors: see `pki.cluster_id`.
+    # The id that the cluster's CA keeps when the CA is replaced: see `pki.cluster_id`.
     ca_id: str = ""
-    # On a master: what `kybern cluster` has changed.
+    # On a master, the record of the changes that `kybern cluster` has made.
     record: Record = field(default_factory=Record)
 
     @property
     def id(self) -> str:
-        """The cluster's identity. It outlasts all machines and the replacement of the CAs, but not a restore."""
+        """The cluster's id. It survives the replacement of all machines and of the CAs, but changes with a restore."""
         return f"{self.ca_id}-{self.restore_id}" if self.restore_id else self.ca_id
 
     def is_same_cluster(self, other: Membership) -> bool:
@@ -72,15 +72,15 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What was found on a machine."""
+    """The facts gathered from one machine: its system, network, Kybern version and cluster membership."""
 
     hostname: str
-    # That of the default route comes first.
+    # The address of the default route comes first.
     addresses: tuple[str, ...]
     machine_id: str = ""
     boot_id: str = ""
     system: str = "debian"
-    # The distributions that it is derived from.
+    # The distributions from which the machine's distribution is derived.
     like: tuple[str, ...] = ()
     release: str = "12"
     architecture: str = "amd64"
@@ -94,29 +94,29 @@ class Facts:
     routes: Mapping[str, str] = field(default_factory=dict)
     # Units of other Kubernetes distributions that start at boot.
     rivals: tuple[str, ...] = ()
-    # Seconds by which its clock is ahead of this computer's.
+    # Seconds by which the machine's clock is ahead of this computer's.
     clock_offset: float = 0.0
-    # The address that ssh dials, if it is known, and the one at which it arrives. NAT makes them differ.
+    # The address that ssh dials, if known, and the machine's own address for that connection. NAT makes them differ.
     dialed: str = ""
     arrives_at: str = ""
-    # Of Kybern; empty if it is not installed.
+    # The installed version of Kybern, or an empty string.
     version: str = ""
     membership: Membership | None = None
     stamp: str = ""
-    # Those of its files in /etc/kybern that facts.sh reads. None of them has a key.
+    # The files in /etc/kybern that facts.sh reads. None of them contains a private key.
     files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
     @property
     def is_member(self) -> bool:
-        """Whether it has joined a cluster."""
+        """Whether the machine has finished joining a cluster."""
         return self.membership is not None and self.membership.complete
 
 
 async def look(shell: Shell, report: Report | None = None) -> Facts:
-    """The facts of a machine. With `report`, it first waits for work that an earlier run has left going on.
+    """Gather the facts of a machine. With `report`, first wait for any script that an earlier run left running.
 
     Raises:
-        HostError: when they cannot be read.
+        HostError: when the facts cannot be read.
     """
     lines, offset = [], 0.0
     async for line in shell.lines(_STAMP + resource("facts.sh").decode(), patience=LOCK_TIMEOUT if report else 0):
@@ -136,12 +136,12 @@ async def look(shell: Shell, report: Report | None = None) -> Facts:
 
 
 def unless_changed(facts: Facts) -> str:
-    """The first lines of a script that must not run if another run has given the machine a place in the meantime."""
+    """Return shell lines that exit with `BUSY` if the machine's membership has changed since `facts` were gathered."""
     return f'{_STAMP}[ "$(stamp)" = "{facts.stamp}" ] || exit {BUSY}\n'
 
 
 def parse(lines: Iterable[str]) -> Facts:
-    """The output of facts.sh. Pure.
+    """Parse the output of facts.sh. Pure.
 
     Raises:
         ValueError: when one of Kybern's files is damaged.
@@ -183,7 +183,10 @@ def parse(lines: Iterable[str]) -> Facts:
 
 
 def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: set[str]) -> Membership | None:
-    """Files are read without their models: the machine may have another version."""
+    """Read a machine's cluster membership from its configuration files, or return None if it is in no cluster.
+
+    The files are parsed without their typed models, because the machine may run another version.
+    """
     # Joining writes the CA last.
     if "pki/ca.crt" not in files or not files.keys() & {"store.yaml", "node.yaml"}:
         return None

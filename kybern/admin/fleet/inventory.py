@@ -1,6 +1,6 @@
 """The cluster file on the user's computer: which machines a cluster should have, and how ssh reaches them.
 
-It holds wishes and no secrets. Users edit it, so its comments and its encoding stay.
+The file holds the desired state and no secrets. Users edit the file, so saving preserves its comments and encoding.
 """
 
 from __future__ import annotations
@@ -34,20 +34,20 @@ _HEADING = "# `kybern cluster up` makes the machines match this file. It holds n
 
 
 class Host(Frozen, forbid_unknown_fields=True, omit_defaults=True):
-    """A machine. What is empty is chosen when it joins."""
+    """A machine's entry in the cluster file. Empty fields are chosen automatically when the machine joins."""
 
     ssh: str
     # A master runs pods too.
     role: Literal["master", "node", ""] = ""
-    # The address of one of its interfaces, at which the others reach it.
+    # The address at which the other machines reach this machine. It must be on one of the machine's interfaces.
     address: str = ""
 
 
 class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
-    """The file's content."""
+    """The content of the cluster file: the desired machines and settings of one cluster."""
 
     name: str = "kybern"
-    # By name. Until a machine from the command line has been looked at, its key is a `Provisional`.
+    # The machines by name. A machine from the command line has a `Provisional` key until its facts are gathered.
     hosts: dict[str, Host] = {}
     # The key file for ssh.
     identity: str = ""
@@ -55,12 +55,12 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     network: str = ""
     # `https://HOST:PORT`, at which the API is reached from outside: a DNS name of all masters, or a load balancer.
     endpoint: str = ""
-    # What runs the containers of new machines.
+    # The container runtime for new machines.
     runtime: str = ""
-    # As for `kybern config set`.
+    # The cluster settings, with the names and values that `kybern config set` takes.
     settings: dict[str, Any] = {}
-    # These three go into the machines' own files. False switches one off, and None leaves the files as they are.
-    # An AuthenticationConfiguration, for every master.
+    # The next three fields are written to the machines' own files. False switches a feature off, and None leaves the
+    # files unchanged. This field is an AuthenticationConfiguration for every master.
     authentication: dict[str, Any] | bool | None = None
     # An audit Policy, for every master.
     audit_policy: dict[str, Any] | bool | None = None
@@ -72,7 +72,7 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     revision: int = 0
 
     def destinations(self) -> dict[str, Destination]:
-        """Where ssh finds each machine."""
+        """Return the parsed ssh destination of each machine, by name."""
         return {name: Destination.parse(host.ssh) for name, host in self.hosts.items()}
 
     def assignments(self) -> list[str]:
@@ -81,16 +81,16 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Provisional(str):
-    """The key of a machine that has no name yet: its destination, for messages."""
+    """The temporary key of a machine whose name is not known yet. Its text is the ssh destination, for messages."""
 
     __slots__ = ()
 
 
 def with_hosts(inventory: Inventory, arguments: Sequence[str]) -> Inventory:
-    """The inventory with the machines of a command line, each `[NAME=]DESTINATION`. None is ever dropped. Pure.
+    """Add the machines of a command line, each `[NAME=]DESTINATION`, to an inventory. No machine is removed. Pure.
 
     Raises:
-        UserError: when one is malformed, or is given twice.
+        UserError: when an argument is malformed, or a machine is given twice.
     """
     hosts, seen = dict(inventory.hosts), set[object]()
     for argument in arguments:
@@ -120,7 +120,7 @@ def keys_of(inventory: Inventory, arguments: Sequence[str]) -> frozenset[str]:
 
 
 def check(inventory: Inventory) -> None:
-    """Check what the types leave open. Pure.
+    """Validate an inventory beyond its types: names, addresses, endpoint, runtime and settings. Pure.
 
     Raises:
         UserError: naming the field and the rule.
@@ -151,7 +151,10 @@ def check(inventory: Inventory) -> None:
 
 
 def _check_daemon_fields(inventory: Inventory) -> None:
-    """The masters check the rest of the two documents, because that needs libraries which only they have."""
+    """Validate `proxy_ports`, and the kinds of the documents in `authentication` and `audit_policy`.
+
+    The masters validate the rest of the two documents, because only they have the necessary libraries.
+    """
     for field, kind in (("authentication", "AuthenticationConfiguration"), ("audit_policy", "Policy")):
         document = getattr(inventory, field)
         if document is True or (isinstance(document, dict) and document.get("kind") != kind):
@@ -161,7 +164,7 @@ def _check_daemon_fields(inventory: Inventory) -> None:
 
 
 def parse(data: bytes) -> Inventory:
-    """A file's content. Pure.
+    """Parse and validate the content of a cluster file. Pure.
 
     Raises:
         UserError: naming the line or the field, and the rule.
@@ -171,7 +174,7 @@ def parse(data: bytes) -> Inventory:
     except ValueError as error:
         raise UserError(str(error)) from error
     if isinstance(document, dict):
-        # What is left when the last entry of a section is deleted.
+        # A section becomes null when the user deletes its last entry.
         document = {key: value for key, value in document.items() if value is not None}
         if isinstance(hosts := document.get("hosts"), dict):
             document["hosts"] = {name: _converted(host, Host, f"hosts.{name}") for name, host in hosts.items()}
@@ -190,10 +193,10 @@ def _converted(value: object, kind: Any, field: str) -> Any:
 
 
 def load(path: Path) -> Inventory | None:
-    """Read the file; None if there is none.
+    """Read and validate the cluster file. Return None if the file does not exist.
 
     Raises:
-        UserError: when it is not valid.
+        UserError: when the file is not valid.
     """
     try:
         return parse(path.read_bytes())
@@ -204,7 +207,7 @@ def load(path: Path) -> Inventory | None:
 
 
 def save(path: Path, inventory: Inventory) -> bool:
-    """Write the file if it differs; returns whether it did."""
+    """Write the cluster file if its content has changed, keeping its comments. Return whether it was written."""
     before = load(path)
     if before == inventory:
         return False

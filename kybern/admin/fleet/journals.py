@@ -18,7 +18,7 @@ Log = Literal["all", "store", "master", "node", "setup", "audit"]
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """Which lines to show. Without `machines`, those of all."""
+    """The options of `kybern cluster logs`: which log and lines to show. Empty `machines` means all machines."""
 
     machines: Collection[str] = ()
     log: Log = "all"
@@ -27,7 +27,10 @@ class Selection:
 
 
 async def show(selection: Selection, connections: Connections, report: Report, warn: Report) -> bool:
-    """Report the lines of all machines; returns whether all have answered. A machine that fails hides no other."""
+    """Print the selected log of each machine, and return whether all have answered.
+
+    A machine that fails is reported through `warn`, and the other machines are still shown.
+    """
 
     async def read(shell: Shell) -> bool:
         try:
@@ -37,7 +40,7 @@ async def show(selection: Selection, connections: Connections, report: Report, w
                 command = _journal_command(selection)
             # Both programs end when nobody reads their output any more.
             async for line in shell.lines(shlex.join(command)):
-                # The audit log stays JSON.
+                # Audit lines get no prefix, so that they remain valid JSON.
                 report(line if selection.log == "audit" else f"{shell.name}: {line}")
         except HostError as error:
             for line in str(error).splitlines():

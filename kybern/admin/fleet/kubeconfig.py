@@ -29,7 +29,7 @@ _SECTIONS = {"clusters": "cluster", "users": "user", "contexts": "context"}
 _ANSWER_TIMEOUT = 8.0
 # Every master's certificate is valid for this name, so any address that leads to it works.
 _SERVER_NAME = "kubernetes"
-# The extension that ties a cluster's entry to its cluster file. Names cannot: two clusters may have the same.
+# This kubeconfig extension ties an entry to its cluster file. The name cannot, because two clusters may share a name.
 _MASTERS = "kybern.io/masters"
 
 
@@ -45,16 +45,16 @@ class Credentials:
         return "Credentials(...)"
 
     def access(self, server: str) -> Access:
-        """For the API at an URL."""
+        """Return the client configuration for reaching the API at the URL `server` with these credentials."""
         ca, certificate, key = map(base64.b64decode, (self.ca, self.certificate, self.key))
         return Access(server, server_name=_SERVER_NAME, authority=ca, certificate=certificate, key=key)
 
 
 def read(files: Sequence[Path]) -> dict[Path, Document]:
-    """The documents of kubectl's files; an empty one for a file that is missing.
+    """Read and parse kubeconfig files. A missing file gives an empty document.
 
     Raises:
-        UserError: when one is no kubeconfig. Writing it anew would lose what it has.
+        UserError: when a file is not a kubeconfig. Overwriting the file would lose its content.
     """
     documents = {}
     for file in files:
@@ -104,7 +104,7 @@ def _restore_id(certificate: object) -> str:
 
 
 def _noted_restore_id(cluster: Document) -> str:
-    """The same from a cluster's entry, since a token does not name the restore."""
+    """Return the restore id from the extension of a cluster entry. Unlike a certificate, a token has no such id."""
     for extension in cluster.get("extensions") or ():
         match extension:
             case {"name": name, "extension": {"restore": str(restore_id)}} if name == _MASTERS:
@@ -128,15 +128,16 @@ def _is_same_cluster(document: Document, name: str, credentials: Credentials, ma
 def place(
     documents: Mapping[Path, Document], name: str, credentials: Credentials, masters: Sequence[str] = ()
 ) -> tuple[Path, str]:
-    """The file and the name for a cluster: those that it has already, or else a name that no other entry has. Pure.
+    """Choose the kubeconfig file and the entry name for a cluster: its existing entry, or else an unused name. Pure.
 
-    `masters` are the ssh destinations of its masters.
+    `masters` are the ssh destinations of the cluster's masters.
     """
     taken = {e.partition("/")[0] for document in documents.values() for s in _SECTIONS for e in _entries(document, s)}
     names = [name, *(f"{name}-{number}" for number in range(2, len(taken) + 10))]
     for candidate, (file, document) in itertools.product(names, documents.items()):
         context = _entries(document, "contexts").get(candidate, {})
-        # A context of the user's own may lead to this cluster as somebody else.
+        # The user may have made a context that reaches this cluster with another identity. Such a context is left
+        # alone.
         is_ours = _is_same_cluster(document, candidate, credentials, masters)
         if is_ours and context.get("cluster") == context.get("user") == candidate:
             return file, candidate
@@ -144,7 +145,7 @@ def place(
 
 
 def default_file(documents: Mapping[Path, Document]) -> Path:
-    """Where a new entry goes: into the first file that has any."""
+    """Return the kubeconfig file for new entries: the first file that is not empty, or else the first file."""
     return next((file for file, document in documents.items() if document), next(iter(documents)))
 
 
@@ -166,10 +167,12 @@ def merged(
     masters: Sequence[str] = (),
     token: str = "",
 ) -> Document:
-    """The document with a context for each of `servers`: `NAME` for the key "", and `NAME/KEY` for the others. Pure.
+    """Return the kubeconfig with the cluster's entries added or updated. Pure.
 
-    Those that the cluster had for other keys are dropped. What the user has added, such as a namespace, stays.
-    `masters` are the ssh destinations of the masters, for `masters_of`. A `token` takes the shared key's place.
+    Each of `servers` gets a context: `NAME` for the key "", and `NAME/KEY` for other keys. The cluster's contexts for
+    keys that no longer exist are dropped. Fields that the user has added, such as a namespace, are kept. `masters` are
+    the ssh destinations of the masters, which `masters_of` reads back. A `token` replaces the administrator's shared
+    certificate and key.
     """
     urls = {f"{name}/{key}" if key else name: url for key, url in servers.items()}
     cluster: Document = {"certificate-authority-data": credentials.ca, "tls-server-name": _SERVER_NAME}
@@ -199,7 +202,7 @@ def merged(
 
 
 def without(document: Document, name: str) -> Document:
-    """The document without the entries that `merged` has added under a name. Pure."""
+    """Return the kubeconfig without the clusters, users and contexts called `NAME` or `NAME/...`. Pure."""
     result = dict(document)
     for section in _SECTIONS:
         result[section] = [e for e in document.get(section) or () if str(e.get("name")).partition("/")[0] != name]
@@ -227,10 +230,10 @@ def masters_of(documents: Sequence[Document], context: str) -> list[str]:
 
 
 def check_writable(file: Path) -> None:
-    """Make sure that a file can be replaced or created.
+    """Check that a file can be replaced or created.
 
     Raises:
-        UserError: when it cannot.
+        UserError: when the file or its folder is not writable.
     """
     folder = next(parent for parent in file.resolve().parents if parent.exists())
     if not os.access(folder, os.W_OK) or (file.exists() and not (file.is_file() and os.access(file, os.W_OK))):
@@ -257,7 +260,11 @@ async def first_that_answers(credentials: Credentials, servers: Iterable[str]) -
 
 
 async def _serves_cluster(api: Api, restore_id: str) -> bool:
-    """The endpoint or a private address of a restored cluster may lead to the original, which accepts its users."""
+    """Whether an API server belongs to the cluster with this restore id.
+
+    The endpoint or a private address of a restored cluster may lead to the original, which accepts the same
+    credentials.
+    """
     if not restore_id:
         await api.get("/version", {})
         return True

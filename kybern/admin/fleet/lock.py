@@ -17,12 +17,12 @@ from datetime import UTC, datetime
 from kybern.admin.fleet.shell import BusyError, HostError, Shell, on_all, resource
 from kybern.api.helpers.reboots import CLUSTER_LOCK_FILE
 
-# Seconds. The lock of a command that has just ended is free in a moment.
+# Seconds to wait for the lock. A command that has just ended takes a moment to release its lock.
 WAIT_TIMEOUT = 10
 
 
 class Lock:
-    """The locks of one command. `holding` makes it."""
+    """The file locks that one `kybern cluster` command holds on the masters. `holding` creates the instance."""
 
     def __init__(self, holder: str, interruption: asyncio.Timeout) -> None:
         self._holder = holder
@@ -31,11 +31,11 @@ class Lock:
         self._held = 0
 
     async def take(self, machines: Iterable[Shell]) -> None:
-        """Lock these machines too.
+        """Acquire the lock on these machines, in addition to the locks that are already held.
 
         Raises:
-            BusyError: when somebody else holds one of them.
-            HostError: when one does not answer.
+            BusyError: when another command holds a machine's lock.
+            HostError: when a machine does not answer.
         """
         ordered = sorted(machines, key=lambda shell: shell.name)
         # The first machine decides between two commands that start together, so that they do not both fail.
@@ -43,7 +43,7 @@ class Lock:
             await on_all(map(self._take_one, group))
 
     async def release(self) -> None:
-        """Give all locks up."""
+        """Release the locks on all machines."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -56,6 +56,7 @@ class Lock:
             await task
 
     async def _hold(self, shell: Shell, locked: asyncio.Future[None]) -> None:
+        """Acquire one machine's lock, resolve `locked`, and hold the lock until cancelled or disconnected."""
         script = f"LOCK={shlex.quote(CLUSTER_LOCK_FILE)} WAIT={WAIT_TIMEOUT}\n{resource('lock.sh').decode()}"
         holder = ""
         try:
@@ -68,7 +69,7 @@ class Lock:
             if not locked.done():
                 raise
         if locked.done():
-            # Other commands need every master that answers, so one lock is enough.
+            # Another command would have to lock every master that answers, so one remaining lock is enough.
             self._held -= 1
             if not self._held:
                 self._interruption.reschedule(0)
@@ -82,7 +83,9 @@ class Lock:
 
 @contextlib.asynccontextmanager
 async def holding(action: str) -> AsyncIterator[Lock]:
-    """A lock that is released afterwards. Others are told of the `action`, such as "upgrading".
+    """Yield a `Lock` with which to lock masters, and release all of its locks after the block.
+
+    A command that finds the cluster locked shows the `action`, such as "upgrading".
 
     Raises:
         HostError: when the connections to all locked machines break. The work is cancelled then.

@@ -55,13 +55,13 @@ class Fleet:
 
     @property
     def members(self) -> list[Machine]:
-        """Those that are in the cluster, under the name that the file gives them."""
+        """The machines that are in the cluster under the name that the cluster file gives them."""
         members = (m for m in self.machines if m.member and m.member.name == m.name)
         return [m for m in members if m.member and self.cluster and m.member.is_same_cluster(self.cluster)]
 
     @property
     def masters(self) -> list[Machine]:
-        """Those members that are masters, the running ones first. Masters that were taken out do not count."""
+        """The members that are masters, with the running masters first. Removed masters are left out."""
         found = [(m.member, m) for m in self.members if m.member and m.member.role == MASTER]
         newest = max((member.record.revision for member, _ in found), default=0)
         known = {name for member, _ in found if member.record.revision == newest for name in member.masters}
@@ -69,10 +69,12 @@ class Fleet:
 
 
 async def look(wanted: Inventory, shells: Mapping[str, Shell], report: Report | None = None) -> Fleet:
-    """Look at the machines that were reached. With `report`, it waits for work that goes on there.
+    """Gather the facts of the connected machines, and identify their cluster.
+
+    With `report`, first wait for any script that an earlier run has left running.
 
     Raises:
-        HostError: when one does not tell.
+        HostError: when a machine's facts cannot be read.
     """
     found = await on_all(facts.look(shell, report) for shell in shells.values())
     return _fleet(wanted, dict(zip(shells, found, strict=True)))
@@ -87,7 +89,7 @@ def _fleet(wanted: Inventory, found: Mapping[str, Facts]) -> Fleet:
 
 
 async def _state(candidates: Sequence[Machine], shells: Mapping[str, Shell]) -> ClusterStatus:
-    """From the first of some masters that tells."""
+    """Return the cluster's status from the first of these masters that answers."""
     for master in candidates[:-1]:
         with contextlib.suppress(HostError):
             return await masters.status(shells[master.name])
@@ -95,7 +97,10 @@ async def _state(candidates: Sequence[Machine], shells: Mapping[str, Shell]) -> 
 
 
 class MachineRow(msgspec.Struct, frozen=True):
-    """A machine of the file. `problem` is empty if it is in the cluster as the file says, and its daemons run."""
+    """One machine's row in the output of `kybern cluster status`.
+
+    `problem` is empty if the machine is in the cluster as the cluster file says, and its daemons run.
+    """
 
     name: str
     ssh: str
@@ -106,7 +111,10 @@ class MachineRow(msgspec.Struct, frozen=True):
 
 
 async def status(wanted: Inventory, connections: Connections) -> tuple[list[MachineRow], ClusterStatus | None]:
-    """The machines of the file, and the cluster if a master tells. A machine that fails hides no other."""
+    """Return a status row for each machine, and the cluster's status, which is None if no master answers.
+
+    A machine's failure is shown in its row, and does not affect the other rows.
+    """
     failures, shells = dict(connections.failures), connections.shells
 
     async def facts_of(name: str) -> Facts | None:
@@ -129,7 +137,7 @@ async def status(wanted: Inventory, connections: Connections) -> tuple[list[Mach
 
 
 def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostError]) -> list[MachineRow]:
-    """Every machine of the file. Pure."""
+    """Build a status row for every machine of the cluster file, with its problem and the remedy. Pure."""
     rows = {name: MachineRow(name, host.ssh, host.role) for name, host in wanted.hosts.items()}
     for machine in fleet.machines:
         member, role = machine.member, wanted.hosts[machine.name].role
@@ -158,7 +166,10 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
 
 @dataclass(frozen=True, slots=True)
 class Upgrade:
-    """What to install, and how. `source` is a wheel, a checkout or a git URL; empty for this client's version."""
+    """The options of `kybern cluster upgrade`.
+
+    `source` is a wheel, a checkout or a git URL. An empty source means this client's own version.
+    """
 
     source: str = ""
     drain: bool = False
@@ -166,10 +177,10 @@ class Upgrade:
 
 
 async def upgrade(choice: Upgrade, request: up.Request, connections: Connections, report: Report) -> None:
-    """Give every machine a version, the masters first. Those that have it are left alone.
+    """Upgrade every machine to the chosen version, masters first. Machines that have the version are skipped.
 
     Raises:
-        UserError: when the cluster is unfit for that, or a machine fails and goes back to its version.
+        UserError: when the cluster is not fit for an upgrade, or a machine fails and is rolled back.
     """
     up.require_all(connections)
     shells = connections.shells
@@ -195,7 +206,7 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
 
 
 def upgrade_order(fleet: Fleet, own_version: str, *, allow_downgrade: bool = False) -> list[Machine]:
-    """The members that lack a version, the masters first. Pure.
+    """Return the members that need an upgrade to `own_version`, in order, with the masters first. Pure.
 
     Raises:
         RefusedError: when there is no cluster, or a machine is in another one or may have a later version.
@@ -212,7 +223,7 @@ def upgrade_order(fleet: Fleet, own_version: str, *, allow_downgrade: bool = Fal
             Refusal(m.name, f"it runs {m.facts.version}, and {own_version} is not known to be later", remedy)
             for m in later
         )
-    # A master that was interrupted may be down, and the store cannot spare a second one.
+    # A master with an interrupted upgrade goes first: it may be down, and the store cannot spare a second master.
     order = sorted(fleet.members, key=lambda m: (m not in fleet.masters, "upgrading" not in m.facts.flags))
     # Two builds of a checkout with uncommitted changes have the same version.
     always = own_version.endswith(".dirty")
@@ -221,7 +232,7 @@ def upgrade_order(fleet: Fleet, own_version: str, *, allow_downgrade: bool = Fal
 
 @dataclass(frozen=True, slots=True)
 class Removal:
-    """Which machine leaves. `confirm` gets the lines of a warning, and raises to stop."""
+    """The options of `kybern cluster remove`. `confirm` is given the lines of a warning, and raises to cancel."""
 
     name: str
     confirm: Callable[[Sequence[str]], None]
@@ -229,10 +240,10 @@ class Removal:
 
 
 async def remove(removal: Removal, request: up.Request, connections: Connections, report: Report) -> None:
-    """Take a machine out of the cluster, and then out of the file, so that an interrupted removal can be repeated.
+    """Remove a machine from the cluster, and then from the cluster file, so that an interrupted run can be repeated.
 
     Raises:
-        UserError: when the cluster cannot do without it, or a step fails.
+        UserError: when the cluster cannot do without the machine, or a step fails.
     """
     name, wanted, shells = removal.name, request.inventory, connections.shells
     check_name("NAME", name, MAX_NODE_NAME_LENGTH)
@@ -253,7 +264,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
         raise UserError(f"no master other than {name} answers; nothing was changed", remedy)
     state = await _state(staying, shells) if staying else ClusterStatus(wanted.name, [], [])
     upgrading.require_no_reboots(state)
-    # On all of them: one that has not heard of a new master yet may be about to.
+    # All remaining masters are consulted, because some may not have heard of a new master yet.
     is_master = any(m.member and name in m.member.masters for m in staying)
     if (
         name not in wanted.hosts
@@ -266,14 +277,14 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
         require_majority_without(name, state)
     _warn_about_clients(name, fleet.cluster, leaving, report)
     emptied = await _confirm(removal, wanted, shells[name] if resets else None, _serving(staying, state, shells))
-    # First, so that pods which cannot move cost the cluster no master.
+    # The drain comes first, so that the cluster does not lose a master if the pods cannot move.
     left_behind = await _empty(emptied, staying, shells, report) if emptied is not None else []
     await _take_out(name, emptied, staying if is_master else (), shells, report)
     for line in left_behind:
         report(line)
     after = record.after_removal(fleet.cluster.record if fleet.cluster else record.Record(), wanted, name)
     if (serving := _serving(staying, state, shells)) is not None:
-        # First, or a node that still runs would register again.
+        # The credentials are revoked before the Node is deleted, or a node that still runs would register again.
         await revoke_machine(serving, wanted.name, name, report)
         addresses = {m.name: m.member.address for m in staying if m.member}
         await _delete_node(name, staying, addresses, shells, report)
@@ -282,7 +293,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
             await up.update_kubeconfig(files, wanted.name, staying, addresses, shells, report, create=False)
         await masters.write_record([shells[machine.name] for machine in staying], after)
         wanted = replace(wanted, id=after.id, revision=after.revision)
-    # It may have been edited during the drain.
+    # The cluster file may have been edited during the drain.
     latest = inventory.load(request.file)
     latest = wanted if latest is None or latest == request.loaded else latest
     inventory.save(request.file, replace(latest, hosts={n: host for n, host in latest.hosts.items() if n != name}))
@@ -309,13 +320,16 @@ def _warn_about_clients(name: str, cluster: Membership | None, leaving: Machine 
 
 
 def _serving(candidates: Sequence[Machine], state: ClusterStatus, shells: Mapping[str, Shell]) -> Shell | None:
-    """A master to ask, if possible one whose API serves."""
+    """Return the shell of one of these masters, preferring a master whose API is serving."""
     best = min(candidates, key=lambda m: bool(masters.not_serving(state, {m.name: ("master",)})), default=None)
     return shells[best.name] if best is not None else None
 
 
 async def _confirm(removal: Removal, wanted: Inventory, machine: Shell | None, master: Shell | None) -> Emptying | None:
-    """Tell the user what is at stake, and ask. `machine` and the result are None for a machine that is not reset."""
+    """Warn about the affected volumes, ask for confirmation, and return the plan for emptying the machine.
+
+    `machine` and the result are None if the machine will not be reset.
+    """
     name = removal.name
     if machine is None or master is None:
         lost = await emptying.warning_of_loss(name, master, wanted) if master is not None else []
@@ -354,10 +368,10 @@ async def _take_out(
 
 
 def require_majority_without(name: str, state: ClusterStatus) -> None:
-    """Go on only if the store can let a master go. Pure.
+    """Check that the store keeps its quorum if the named machine is removed. Pure.
 
     Raises:
-        UserError: when too few of its other members serve.
+        UserError: when too few of the store's other members are serving.
     """
     others = [row for row in state.daemons if row.kind == "store" and row.name != name]
     down = [row.name for row in others if row.state != "Serving"]

@@ -1,4 +1,4 @@
-"""What is asked of a master over SSH: the cluster's state, tokens, settings and the administrator's credentials."""
+"""Commands that run on a master over SSH: for the cluster's status, tokens, settings and credentials."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ KUBECONFIG = "/etc/kybern/admin.kubeconfig"
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """What a machine needs to join."""
+    """The arguments with which a machine joins: a master's address, the CA's fingerprint and a join token."""
 
     master: str
     ca: str
@@ -39,12 +39,12 @@ class Invitation:
 
 
 async def status(master: Shell) -> ClusterStatus:
-    """`kybern status`.
+    """Run `kybern status` on a master, and return the parsed result.
 
     Raises:
-        HostError: when the master does not tell.
+        HostError: when the command gives no valid output.
     """
-    # Its exit code is 1 for a cluster with a problem, too.
+    # The command also exits with 1 if the cluster has a problem, so any output counts as success.
     output = await master.ask("kybern status --output json >status || test -s status; cat status")
     try:
         return msgspec.json.decode(output, type=ClusterStatus)
@@ -53,7 +53,10 @@ async def status(master: Shell) -> ClusterStatus:
 
 
 def not_serving(state: ClusterStatus, daemons: Mapping[str, tuple[str, ...]]) -> list[str]:
-    """Why those of the daemons that do not serve do not. `daemons` has the kinds of each machine. Pure."""
+    """Return a line with the reason for each of the given daemons that is not serving. Pure.
+
+    `daemons` maps machine names to kinds of daemons, such as "store".
+    """
     rows = {(row.name, row.kind): row for row in state.daemons}
     return [
         f"{kind} {name}: {row.detail or row.state if row else 'the cluster does not know it'}"
@@ -64,10 +67,10 @@ def not_serving(state: ClusterStatus, daemons: Mapping[str, tuple[str, ...]]) ->
 
 
 async def until_serving(master: Shell, daemons: Mapping[str, tuple[str, ...]]) -> ClusterStatus:
-    """Wait until these daemons serve.
+    """Poll the cluster's status until these daemons are serving, and return the status.
 
     Raises:
-        HostError: when they do not within `SERVING_TIMEOUT` seconds.
+        HostError: when the daemons are not serving within `SERVING_TIMEOUT` seconds.
     """
     deadline = asyncio.get_running_loop().time() + SERVING_TIMEOUT
     while problems := not_serving(state := await status(master), daemons):
@@ -91,27 +94,29 @@ async def until_not_ready(master: Shell, nodes: Sequence[str]) -> None:
 
 @contextlib.asynccontextmanager
 async def invitation(master: Shell, *, for_master: bool) -> AsyncIterator[Invitation]:
-    """A token that is deleted afterwards. If this process is killed, it expires after half an hour.
+    """Create a join token on a master, yield it as an `Invitation`, and delete the token afterwards.
+
+    If this process is killed, the token expires after half an hour.
 
     Raises:
-        HostError: when the master cannot make one.
+        HostError: when the master cannot create a token.
     """
     words = (await master.ask(f"kybern token create --ttl 30m{' --master' * for_master}")).split()
     address, ca, token = (words[words.index(option) + 1] for option in ("--master", "--ca", "--token"))
     try:
         yield Invitation(address, ca, token)
     finally:
-        # After Ctrl-C the machines go on joining, and need it.
+        # After Ctrl-C the machines continue to join, and still need the token.
         if not isinstance(sys.exception(), asyncio.CancelledError):
             with contextlib.suppress(HostError):
                 await master.ask(shlex.join(["kybern", "token", "delete", token.partition(".")[0]]))
 
 
 async def write_record(masters: Sequence[Shell], content: record.Record) -> None:
-    """Give masters the record.
+    """Write the record of the cluster's changes to a file on each of these masters, atomically.
 
     Raises:
-        HostError: when one cannot write it.
+        HostError: when a master cannot write the file.
     """
     path = f"/etc/kybern/{record.FILE}"
     script = f"cp content {path}.new; sync {path}.new; mv {path}.new {path}; sync /etc/kybern"
@@ -119,7 +124,10 @@ async def write_record(masters: Sequence[Shell], content: record.Record) -> None
 
 
 def own_context(master: Shell, inventory: Inventory) -> str:
-    """The context of `KUBECONFIG` for the master itself. The default may lead to an endpoint that it cannot reach."""
+    """Return the name of the context in a master's kubeconfig that points to the master itself.
+
+    The default context may point to an endpoint that the master cannot reach.
+    """
     return f"kubernetes-admin@{inventory.name}-{master.name}"
 
 
@@ -129,24 +137,25 @@ def access_options(master: Shell, inventory: Inventory) -> list[str]:
 
 
 def _config(master: Shell, inventory: Inventory, verb: str, *arguments: str) -> str:
+    """Return a `kybern config` command line to run on a master."""
     return shlex.join(["kybern", "config", verb, *access_options(master, inventory), *arguments])
 
 
 async def settings(master: Shell, inventory: Inventory) -> dict[str, Any]:
-    """The settings in force. A machine's own files have those of the day on which it joined.
+    """Fetch the cluster's current settings. A machine's own files only have the settings from when it joined.
 
     Raises:
-        HostError: when the master does not tell.
+        HostError: when the master does not answer.
     """
     current: dict[str, Any] = json.loads(await master.ask(_config(master, inventory, "get", "--output=json")))
     return current
 
 
 async def check_settings(master: Shell, inventory: Inventory) -> None:
-    """Ask whether the cluster would take the file's settings.
+    """Validate the cluster file's settings against the running cluster, with a dry run.
 
     Raises:
-        UserError: when it would not.
+        UserError: when the cluster would refuse the settings.
     """
     try:
         await master.ask(_config(master, inventory, "set", "--dry-run", *inventory.assignments()))
@@ -155,16 +164,18 @@ async def check_settings(master: Shell, inventory: Inventory) -> None:
 
 
 async def apply_settings(master: Shell, masters: Sequence[Shell], inventory: Inventory, report: Report) -> bool:
-    """Store the file's settings, and give all masters the library that those need; returns whether that was news.
+    """Apply the cluster file's settings, and return whether anything has changed.
+
+    If the settings name a DNS provider for ACME, its library is installed on `masters`.
 
     Raises:
-        HostError: when the cluster refuses one.
+        HostError: when the cluster refuses a setting.
     """
     current = await settings(master, inventory)
     differing = list(filter(_differs_from(current), inventory.assignments()))
     provider = parse_settings(inventory.assignments()).acme.dns.provider
     provider = provider or current.get("acme", {}).get("dns", {}).get("provider", "")
-    # First, so that no master has to report the lack.
+    # The library is installed first, so that no master reports it as missing.
     installed = await on_all(_provide_dns_library(shell, provider, report) for shell in masters if provider)
     if differing:
         await master.change(_config(master, inventory, "set", *differing), report, verbose=True)
@@ -172,7 +183,10 @@ async def apply_settings(master: Shell, masters: Sequence[Shell], inventory: Inv
 
 
 async def _provide_dns_library(master: Shell, provider: str, report: Report) -> bool:
-    """Returns whether it was installed now. A failure is only reported, since all but DNS-01 works without it."""
+    """Install a DNS provider's library on a master that lacks it, and return whether it was installed now.
+
+    A failure is only reported, because nothing but DNS-01 needs the library.
+    """
     check = "import sys; from kybern.host.dns_library import missing; print(*missing(sys.argv[1]))"
     try:
         if not (lacking := await master.ask(f"{PYTHON} -P -c {shlex.join([check, provider])}")):
@@ -187,6 +201,8 @@ async def _provide_dns_library(master: Shell, provider: str, report: Report) -> 
 
 
 def _differs_from(current: Mapping[str, Any]) -> Callable[[str], bool]:
+    """Return a predicate that tells whether a NAME=VALUE assignment would change the `current` settings."""
+
     def contains(whole: object, part: object) -> bool:
         if isinstance(whole, dict) and isinstance(part, dict):
             return all(contains(whole.get(key), value) for key, value in part.items())
@@ -202,10 +218,10 @@ def _differs_from(current: Mapping[str, Any]) -> Callable[[str], bool]:
 
 
 async def credentials(master: Shell) -> tuple[Credentials, str]:
-    """The administrator's credentials, and the server that the master's own kubeconfig uses by default.
+    """Read the administrator's credentials and the default server URL from a master's kubeconfig.
 
     Raises:
-        HostError: when it has none.
+        HostError: when the kubeconfig is missing or damaged.
     """
     try:
         document = yaml.safe_load(await master.ask(f"cat {KUBECONFIG}"))
@@ -214,5 +230,5 @@ async def credentials(master: Shell) -> tuple[Credentials, str]:
         found = cluster["certificate-authority-data"], user["client-certificate-data"], user["client-key-data"]
         return Credentials(*found), cluster["server"]
     except (yaml.YAMLError, LookupError, TypeError, StopIteration):
-        # Without the cause, which may quote the key.
+        # The cause is suppressed, because it may quote the private key.
         raise HostError(f"{master.name}: {KUBECONFIG} is damaged", "`kybern certs renew` there writes it") from None

@@ -1,7 +1,7 @@
-"""Finds out at which addresses machines reach the masters, by trying. Runs ports.pl there.
+"""Tests at which addresses the machines reach the masters, by running ports.pl on the machines.
 
-A common prefix proves nothing: two providers give out the same private ranges. So a machine that is to become a master
-listens on a master's ports and answers with a word of its own, and all others dial each of its addresses.
+A common prefix proves nothing, because two providers may use the same private ranges. Each future master therefore
+listens on a master's ports and answers with a random word, and all other machines dial each of its addresses.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import NamedTuple
 
 from kybern.admin.fleet.shell import Shell, on_all, resource
 
-# Seconds. Two runs that each hold one machine's lock must not wait for each other.
+# Seconds to wait for a machine's lock. The wait is short, so that two runs that each hold one lock do not deadlock.
 _LISTENER_PATIENCE = 2
 
 
 class Dial(NamedTuple):
-    """A connection from one machine to a port of a master, or of any master if that is empty."""
+    """A TCP connection to test, from the machine `caller` to a master's port. An empty `master` means any master."""
 
     caller: str
     master: str
@@ -34,14 +34,19 @@ Reach = Mapping[Dial, str]
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What to try. Machines in `listeners` have no daemon yet that would answer on these ports."""
+    """The plan of a connectivity test: the connections to try, and the temporary listeners to start.
+
+    The machines in `listeners` have no daemon yet that would answer on those ports.
+    """
 
     dials: Sequence[Dial]
     listeners: Mapping[str, Sequence[int]]
 
 
 async def try_out(survey: Survey, shells: Mapping[str, Shell]) -> Reach:
-    """Try all dials at once. It changes nothing, and takes five seconds if packets are dropped.
+    """Try all connections of a survey concurrently, and return the successful ones with their source addresses.
+
+    The test changes nothing, and takes five seconds if packets are dropped.
 
     Raises:
         HostError: when a machine cannot listen or dial.
@@ -51,7 +56,7 @@ async def try_out(survey: Survey, shells: Mapping[str, Shell]) -> Reach:
 
     async def listen(stack: contextlib.AsyncExitStack, name: str) -> None:
         script = shlex.join(["perl", "ports.pl", "listen", words[name], *map(str, survey.listeners[name])])
-        # Under the lock, so that a run that looks meanwhile does not take these ports for another program's.
+        # The listener holds the machine's lock, so that a concurrent run does not find these ports in use.
         lines: AsyncGenerator[str, None] = shells[name].lines(script, files, patience=_LISTENER_PATIENCE)
         stack.push_async_callback(lines.aclose)
         async for line in lines:

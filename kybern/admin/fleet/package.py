@@ -22,7 +22,7 @@ from kybern.errors import UserError
 from kybern.version import BUILD_FILE
 
 _PACKAGE = Path(__file__).resolve().parents[2]
-# Of a .dist-info folder, what comes with the wheel. The rest is the installer's.
+# The entries of a .dist-info folder that come from the wheel. The installer has added all others.
 _METADATA = ("METADATA", "WHEEL", "entry_points.txt", "licenses")
 
 
@@ -35,19 +35,19 @@ class Wheel:
 
     @property
     def version(self) -> str:
-        """The version that it installs."""
+        """The version of Kybern in the wheel, including the build stamp."""
         with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
             stamp, release = f"kybern/{BUILD_FILE}", self.name.split("-")[1]
             return f"{release}+{archive.read(stamp).decode().strip()}" if stamp in archive.namelist() else release
 
     def installer(self) -> bytes:
-        """Its own `deploy/install.sh`."""
+        """Return the copy of `deploy/install.sh` that the wheel contains."""
         with zipfile.ZipFile(io.BytesIO(self.data)) as archive:
             return archive.read("kybern/share/install.sh")
 
 
 def own_wheel() -> Wheel:
-    """The very version that is running.
+    """Return a wheel of exactly the running version, repacked from the installation or built from the checkout.
 
     Raises:
         UserError: when its files are incomplete, or its checkout cannot be built.
@@ -60,10 +60,10 @@ def own_wheel() -> Wheel:
 
 
 def build(source: str) -> Wheel:
-    """The wheel of a checkout or a git URL; or the one that `source` is.
+    """Build a wheel from a checkout or a git URL, or read the wheel if `source` is a wheel file.
 
     Raises:
-        UserError: when it cannot be built.
+        UserError: when the source cannot be built, or is not a wheel of Kybern.
     """
     if source.endswith(".whl") and (wheel := Path(source)).is_file():
         if not wheel.name.startswith("kybern-") or not zipfile.is_zipfile(wheel):
@@ -79,14 +79,14 @@ def build(source: str) -> Wheel:
 
 
 def repack(distribution: metadata.Distribution) -> Wheel:
-    """The wheel that a distribution was installed from. It is the same every time, so machines install it only once.
+    """Rebuild a wheel from an installed distribution. The result is reproducible, so machines install it only once.
 
     Raises:
         UserError: when one of its files is missing.
     """
     stem = f"kybern-{distribution.version}"
     files = {}
-    # Not `distribution.files`, which leaves out what is missing.
+    # RECORD is read directly, because `distribution.files` silently leaves out missing files.
     for path, *_ in csv.reader((distribution.read_text("RECORD") or "").splitlines()):
         if name := _name_in_wheel(PurePosixPath(path), stem):
             try:
@@ -106,7 +106,7 @@ def repack(distribution: metadata.Distribution) -> Wheel:
 
 
 def _name_in_wheel(path: PurePosixPath, stem: str) -> str:
-    """Empty for what the installer has added: scripts, bytecode and its own notes."""
+    """Return an installed file's path in the wheel, or an empty string for scripts, bytecode and installer files."""
     first, *rest = path.parts
     if "__pycache__" in rest or (first.endswith(".dist-info") and rest[0] not in _METADATA):
         return ""

@@ -31,11 +31,12 @@ from kybern.struct import replace
 from kybern.version import may_be_older
 
 DEFAULT_MASTERS = 3
-# Seconds: between machines, whose leases must agree; and against this computer, which must accept new certificates.
+# The allowed clock skew in seconds: between machines, whose leases must agree, and between the machines and this
+# computer, which must accept new certificates.
 MAX_CLOCK_SKEW, MAX_CLIENT_CLOCK_SKEW = 30.0, 240.0
 MIN_FREE_DISK = 2 << 30
 _MIN_RELEASES = {"debian": (12,), "ubuntu": (22, 4)}
-# In the order of preference. The last is that of carrier-grade NAT and of Tailscale.
+# The private address ranges in order of preference. Carrier-grade NAT and Tailscale use the last range.
 _PRIVATE = (("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"), ("100.64.0.0/10",))
 _RESET = "if nobody needs its data any more, `sudo kybern reset` there deletes it"
 _NEWER_CLIENT = "install the cluster's version on this computer"
@@ -47,7 +48,7 @@ IF_ALL_ARE_LOST = (
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A rule that a machine breaks."""
+    """A failed preflight check: the machine, its problem and the remedy."""
 
     host: str
     problem: str
@@ -55,7 +56,7 @@ class Refusal:
 
 
 class RefusedError(UserError):
-    """Some machines are unfit, so none was changed."""
+    """Some machines have failed the preflight checks, so no machine was changed."""
 
     def __init__(self, refusals: Iterable[Refusal]) -> None:
         self.refusals = list(dict.fromkeys(refusals))
@@ -65,7 +66,7 @@ class RefusedError(UserError):
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """A machine of the file, with what was found on it."""
+    """A machine's entry in the cluster file, together with the facts gathered from the machine."""
 
     name: str
     host: Host
@@ -73,27 +74,27 @@ class Machine:
 
     @property
     def is_master(self) -> bool:
-        """Whether it is to be a master."""
+        """Whether the machine's desired role is master."""
         return self.host.role == MASTER
 
     @property
     def member(self) -> Membership | None:
-        """Its place in the cluster, if it has joined."""
+        """The machine's cluster membership, or None if the machine has not finished joining."""
         return self.facts.membership if self.facts.is_member else None
 
     @property
     def joins(self) -> bool:
-        """Whether it has yet to get its role, or to get it at another address."""
+        """Whether the machine has to join: because it is new, changes its role, or has lost its address."""
         return self.member is None or self.member.role != self.host.role or self.moves
 
     @property
     def moves(self) -> bool:
-        """Whether it is a node that has lost its address. It joins again at another, and keeps its data."""
+        """Whether the machine is a node that has lost its address. It rejoins at a new address, and keeps its data."""
         return self.member is not None and self.member.role == NODE and self.member.address_gone
 
 
 class Action(enum.Enum):
-    """What is done to a machine."""
+    """The kinds of step that `kybern cluster up` can run on a machine."""
 
     INSTALL = enum.auto()
     START = enum.auto()
@@ -117,21 +118,23 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The steps in their order, and what the user should know."""
+    """The plan of `kybern cluster up`: the ordered steps, the chosen addresses, and notes for the user."""
 
     steps: Sequence[Step]
     # Every machine's address in the cluster.
     addresses: Mapping[str, str]
-    # For a new cluster, beside those of the file.
+    # The settings that a new cluster gets in addition to the settings in the cluster file.
     settings: Mapping[str, str]
     notes: Sequence[str]
 
 
 def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, masters: int = 0) -> list[Machine]:
-    """The machines, each with a name and a role. New ones become masters until there are `masters`; 0 is the default.
+    """Give each machine a name and a role, run the preflight checks, and return the machines.
+
+    New machines become masters until there are `masters` of them; 0 chooses the default number.
 
     Raises:
-        RefusedError: when one is unfit for that, or for a client of this `version`.
+        RefusedError: when a machine is unfit for its role, or for a client of this `version`.
     """
     machines = machines_of(inventory, facts, masters)
     _require_own_cluster(inventory, machines)
@@ -152,7 +155,7 @@ def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, mas
 
 
 def machines_of(inventory: Inventory, facts: Mapping[str, Facts], masters: int = 0) -> list[Machine]:
-    """The machines as `describe` gives them, but unchecked."""
+    """Give each machine a name and a role, without running the preflight checks."""
     roles = _roles(inventory, facts, masters)
     return [
         Machine(_name(key, facts[key]), replace(host, role=roles[key]), facts[key])
@@ -180,6 +183,7 @@ def _name(key: str, facts: Facts) -> str:
 
 
 def _roles(inventory: Inventory, facts: Mapping[str, Facts], wanted: int) -> dict[str, str]:
+    """Return each machine's role. Machines without a role become masters until there are `wanted` masters."""
     roles = {key: host.role or getattr(facts[key].membership, "role", "") for key, host in inventory.hosts.items()}
     undecided = [key for key, role in roles.items() if not role]
     present = list(roles.values()).count(MASTER)
@@ -197,6 +201,7 @@ def _roles(inventory: Inventory, facts: Mapping[str, Facts], wanted: int) -> dic
 
 
 def _duplicates(machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """Yield a refusal for each machine that is listed twice, or has the name of another machine."""
     for number, machine in enumerate(machines):
         ssh, own = machine.host.ssh, machine.facts
         for earlier in machines[:number]:
@@ -212,6 +217,7 @@ def _duplicates(machines: Sequence[Machine]) -> Iterator[Refusal]:
 
 
 def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """Yield a refusal for each requirement that a joining machine fails, such as its system, disk or ports."""
     ssh, facts = machine.host.ssh, machine.facts
     try:
         limit = MAX_MASTER_NAME_LENGTH if machine.is_master else MAX_NODE_NAME_LENGTH
@@ -246,7 +252,7 @@ def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) 
         wish = machine.host.address or inventory.network
         problem = f"it has no address {'in ' * ('/' in wish)}{wish}" if wish else "it has no IPv4 address"
         yield Refusal(ssh, problem, f"its interfaces have {', '.join(facts.addresses)}" if facts.addresses else "")
-    # The installer's own rules, which it could apply only once Python is there.
+    # The installer's checks run here too, because on the machine they can run only after Python is installed.
     found = installer.HostFacts(
         runtime=inventory.runtime or installer.DOCKER,
         controllers=facts.controllers,
@@ -257,7 +263,7 @@ def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) 
 
 
 def _contradictions(machine: Machine) -> Iterator[Refusal]:
-    """Where the file differs from a member in a way that only leaving the cluster can change."""
+    """Yield a refusal for each difference from the cluster file that a member could resolve only by rejoining."""
     if (member := machine.member) is None:
         return
     remedy = "correct the cluster file; or remove the machine with `kybern cluster remove`, and add it again"
@@ -276,7 +282,7 @@ def _contradictions(machine: Machine) -> Iterator[Refusal]:
 
 
 def _removed(inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
-    """Machines that were away while they were taken out, or while the CAs were replaced."""
+    """Yield a refusal for each machine that was offline when it was removed, or when the CAs were replaced."""
     own = own_cluster(inventory, machines)
     members = [(m, m.member) for m in machines if own and m.member and m.member.is_same_cluster(own)]
     newest = max((member.record.revision for _, member in members), default=0)
@@ -292,10 +298,11 @@ def _removed(inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refu
 
 
 def own_cluster(inventory: Inventory, machines: Sequence[Machine]) -> Membership | None:
-    """The file's cluster, as the master with the newest record sees it; None if no machine is a master of it.
+    """Identify the cluster that the cluster file describes, and return its most up-to-date master's membership.
 
-    For a file without an id, it is the cluster that knows the first master, which is where a cluster is created. If
-    that master has left, it is the cluster of the file's other masters. A cluster's name alone proves nothing.
+    Returns None if no machine is a master of that cluster. A file without an id means the cluster that knows the file's
+    first master, because a cluster is created there. If that master has left, the file means the cluster of its other
+    masters. A cluster's name alone proves nothing.
     """
     masters = [m.member for m in machines if m.member is not None and m.member.role == MASTER]
     if inventory.id:
@@ -310,6 +317,7 @@ def own_cluster(inventory: Inventory, machines: Sequence[Machine]) -> Membership
 
 
 def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """Yield refusals for machines of another cluster, for a changed cluster name, and for unlisted masters."""
     name = inventory.name
     own = own_cluster(inventory, machines)
     for machine in machines:
@@ -317,7 +325,7 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
         if found is None or (own is not None and found.is_same_cluster(own)):
             continue
         if own is not None and found.cas & own.cas:
-            # Joining it without being asked would let a drill take the machines of the original.
+            # Joining this machine unasked would let a drill take the machines of the original cluster.
             problem = "its cluster and the first master's share a CA, but one of them was restored from a backup"
             remedy = (
                 "list the machines of one cluster only. If its cluster is gone, run `sudo kybern token create` "
@@ -325,7 +333,7 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
             )
             yield Refusal(machine.host.ssh, problem, remedy)
             continue
-        # All that an interrupted `kybern init` has left.
+        # These files are only the remains of an interrupted `kybern init`.
         if own is None and not found.complete and list(found.masters) == [machine.name]:
             continue
         masters = ", ".join(f"{master} ({address})" for master, address in found.masters.items())
@@ -344,6 +352,7 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
 
 
 def _versions(machines: Sequence[Machine], version: str) -> Iterator[Refusal]:
+    """Yield a refusal if new machines would get another version than the existing members run."""
     other = next((m for m in machines if m.member and m.facts.version != version), None)
     if other is not None and any(machine.joins for machine in machines):
         problem = (
@@ -354,10 +363,12 @@ def _versions(machines: Sequence[Machine], version: str) -> Iterator[Refusal]:
 
 
 def _is_behind(machines: Sequence[Machine], version: str) -> bool:
+    """Whether this client's version may be older than the version of any member."""
     return any(may_be_older(version, machine.facts.version) for machine in machines if machine.member)
 
 
 def _clocks(machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """If any machine joins, yield a refusal for each clock that is too far off, including this computer's."""
     if not any(machine.joins for machine in machines):
         return
     # Of two machines, the one that agrees with this computer is taken to be right.
@@ -382,7 +393,7 @@ def _master_ports(ports: Ports, *, for_node: bool = False) -> tuple[int, ...]:
 
 
 def _rank(address: str) -> int:
-    """Lower for a more private address."""
+    """Return an address's index in `_PRIVATE`, or the length of `_PRIVATE` for a public address. Lower is better."""
     matches = (n for n, ranges in enumerate(_PRIVATE) if any(IPv4Address(address) in IPv4Network(r) for r in ranges))
     return next(matches, len(_PRIVATE))
 
@@ -398,13 +409,13 @@ def candidates(machine: Machine, inventory: Inventory) -> list[str]:
     # A node behind NAT has no address in the masters' network, and needs none.
     if not (addresses or machine.is_master or machine.host.address):
         addresses = list(machine.facts.addresses)
-    # In the same order on every machine, so that they choose the same of two private networks.
+    # The order is the same on every machine, so that machines with two private networks choose the same network.
     return sorted(addresses, key=lambda address: (_rank(address), address))
 
 
 def _dials(master: Machine, address: str, machines: Sequence[Machine]) -> list[Dial]:
-    """The connections that must work for a master to have an address, unless they have worked before."""
-    # Its daemons would not answer.
+    """Return the connections to test for a master's candidate address. Pairs of existing members are skipped."""
+    # A stopped master's daemons would not answer.
     if not master.joins and master.member is not None and master.member.stopped:
         return []
     ports = _ports(machines)
@@ -415,9 +426,9 @@ def _dials(master: Machine, address: str, machines: Sequence[Machine]) -> list[D
 
 
 def _endpoint(inventory: Inventory, machines: Sequence[Machine]) -> str:
-    """The way to the masters for nodes outside their network, as on EC2; empty if there is none.
+    """Return the URL at which nodes outside the masters' network reach them, as on EC2, or an empty string.
 
-    Their certificates must cover it, so it is the one that the cluster has before this run.
+    The masters' certificates must cover the URL, so an existing cluster uses the endpoint that it had before this run.
     """
     if (own := own_cluster(inventory, machines)) is not None:
         return own.endpoint * (urlsplit(own.endpoint).hostname not in own.masters.values())
@@ -436,7 +447,7 @@ def _endpoint_dials(inventory: Inventory, machines: Sequence[Machine]) -> list[D
 
 
 def survey(inventory: Inventory, machines: Sequence[Machine]) -> Survey:
-    """The connections to try."""
+    """Plan the connectivity test: which machines dial which addresses of the masters, and which must listen."""
     masters = [machine for machine in machines if machine.is_master]
     dials = [d for master in masters for a in candidates(master, inventory) for d in _dials(master, a, machines)]
     dials += _endpoint_dials(inventory, machines)
@@ -451,7 +462,10 @@ def plan(
     version: str,
     stored: Mapping[str, Any] | None = None,
 ) -> Plan:
-    """The steps that make the machines match the file. There are none if they do. `stored` are the settings in force.
+    """Choose the machines' addresses, and return the steps that make the machines match the cluster file.
+
+    There are no steps if the machines already match. `reach` is the result of the connectivity test, and `stored` are
+    the cluster's current settings.
 
     Raises:
         RefusedError: when machines do not reach each other, or an address is one that the cluster gives out.
@@ -467,7 +481,7 @@ def plan(
         outsiders |= have_detour & {dial.caller for dial in failed}
         refusals += _closed(master, [dial for dial in failed if dial.caller not in have_detour], machines)
     for node in (machine for machine in machines if not machine.is_master):
-        # The address from which it reaches a master is also the one that NAT leaves it.
+        # A node gets the source address of its connections to the masters, which is also the right address behind NAT.
         sources = [
             s for d, s in reach.items() if d.caller == node.name and d.address == addresses.get(d.master, d.address)
         ]
@@ -498,6 +512,7 @@ def plan(
 
 
 def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[str]:
+    """Yield notes about the machines whose addresses lie outside the cluster file's `network`."""
     for machine in (m for m in machines if inventory.network and not m.host.address):
         network = IPv4Network(inventory.network, strict=False)
         if IPv4Address(address := addresses[machine.name]) in network:
@@ -509,17 +524,17 @@ def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresse
 
 
 def _require_wireguard_port(machines: Sequence[Machine], port: int) -> None:
-    """A VPN of the user's is likely to have the same port."""
+    """Refuse new machines on which WireGuard's UDP port is taken, as is likely if the user runs a VPN."""
     if taken := [m for m in machines if m.facts.membership is None and port in m.facts.udp_ports]:
         remedy = f"the pods' WireGuard can have another: --set wireguard_port={port + 1}"
         raise RefusedError(Refusal(m.host.ssh, f"another program has UDP port {port}", remedy) for m in taken)
 
 
 def _master_address(master: Machine, inventory: Inventory, machines: Sequence[Machine], reach: Reach) -> str:
-    """The best address that all others reach; if there is none, the one that comes closest."""
+    """Choose a master's address: the best that all other machines reach, or else the one with the fewest failures."""
     own = candidates(master, inventory)
     if len(machines) == 1:
-        # Nothing proves that a private address leads anywhere.
+        # With only one machine, no test shows that a private address is reachable.
         return front_address(master.facts) if front_address(master.facts) in own else own[0]
     return min(own, key=lambda address: sum(dial not in reach for dial in _dials(master, address, machines)))
 
@@ -530,6 +545,7 @@ def front_address(facts: Facts) -> str:
 
 
 def _closed(master: Machine, failed: Sequence[Dial], machines: Sequence[Machine]) -> Iterator[Refusal]:
+    """Yield refusals that name the machines which cannot connect to a master, with the ports and a remedy."""
     callers: dict[tuple[int, ...], list[str]] = {}
     for caller in dict.fromkeys(dial.caller for dial in failed):
         callers.setdefault(tuple(sorted(d.port for d in failed if d.caller == caller)), []).append(caller)
@@ -560,7 +576,10 @@ def _nearest_address(facts: Facts, target: str) -> str:
 
 
 def _firewall_notes(machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[str]:
-    """The rules that new machines need for all others, and the others for them. Only masters' ports were tried."""
+    """Yield the firewall commands that let new and existing machines reach each other.
+
+    The notes are needed because the connectivity test covers only the masters' ports.
+    """
     for machine in machines:
         sources = [addresses[m.name] for m in machines if m is not machine and (m.joins or machine.joins)]
         if sources and (firewall := _firewall_of(machine)):
@@ -569,6 +588,7 @@ def _firewall_notes(machines: Sequence[Machine], addresses: Mapping[str, str]) -
 
 
 def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[Refusal]:
+    """Yield refusals for joining machines whose addresses or routes clash with the cluster's ranges or machines."""
     joining = [machine for machine in machines if machine.joins]
     if not joining:
         return
@@ -590,14 +610,14 @@ def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapp
             yield Refusal(machine.host.ssh, str(error), remedy)
         else:
             yield from _diverted(machine, (settings.pod_cidr, settings.service_cidr))
-        # Two homes may well have the same network. The masters, which see the NATs, have the last word.
+        # Nodes behind different NATs may have the same private address. The masters see the NATs, and so they decide.
         may_share = nodes if machine.name in nodes and _rank(address) < len(_PRIVATE) else {machine.name}
         if twin := next((name for name, at in addresses.items() if at == address and name not in may_share), ""):
             yield Refusal(machine.host.ssh, f"{twin} has its address too, {address}", "each machine needs its own")
 
 
 def _diverted(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusal]:
-    """A route of a new machine that would take packets away from the cluster, as flannel and Calico leave them."""
+    """Yield a refusal if a new machine has a route into the cluster's ranges, as flannel and Calico leave behind."""
     for network, link in machine.facts.routes.items() if machine.facts.membership is None else ():
         if own := next((r for r in ranges if IPv4Network(network, strict=False).subnet_of(IPv4Network(r))), ""):
             remedy = "reboot it if another Kubernetes has left that; a new cluster can have --set pod_cidr=..."
@@ -621,6 +641,7 @@ def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[St
 
 
 def _notes(machines: Sequence[Machine], version: str, public_transport: str, wireguard_port: int) -> Iterator[str]:
+    """Yield notes for the user on versions, lost addresses, encryption, machine IDs and the number of masters."""
     if others := [machine.name for machine in machines if machine.member and machine.facts.version != version]:
         remedy = _NEWER_CLIENT if _is_behind(machines, version) else "`kybern cluster upgrade` installs it there"
         yield f"This client is {version}, unlike {', '.join(others)}: {remedy}."
@@ -637,7 +658,8 @@ def _notes(machines: Sequence[Machine], version: str, public_transport: str, wir
         yield f"Pod traffic crosses a public network, and with pod_transport={public_transport} it is not encrypted."
     for machine_id in dict.fromkeys(machine.facts.machine_id for machine in machines):
         if len(clones := [m.name for m in machines if m.facts.machine_id == machine_id != ""]) > 1:
-            # Kybern does not depend on it: it sets its links' MAC addresses, and tells machines apart by more.
+            # This is only a note: Kybern sets its links' MAC addresses itself, and identifies machines by more than
+            # this ID.
             yield (
                 f"{', '.join(clones)} have the same machine ID, so DHCP may give them the same address. For a new one: "
                 "rm -f /etc/machine-id /var/lib/dbus/machine-id; systemd-machine-id-setup; reboot"
@@ -650,10 +672,10 @@ def _notes(machines: Sequence[Machine], version: str, public_transport: str, wir
 
 
 def check_against(state: ClusterStatus, machines: Sequence[Machine], recorded: Collection[str] = ()) -> None:
-    """Compare new machines with what the running cluster has, which may be more than the file lists.
+    """Check the new machines against the running cluster, which may have more machines than the file lists.
 
     Raises:
-        RefusedError: when the name of one is in use, or one of the `recorded` machines was taken out by hand.
+        RefusedError: when a new machine's name is in use, or a `recorded` machine was removed by hand.
     """
     # Without the API, the nodes are not known.
     known = {row.name for row in state.daemons} if any(row.kind == "node" for row in state.daemons) else set(recorded)
@@ -662,7 +684,7 @@ def check_against(state: ClusterStatus, machines: Sequence[Machine], recorded: C
         raise RefusedError(Refusal(name, "it has left the cluster", remedy.format(name)) for name in left)
     running = {row.name: row.address for row in state.daemons if row.kind != "address" and row.state == "Serving"}
     new = (m for m in machines if m.facts.membership is None and m.name in running)
-    # With its own address, it is the machine itself, which another run has added meanwhile.
+    # If the address matches, the running machine is this very machine, which another run has just added.
     if taken := [m for m in new if running[m.name].partition(":")[0] not in m.facts.addresses]:
         raise RefusedError(
             Refusal(
@@ -673,4 +695,5 @@ def check_against(state: ClusterStatus, machines: Sequence[Machine], recorded: C
 
 
 def _numbers(noun: str, numbers: Sequence[int]) -> str:
+    """Format a noun with a list of numbers, such as "ports 80, 443"."""
     return f"{noun}{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"

@@ -25,7 +25,7 @@ Values = dict[KeyPath, Any]
 
 
 class Replaced(Frozen):
-    """A value that the cluster had until a revision."""
+    """A former value of a field or setting, with the revision at which the value was replaced."""
 
     path: KeyPath
     value: Any
@@ -36,7 +36,7 @@ class Replaced(Frozen):
 
 
 class Record(Frozen):
-    """What the cluster had after the last change, and what it has dropped."""
+    """The masters' history of `kybern cluster` changes: current and removed machines, current and former values."""
 
     id: str = ""
     revision: int = 0
@@ -51,7 +51,7 @@ class Record(Frozen):
 def corrected(
     wanted: Inventory, record: Record, keep: Collection[str], given: Collection[str]
 ) -> tuple[Inventory, list[str]]:
-    """The inventory without its stale entries, and a sentence about each of them.
+    """Update the stale entries of an inventory from the record. Return the result, and a note on each correction.
 
     The machines in `keep` stay, and so do the settings and fields that were `given` on the command line.
     """
@@ -85,9 +85,9 @@ def corrected(
 
 
 def wishes(wanted: Inventory, record: Record, given: Collection[str]) -> Inventory:
-    """A corrected inventory with only those settings, and that endpoint, which the user has edited or `given`.
+    """Reduce a corrected inventory's settings and endpoint to those that the user has edited or `given` as options.
 
-    Applying the others again would undo a later `kybern config set`.
+    Applying the unchanged settings again would undo a later `kybern config set`.
     """
     current = dict(record.values)
     names = {
@@ -103,9 +103,10 @@ def wishes(wanted: Inventory, record: Record, given: Collection[str]) -> Invento
 def after_up(
     record: Record, loaded: Inventory, wanted: Inventory, settings: Mapping[str, Any], endpoint: str
 ) -> Record:
-    """The record once the machines match `wanted`. `settings` and `endpoint` are those in force.
+    """Return the record after `kybern cluster up` has applied `wanted`, with a new revision if anything changed.
 
-    `loaded` is the file as the command has found it, of which colleagues may have copies.
+    `settings` and `endpoint` are the cluster's current values. `loaded` is the cluster file as the command found it, of
+    which colleagues may have copies.
     """
     in_force = {"settings": settings, "endpoint": endpoint, **{name: getattr(wanted, name) for name in DAEMON_FIELDS}}
     values = {at: _value_at(in_force, at) for at in dict(record.values) | _values(wanted)}
@@ -116,7 +117,7 @@ def after_up(
             replaced = [old for old in replaced if (old.path, old.value) != (at, value)]
             is_from_file = at in _values(loaded) and _same(_values(loaded)[at], values[at])
             replaced.append(Replaced(at, value, revision, is_from_file and not loaded.revision))
-    # Colleagues may each have their own way to a machine, and that is no change.
+    # Colleagues may use different ssh destinations for one machine, which does not count as a change.
     hosts = record.hosts | {
         name: host
         for name, host in wanted.hosts.items()
@@ -129,13 +130,14 @@ def after_up(
 
 
 def after_removal(record: Record, wanted: Inventory, name: str) -> Record:
-    """The record once a machine has left."""
+    """Return the next revision of the record, in which the named machine is marked as removed."""
     revision = max(record.revision, wanted.revision) + 1
     hosts = {other: host for other, host in record.hosts.items() if other != name}
     return replace(record, revision=revision, hosts=hosts, removed=record.removed | {name: revision})
 
 
 def _is_stale(path: KeyPath, value: object, revision: int, record: Record) -> bool:
+    """Whether a value in a cluster file is one that the cluster has replaced since the file's `revision`."""
     was_dropped = any(
         old.path == path and old.revision > revision and _same(old.value, value)
         for old in record.replaced
@@ -145,7 +147,7 @@ def _is_stale(path: KeyPath, value: object, revision: int, record: Record) -> bo
 
 
 def _same(one: object, other: object) -> bool:
-    """Some settings are left out while they are empty."""
+    """Whether two values are equal. None equals an empty value, because some settings are omitted while empty."""
     return one == other or (None in (one, other) and not one and not other)
 
 
@@ -164,7 +166,7 @@ def _values(inventory: Inventory) -> Values:
 
 
 def _leaves(path: KeyPath, value: object) -> Values:
-    """A setting's single values, since one file may write `acme.email` where another has a mapping below `acme`."""
+    """Flatten a setting to its leaf values, because one file may write `acme.email` and another a nested mapping."""
     if path[0] != "settings" or not isinstance(value, dict):
         return {path: value}
     return {at: leaf for key, item in value.items() for at, leaf in _leaves((*path, key), item).items()}

@@ -44,7 +44,7 @@ async def recover(
     best = shells[max(positions, key=positions.__getitem__)]
     report(f"{best.name}: becoming the only master")
     await best.change("kybern master recover --yes", report)
-    # With the newest record, its word counts against that of a lost master that starts again.
+    # The newer revision makes this master's record win against the record of a lost master that starts again.
     record = fleet.cluster.record
     await masters.write_record([best], replace(record, revision=max(record.revision, wanted.revision) + 1))
     await masters.until_serving(best, {best.name: ("store", "master")})

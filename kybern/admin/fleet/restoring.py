@@ -1,4 +1,4 @@
-"""`kybern cluster restore`: a cluster from its backups onto bare machines.
+"""`kybern cluster restore`: restores a cluster from its backups onto bare machines.
 
 The first machine runs `kybern backup restore` where `kybern cluster up` would run `kybern init`, and the others join
 as usual. The volumes wait for all machines, so that they spread.
@@ -25,7 +25,7 @@ from kybern.version import version
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """Which backup to restore. `credentials` are the data of the destination's Secret."""
+    """The options of `kybern cluster restore`. `credentials` are the data of the backup destination's Secret."""
 
     destination: str
     password: str = field(repr=False)
@@ -34,7 +34,7 @@ class Restore:
     takes_over: bool = False
 
     def command(self, *options: str) -> str:
-        """The command on the first machine."""
+        """Return the `kybern backup restore` command line that runs on the first machine."""
         return shlex.join(
             ["kybern", "backup", "restore", f"--backup={self.backup}", "--node", *options, "--", self.destination]
         )
@@ -81,7 +81,7 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
     options = ["--take-over"] if choice.takes_over else []
     # The cluster may have taken over in an earlier run.
     is_drill = False
-    # Not under the machine's lock: this only follows the masters, perhaps for hours.
+    # The machine's lock is not taken, because this command only follows the masters' progress, perhaps for hours.
     async for line in first.lines(choice.command("--no-tokens", *options)):
         report(line)
         is_drill = is_drill or line.startswith("It is a drill")
@@ -90,7 +90,7 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
 
 
 async def _require_lost(choice: Restore, original: Inventory, request: up.Request, login: Login) -> None:
-    """Let the restored cluster have the original's file only if the original is gone."""
+    """Refuse to replace the original's cluster file, unless the restore takes over and the old masters are gone."""
     if not choice.takes_over:
         remedy = "give a drill its own file, as with --file drill.yaml; if the original is lost, add --take-over"
         raise UserError(f"{request.file} is the file of another cluster; nothing was changed", remedy)
@@ -132,7 +132,10 @@ async def _restore_first(
 
 
 def script(choice: Restore, init: Step, nodes: int) -> str:
-    """What the first machine runs in place of a step. It finds `password` and `credentials` in its folder. Pure."""
+    """Return the shell script that restores the first master, in place of the INIT step. Pure.
+
+    The script expects `password` and `credentials` in its working directory.
+    """
     command = choice.command(
         f"--name={init.machine.name}",
         f"--address={init.address}",
@@ -143,14 +146,14 @@ def script(choice: Restore, init: Step, nodes: int) -> str:
         "--credentials=credentials",
         "--no-start",
     )
-    # The command's next step is done here, and the audit log is switched on again by `configuring`.
+    # Two hints are filtered out: this script starts the daemons itself, and `configuring` switches the audit log on.
     return f"""{facts.unless_changed(init.machine.facts)}set -o pipefail; mkdir -p credentials
         {command} | sed --unbuffered -e '/^Next: /d' -e '/^note: the audit log is off/d'
         systemctl --quiet enable --now kybern-store kybern-master kybern-node"""
 
 
 def _inventory_of(first: Facts, wanted: Inventory) -> Inventory:
-    """The inventory with what only the backup has told."""
+    """Complete the inventory with the restored cluster's name, id, authentication and audit policy."""
     if first.membership is None:
         raise UserError("the first machine was reset meanwhile")
     restored = configuring.restored_fields(first.files)

@@ -22,9 +22,10 @@ from kybern.struct import replace
 async def connect(
     request: Request, login: Login, report: Report, *, action: str = "", skip: Collection[str] = ()
 ) -> AsyncIterator[tuple[Request, Connections]]:
-    """The request with a corrected inventory, and the connections to its machines, except for those in `skip`.
+    """Connect to the cluster's machines, and yield the request with a corrected inventory, and the connections.
 
-    A command that changes machines names its `action`, such as "upgrading", and holds the cluster's lock meanwhile.
+    The machines in `skip` are not contacted. A command that changes machines names its `action`, such as "upgrading",
+    and then holds the cluster's lock during the block.
 
     Raises:
         BusyError: when somebody else has the lock.
@@ -47,7 +48,7 @@ async def connect(
         others = replace(wanted, hosts={name: h for name, h in lacking.items() if name not in {*members, *skip}})
         inventory.check(others)
         more = await stack.enter_async_context(ssh.connect(others.destinations(), login))
-        # The record has a colleague's way to each machine, which may lead elsewhere from this computer.
+        # The record may have a colleague's ssh destination, which may lead to another machine from this computer.
         added = {n: others.hosts[n] for n, each in (await _look(more.shells)).items() if _name_in(own, each) == n}
         notes += [f"{name} is in the cluster too, at {host.ssh}." for name, host in added.items()]
         for name, error in more.failures.items():
@@ -64,7 +65,7 @@ async def connect(
 
 
 def _lacking(own: Membership, request: Request, hosts: Mapping[str, Host], failed: Collection[str]) -> dict[str, Host]:
-    """The record's machines that `hosts` lacks, or has at another place where they do not answer."""
+    """Return the recorded machines that `hosts` omits, or lists under another ssh destination that has failed."""
     # A node that is missing from a current file was deleted there on purpose.
     is_stale = request.inventory.revision < own.record.revision
     return {
@@ -84,7 +85,7 @@ def _name_in(cluster: Membership, found: Facts) -> str:
 
 
 async def _look(shells: Mapping[str, Shell]) -> dict[str, Facts]:
-    """The facts of the machines that tell them. The command looks again, and reports the other machines."""
+    """Gather the machines' facts, skipping any machine that fails. The command itself reports those failures later."""
 
     async def facts_of(shell: Shell) -> Facts | None:
         with contextlib.suppress(HostError):

@@ -30,17 +30,19 @@ Files = Mapping[str, bytes]
 BUSY = 75
 # Seconds for which a script waits for the machine's lock. An installation may take many minutes.
 LOCK_TIMEOUT = 1800
-# In a script: the Python of the installed `kybern`.
+# A shell expression for the Python interpreter of the installed `kybern`.
 PYTHON = '"$(dirname "$(readlink -f "$(command -v kybern || echo /opt/kybern/bin/kybern)")")/python"'
 _PROGRESS = "==> "
 _MAX_LINE_LENGTH = 16 << 20
 _ERROR_LINES = 8
 _ARCHIVE_FOLLOWS = "kybern-archive"
-# It skips a password that sudo has not asked for. gzip notices an archive that is cut short, so that none of it runs.
-# It is read now, because `kybern upgrade` replaces the files of its own installation before it goes to other machines.
-# Legacy (0.2.0): its `kybern upgrade` reads the new version's script, which must therefore keep its path and options.
+# The script is read at import, because `kybern upgrade` replaces its own installation before it goes to other machines.
+# Legacy (0.2.0): that version's `kybern upgrade` reads the new version's script, which must therefore keep its path and
+# options.
 _RUNNER = (Path(__file__).parents[2] / "fleet" / "run.sh").read_bytes()
-# /tmp may be too small for pip, and /var/tmp on a disk that is full.
+# This command unpacks and runs the archive. It skips a password that sudo has not asked for. gzip detects a truncated
+# archive, so that no part of it runs. The folder with more room is used, because /tmp may be too small for pip, and
+# /var/tmp may be on a full disk.
 _UNPACK = (
     f'l=; until [ "$l" = {_ARCHIVE_FOLLOWS} ]; do read -r l || exit; done; '
     't=$(df --output=avail,file /tmp /var/tmp | sort -n | tail -n 1); d=$(mktemp -d -p "${t##* }") || exit; '
@@ -58,7 +60,7 @@ class BusyError(HostError):
 
 @dataclass
 class Shell:
-    """Root's shell on a machine. Without `ssh`, on this one."""
+    """Runs shell scripts as root on one machine: over ssh, or locally if `ssh` is empty."""
 
     # What messages call the machine.
     name: str
@@ -66,25 +68,26 @@ class Shell:
     ssh: tuple[str, ...] = ()
     sudo: bool = False
     password: str = field(default="", repr=False)
-    # Where ssh connects to, after the user's configuration; and the machine's own address that it arrives at.
+    # The host that ssh dials according to the user's configuration, and the machine's own address for the connection.
     hostname: str = ""
     arrives_at: str = ""
 
     async def ask(self, script: str, files: Files | None = None) -> str:
-        """The standard output of a script that changes nothing, or that is done in a moment.
+        """Run a read-only or very short script without the machine's lock, and return its standard output.
 
         Raises:
-            HostError: when it fails.
+            HostError: when the script fails.
         """
         return "\n".join([line async for line in self.lines(script, files)])
 
     async def change(self, script: str, report: Report, files: Files | None = None, *, verbose: bool = False) -> None:
-        """Run a script under the machine's lock. It runs to its end even if the connection or this process does not.
+        """Run a script that changes the machine, under the machine's lock.
 
-        Its steps (`==> ...`) and notes are reported, with `verbose` all of its lines. They are in the journal too.
+        The script runs to its end even if the connection breaks or this process dies. Its steps (`==> ...`) and notes
+        are reported, or all of its lines with `verbose`. The lines also go to the machine's journal.
 
         Raises:
-            HostError: when it fails.
+            HostError: when the script fails.
         """
         async for line in self.lines(script, files, patience=LOCK_TIMEOUT, changes=True):
             if verbose or line.startswith((_PROGRESS, "note: ")):
@@ -93,10 +96,12 @@ class Shell:
     async def lines(
         self, script: str, files: Files | None = None, *, patience: int = 0, changes: bool = False
     ) -> AsyncGenerator[str, None]:
-        """A script's lines as they come. With `patience`, it first waits that many seconds for the machine's lock.
+        """Run a script, and yield its output line by line.
+
+        With `patience`, the script takes the machine's lock, and waits up to that many seconds for it.
 
         Raises:
-            HostError: when it fails.
+            HostError: when the script fails.
         """
         mark = f"kybern-{secrets.token_hex(8)}"
         options = f"MARK={mark} MODE={'change' if changes else 'ask'} PATIENCE={patience}\n"
@@ -119,13 +124,14 @@ class Shell:
         raise HostError(f"{self.name}: {problem}{_quoted(last)}")
 
     async def refusal_of_sudo(self) -> str:
-        """What sudo says against the password; empty if it accepts it."""
+        """Try the sudo password. Return sudo's error message, or an empty string if the password is accepted."""
         mark = f"kybern-{secrets.token_hex(8)}"
         async with self._started(self._as_root(["echo", mark]), f"{self.password}\n".encode()) as output:
             said = (await output.read()).decode(errors="replace")
         return "" if mark in said else (said.strip().splitlines() or ["no answer"])[-1]
 
     def _check(self, code: int, last: list[str]) -> None:
+        """Raise BusyError or HostError for a script's non-zero exit code. `last` are its last lines of output."""
         if code == BUSY:
             raise BusyError(f"{self.name}: another run of kybern is changing this machine", "let it finish")
         if code:
@@ -139,7 +145,9 @@ class Shell:
 
     @contextlib.asynccontextmanager
     async def _started(self, command: list[str], data: bytes) -> AsyncGenerator[asyncio.StreamReader, None]:
-        # A pipe of our own, which can be closed: the shared connection holds its other end until the script ends.
+        """Start a command with `data` as its input, and yield the stream of its combined stdout and stderr."""
+        # The pipe is created here so that it can be closed early: the shared ssh connection holds its other end until
+        # the script ends.
         output, (ours, theirs) = asyncio.StreamReader(_MAX_LINE_LENGTH), os.pipe()
         with os.fdopen(theirs, "wb") as given:
             pipe, _ = await asyncio.get_running_loop().connect_read_pipe(
@@ -166,22 +174,25 @@ class Shell:
 
 
 def terminate(process: asyncio.subprocess.Process) -> None:
-    """Not its own method, which reaps a child that has just ended; asyncio then prints a warning about it."""
+    """Send SIGTERM to a child process, if it still runs.
+
+    `Process.terminate` is not used because it reaps a child that has just ended, which makes asyncio print a warning.
+    """
     if process.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(process.pid, signal.SIGTERM)
 
 
 def resource(name: str) -> bytes:
-    """A script of this package."""
+    """Return the content of a script file that is shipped in this package."""
     return Path(__file__).with_name(name).read_bytes()
 
 
 async def on_all(work: Iterable[Awaitable[T]]) -> list[T]:
-    """Do work on several machines at once. A failure on one does not interrupt the others.
+    """Run work on several machines concurrently, and return the results. One failure interrupts no other machine.
 
     Raises:
-        HostError: naming every machine on which it failed.
+        HostError: naming every machine on which the work failed.
     """
     results = await asyncio.gather(*work, return_exceptions=True)
     errors = [result for result in results if isinstance(result, BaseException)]
@@ -194,6 +205,7 @@ async def on_all(work: Iterable[Awaitable[T]]) -> list[T]:
 
 
 def _quoted(lines: list[str]) -> str:
+    """Format lines of output as the end of an error message: a colon and the indented lines, if there are any."""
     return "".join([":"] * bool(lines) + [f"\n    {line}" for line in lines])
 
 

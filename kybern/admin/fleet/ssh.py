@@ -1,7 +1,7 @@
 """Connects to machines with the system's `ssh`, so that the user's configuration, agent and jump hosts apply.
 
-Each machine gets one connection, which all scripts share, so ssh and sudo ask their questions once. It is a child of
-this process and ends with it; one that persisted could outlive a reinstallation of the machine.
+Each machine gets one connection, which all scripts share, so ssh and sudo prompt only once. The connection ends with
+this process, because a persistent connection could outlive a reinstallation of the machine.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kybern.errors import UserError
 _DESTINATION = re.compile(
     r"(?:ssh://)?(?:(?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>[0-9]{1,5}))?", re.ASCII
 )
-# Given first, these win over the user's configuration, which may be meant for a terminal.
+# These options override the user's configuration, which may be meant for interactive sessions.
 _OPTIONS = (
     "RequestTTY=no", "RemoteCommand=none", "ClearAllForwardings=yes", "PermitLocalCommand=no", "LogLevel=ERROR",
     "ControlPersist=no", "ConnectTimeout=20", "ServerAliveInterval=15", "ServerAliveCountMax=4",
@@ -33,7 +33,7 @@ _LOGIN_TIMEOUT = 90.0
 _MAX_PARALLEL_LOGINS = 8
 _MAX_PASSWORD_ATTEMPTS = 3
 _GREETING = "kybern-connected"
-# It keeps the connection open until its standard input ends.
+# This script prints how the user can become root, and then keeps the connection open until its input ends.
 _GREET = (
     'if [ "$(id -u)" = 0 ]; then r=root; elif sudo -k -n true >/dev/null 2>&1; then r=sudo; '
     "elif LC_ALL=C sudo -k -n true 2>&1 | grep -q have.a.tty; then r=tty; "
@@ -41,7 +41,7 @@ _GREET = (
     f"echo; echo {_GREETING} $r $SSH_CONNECTION; exec cat >/dev/null"
 )
 _NO_ANSWER = ("timed out", "Could not resolve", "Connection refused", "No route", "unreachable")
-# What ssh says when no answer of the user would help.
+# The errors of ssh for which an interactive retry would not help.
 _HOPELESS = (*_NO_ANSWER, "HAS CHANGED")
 
 
@@ -51,7 +51,7 @@ class UnreachableError(HostError):
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Whom ssh logs in as, and where. What is empty is left to its configuration."""
+    """An ssh destination: host, user and port. Empty fields are left to the user's ssh configuration."""
 
     host: str
     user: str = ""
@@ -59,7 +59,7 @@ class Destination:
 
     @classmethod
     def parse(cls, text: str) -> Destination:
-        """`[USER@]HOST[:PORT]`. The host may be an alias, or an IPv6 address; with a port, that goes into brackets.
+        """Parse `[USER@]HOST[:PORT]`. The host may be an alias, or an IPv6 address, in brackets if a port follows.
 
         Raises:
             UserError: for anything else. ssh would hand some characters to a shell, or take them for an option.
@@ -73,13 +73,13 @@ class Destination:
         return cls(match["host"].strip("[]"), match["user"] or "", int(match["port"] or 0))
 
     def arguments(self) -> list[str]:
-        """For the command line of ssh."""
+        """Return the arguments that select this destination on ssh's command line."""
         return [*["-l", self.user] * bool(self.user), *["-p", str(self.port)] * bool(self.port), self.host]
 
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """How to log in. `ask_password` is None if there is no terminal; ssh then asks nothing either."""
+    """The options for ssh and sudo. `ask_password` is None without a terminal, and then ssh does not prompt either."""
 
     identity: str = ""
     accept_host_keys: bool = False
@@ -89,7 +89,7 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """By name: the machines that were reached, and why the others were not."""
+    """The result of connecting to machines: a shell for each machine reached, and an error for each other, by name."""
 
     shells: dict[str, Shell]
     failures: dict[str, HostError]
@@ -97,13 +97,15 @@ class Connections:
 
 @contextlib.asynccontextmanager
 async def connect(destinations: Mapping[str, Destination], login: Login) -> AsyncIterator[Connections]:
-    """Log in to all machines at once; then, one after the other, to those at which ssh or sudo has a question.
+    """Open an ssh connection with root access to each machine, and close the connections after the block.
+
+    All logins are tried concurrently. Machines at which ssh or sudo has to prompt are then handled one at a time.
 
     Raises:
         UserError: when there is no ssh.
     """
     async with contextlib.AsyncExitStack() as stack:
-        # Not $TMPDIR: the path of a socket has about 100 characters at most.
+        # $TMPDIR may be too long, because the path of a socket is limited to about 100 characters.
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kybern-ssh-", dir="/tmp")))
         limit = asyncio.Semaphore(_MAX_PARALLEL_LOGINS)
         sockets = {name: folder / str(number) for number, name in enumerate(destinations)}
@@ -151,7 +153,8 @@ async def _log_in(
     errors, pipe = socket.with_suffix(".log"), asyncio.subprocess.PIPE
     try:
         with errors.open("wb") as log:
-            # BatchMode does not reach the ssh for a jump host; without a terminal that cannot ask either.
+            # BatchMode does not apply to a jump host's ssh, so a new session takes away the terminal on which it could
+            # prompt.
             process = await asyncio.create_subprocess_exec(
                 *arguments, stdin=pipe, stdout=pipe, stderr=log, start_new_session=not interactive
             )
@@ -185,6 +188,7 @@ async def _hang_up(process: asyncio.subprocess.Process) -> None:
 
 
 async def _hostname(destination: Destination) -> str:
+    """Return the host name that the user's ssh configuration resolves a destination to."""
     settings = (await command.run_async(["ssh", "-G", *destination.arguments()], check=False)).stdout
     match = re.search(r"^hostname (\S+)$", settings, re.MULTILINE)
     return match[1] if match else destination.host
@@ -198,7 +202,7 @@ def _login_error(name: str, destination: Destination, login: Login, lines: list[
     text, typed = " ".join(lines), shlex.join(destination.arguments())
     if "HAS CHANGED" in text:
         remedy = f"if you have reinstalled that machine, `ssh {typed}` shows how to remove the old key"
-        # It may be that of a jump host.
+        # The changed key may belong to a jump host.
         whose = re.search(r"Host key for (\S+) has changed", text)
         return HostError(f"{name}: the host key {f'of {whose[1]} ' if whose else ''}HAS CHANGED", remedy)
     if "Host key verification failed" in text and login.accept_host_keys:
@@ -213,7 +217,7 @@ def _login_error(name: str, destination: Destination, login: Login, lines: list[
 
 
 async def _become_root(shell: Shell, privilege: str, login: Login, password: str) -> str:
-    """Let a shell use sudo if it must; returns the password that was last typed."""
+    """Set a shell up to use sudo if needed, prompting for the password. Return the password that was last typed."""
     shell.sudo = privilege != "root"
     if privilege == "none":
         raise HostError(f"{shell.name}: the user is not root, and there is no sudo", "log in as root, or install sudo")

@@ -34,25 +34,25 @@ from kybern.errors import UserError
 from kybern.struct import replace
 from kybern.version import version
 
-# How often a run starts over because another one has come between.
+# The number of attempts that a run makes when concurrent runs interfere with it.
 _MAX_ATTEMPTS = 4
-# Where the kubeconfig expects a tunnel to a cluster that this computer cannot reach.
+# The local port at which the kubeconfig expects an ssh tunnel to a cluster that this computer cannot reach.
 _TUNNEL_PORT = 16443
 _MASTER_DAEMONS: tuple[str, ...] = ("store", "master")
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What the user asks for, and which files may be written."""
+    """The input of a `kybern cluster` command: the desired inventory, the options, and the files to update."""
 
     inventory: Inventory
     file: Path
     kubeconfigs: Sequence[Path]
     masters: int = 0
     dry_run: bool = False
-    # What the file had when the command began.
+    # The content of the cluster file when the command began.
     loaded: Inventory | None = None
-    # The machines, and the settings and fields, that the command line has. They are never taken for stale.
+    # The machines, and the settings and fields, that were given on the command line. They never count as stale.
     named: Collection[str] = ()
     given: Collection[str] = ()
     # Whether the command has changed a machine already, as a restore has.
@@ -60,10 +60,10 @@ class Request:
 
 
 def require_all(connections: Connections) -> None:
-    """Go on only if every machine was reached.
+    """Check that ssh has reached every machine.
 
     Raises:
-        RefusedError: naming those that were not.
+        RefusedError: naming the machines that were not reached.
     """
     refusals = []
     for name, error in connections.failures.items():
@@ -81,7 +81,7 @@ def require_all(connections: Connections) -> None:
 
 
 async def up(request: Request, connections: Connections, report: Report) -> None:
-    """Make the machines match the inventory.
+    """Run `kybern cluster up`: install, join and configure machines until they match the inventory.
 
     Raises:
         RefusedError: when a machine is unfit; then nothing is changed.
@@ -99,12 +99,16 @@ async def up(request: Request, connections: Connections, report: Report) -> None
 
 
 async def _described(request: Request, by_key: Mapping[str, Shell], report: Report) -> list[Machine]:
+    """Gather the facts of all machines, assign names and roles, and run the preflight checks."""
     found = dict(zip(by_key, await on_all(facts.look(shell, report) for shell in by_key.values()), strict=True))
     return plan.describe(request.inventory, found, version(), request.masters)
 
 
 async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> Mapping[str, object] | None:
-    """None if there is no cluster yet, or it does not answer: it may need the plan's steps first."""
+    """Return the cluster's current settings, or None if the cluster does not exist yet or does not answer.
+
+    A cluster that does not answer is no error, because it may need the plan's steps first.
+    """
     if master.member and not master.member.stopped:
         with contextlib.suppress(HostError):
             return await masters.settings(shell, wanted)
@@ -112,11 +116,13 @@ async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> 
 
 
 async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report) -> None:
+    """Make one attempt at `up`: gather facts, plan, run the steps, and update the record and the user's files."""
     wanted = request.inventory
     try:
         machines = await _described(request, by_key, report)
     except RefusedError:
-        # One machine may have been looked at before a step of another run, and the next after it.
+        # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
+        # again.
         machines = await _described(request, by_key, report)
     shells = by_name(machines, by_key)
     own = plan.own_cluster(wanted, machines)
@@ -124,7 +130,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     named = {m.name for key, m in zip(wanted.hosts, machines, strict=True) if key in request.named}
     wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines}, id=own.id if own else "")
     wishes = _with_endpoint(record.wishes(wanted, recorded, request.given), own)
-    # A master that is in the cluster already, if there is one.
+    # The cluster is queried and joined through this master, which is an existing member if there is one.
     guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
     joins = any(machine.joins for machine in machines)
     stored = await _stored_settings(guide, shells[guide.name], wanted) if joins else None
@@ -143,7 +149,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         plan.check_against(state, machines, recorded.hosts.keys() - named)
     elif guide.member and any(m.member and configuring.change_for(m, wishes).restarts for m in machines):
         upgrading.require_no_reboots(await masters.status(shells[guide.name]))
-    # In the file, a setting that the cluster refuses would fail every later run too.
+    # Settings are checked before they are saved, because a refused setting in the file would fail every later run.
     if (
         guide.member
         and not guide.member.stopped
@@ -154,14 +160,15 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     if request.dry_run:
         _preview(planned, machines, wishes, report)
         return
-    # First, so that `kybern cluster up` alone finishes what is interrupted.
+    # The file is saved first, so that `kybern cluster up` without arguments can finish an interrupted run.
     has_news = saved is None or replace(saved, id=wanted.id, revision=wanted.revision) != wanted
     if _save(request.file, wanted, required=has_news and bool(request.named or request.given)) and has_news:
         report(f"Wrote {request.file}.")
     # The file does not get the plan's own settings, or every later run would insist on them.
     complete = replace(wanted, settings={**planned.settings, **wanted.settings})
     if planned.steps and wishes.settings and guide.member and not guide.member.stopped:
-        # A new machine may not start without one of them. If the cluster needs the steps first, they are set below.
+        # A new machine may need a setting in order to start. If the cluster needs the steps first, the settings are
+        # applied below.
         with contextlib.suppress(HostError):
             await masters.apply_settings(shells[guide.name], (), wishes, report)
     await act(planned.steps, complete, shells, shells[guide.name], report)
@@ -178,9 +185,9 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
 
 
 def _with_endpoint(wishes: Inventory, own: facts.Membership | None) -> Inventory:
-    """Ask for the cluster's endpoint on all machines, since a change of it may have been interrupted.
+    """Add the cluster's current endpoint to the desired state, so that an interrupted change of it is finished.
 
-    An endpoint that is a master's address is left alone: it passes to another master when that one leaves.
+    An endpoint that is a master's address is left alone, because it passes to another master when that master leaves.
     """
     if wishes.endpoint or own is None or urlsplit(own.endpoint).hostname in own.masters.values():
         return wishes
@@ -188,13 +195,14 @@ def _with_endpoint(wishes: Inventory, own: facts.Membership | None) -> Inventory
 
 
 def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[str, Shell]:
-    """Give the shells their machines' names. Both are in the order of the inventory."""
+    """Rename each shell after its machine, and return the shells by name. Both inputs are in inventory order."""
     for machine, shell in zip(machines, by_key.values(), strict=True):
         shell.name = machine.name
     return {shell.name: shell for shell in by_key.values()}
 
 
 def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
+    """Report what a dry run would have done."""
     for step in planned.steps:
         report(f"{step.machine.name}: would be {_doing(step)}")
     for machine in machines:
@@ -216,7 +224,7 @@ async def _record(
     shells: Mapping[str, Shell],
     report: Report,
 ) -> None:
-    """Note on the masters what the cluster has now, and bring the cluster file up to that."""
+    """Write the updated record to the masters, and update the cluster file from that record."""
     if (own := plan.own_cluster(wanted, members)) is None:
         raise UserError("the masters were reset meanwhile")
     settings = await masters.settings(shells[own.name], wanted) if wanted.settings or own.record.values else {}
@@ -235,7 +243,10 @@ async def _record(
 
 
 def _save(file: Path, content: Inventory, *, required: bool = False) -> bool:
-    """Write the cluster file; returns whether it did. Unless that is `required`, it may be read-only, as in CI."""
+    """Save the cluster file, and return whether it was written.
+
+    A read-only file, as in CI, is an error only if the write is `required`.
+    """
     try:
         kubeconfig.check_writable(file)
     except UserError:
@@ -246,14 +257,14 @@ def _save(file: Path, content: Inventory, *, required: bool = False) -> bool:
 
 
 def unlisted(state: ClusterStatus, names: Collection[str], file: Path) -> list[str]:
-    """A line for each machine of the cluster that the file does not name. Pure."""
+    """Return a note for each machine that is in the cluster but not in the cluster file. Pure."""
     others = sorted({row.name for row in state.daemons if row.kind != "address"} - set(names))
     remedy = "`kybern cluster add USER@HOST` lists it."
     return [f"{name} is in the cluster, but not in {file}. {remedy}" for name in others]
 
 
 def overview(machines: Sequence[Machine], planned: Plan) -> list[str]:
-    """A line for each machine. Pure."""
+    """Return a line for each machine with its role, planned address and operating system. Pure."""
     return [
         f"{m.name}: {m.host.role} at {planned.addresses[m.name]} "
         f"({m.facts.system.capitalize()} {m.facts.release}, {m.facts.architecture}{', new' * m.joins})"
@@ -262,7 +273,7 @@ def overview(machines: Sequence[Machine], planned: Plan) -> list[str]:
 
 
 def _daemons(machine: Machine) -> tuple[str, ...]:
-    """A master that was set up by hand may be no node."""
+    """Return the kinds of daemons that should run on a machine. A master that was set up by hand may not be a node."""
     runs_pods = (
         machine.member is None or "node-enabled" in machine.facts.flags or "kybern-node" in machine.member.stopped
     )
@@ -270,6 +281,7 @@ def _daemons(machine: Machine) -> tuple[str, ...]:
 
 
 def _doing(step: Step) -> str:
+    """Return the phrase that describes a step in progress messages, such as "joining as a node"."""
     stopped = step.machine.member.stopped if step.machine.member else ()
     return {
         Action.INSTALL: f"installing Kybern {version()}",
@@ -282,7 +294,7 @@ def _doing(step: Step) -> str:
 
 
 def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.Invitation | None = None) -> str:
-    """What a machine runs for a step. It finds the wheel and `token` in its folder. Pure."""
+    """Return the shell script for a step. The script expects the wheel or `token` in its working directory. Pure."""
     machine = step.machine
     if step.action is Action.START:
         return shlex.join(["systemctl", "enable", "--now", *(machine.member.stopped if machine.member else ())])
@@ -290,7 +302,8 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.I
         old = re.escape(machine.member.lost_api_address if machine.member else "")
         edit = ["sed", "-i", "--follow-symlinks", rf"s/\b{old}\b/{step.api_address}/", "/etc/kybern/master.yaml"]
         return f"{shlex.join(edit)}\nkybern certs renew\nsystemctl restart kybern-master"
-    # --force replaces what an interrupted attempt has left; the first line makes sure that it is no more than that.
+    # --force replaces the remains of an interrupted attempt. The script's first lines ensure that the machine has not
+    # joined a cluster in the meantime.
     place = ["--force", f"--name={machine.name}", f"--address={step.address}"]
     if machine.is_master:
         place += ["--node", *[f"--api-address={step.api_address}"] * bool(step.api_address)]
@@ -319,7 +332,9 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.I
 async def act(
     steps: Sequence[Step], wanted: Inventory, shells: Mapping[str, Shell], guide: Shell, report: Report
 ) -> None:
-    """Carry out steps. New machines join through the master `guide`.
+    """Run the planned steps on the machines: install, start, init and join.
+
+    Machines join through the master `guide`.
 
     Raises:
         HostError: when a step fails.
@@ -327,7 +342,7 @@ async def act(
     said: set[str] = set()
 
     def once(line: str) -> None:
-        """Joining repeats the installer's notes."""
+        """Report a line unless it was already reported, because joining repeats the installer's notes."""
         if line not in said:
             said.add(line)
             report(line)
@@ -349,7 +364,7 @@ async def act(
     await on_all(run(step, script(step, wanted)) for step in (*of[Action.START], *of[Action.INIT]))
     for step in of[Action.MOVE_API]:
         await run(step, script(step, wanted))
-    # A node's name is given out again only once it is not ready.
+    # The masters let a node rejoin under its name only after the Node has stopped being ready.
     if moving := [shells[step.machine.name] for step in steps if step.machine.moves]:
         await on_all(shell.change("systemctl stop kybern-node", once) for shell in moving)
         await masters.until_not_ready(guide, [shell.name for shell in moving])
@@ -363,7 +378,8 @@ async def act(
         await masters.until_serving(guide, {step.machine.name: _MASTER_DAEMONS})
     waiting, before = of[Action.JOIN_NODE], {guide.name: _MASTER_DAEMONS}
     while waiting:
-        # The masters let a node share its address only with one that has told them of its NAT.
+        # Nodes with the same address join in turn: the masters allow a shared address only after the first node has
+        # reported its NAT.
         first = [step for n, step in enumerate(waiting) if all(step.address != s.address for s in waiting[:n])]
         await masters.until_serving(guide, before)
         await join(first)
@@ -371,7 +387,10 @@ async def act(
 
 
 def api_urls(machine: Machine, address: str, shell: Shell) -> list[str]:
-    """Where this computer may reach a master. Where ssh does comes first: a public address may be on no interface."""
+    """Return the URLs at which this computer may reach a master's API.
+
+    The host that ssh uses comes first, because a public address may not be on any of the master's interfaces.
+    """
     port = machine.member.ports.get("rest", Ports().rest) if machine.member else Ports().rest
     hosts = [f"[{shell.hostname}]" if ":" in shell.hostname else shell.hostname, address, *machine.facts.addresses[:1]]
     return [f"https://{host}:{port}" for host in dict.fromkeys(hosts)]

@@ -18,34 +18,35 @@ Around = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 
 
 def obstacles(status: ClusterStatus, interrupted: Collection[str] = ()) -> list[str]:
-    """What stops an upgrade: faults of the cluster itself, never those of what runs on it. Pure.
+    """Return the problems that block an upgrade: faults of the cluster itself, and never of its workloads. Pure.
 
-    The daemons of machines whose upgrade was `interrupted` may need its end to run again.
+    The daemons of machines whose upgrade was `interrupted` are excused, because they may not run until it is finished.
     """
     excused = {row.problem for row in status.daemons if row.name in interrupted}
     fatal = (f for f in status.findings if f.reason in reasons.BLOCKS_UPGRADE and f.severity is Severity.CRITICAL)
     problems = (problem for problem in status.problems if problem not in excused)
     of_cluster = (f for f in fatal if f.object and not f.object.namespace)
-    # Only an agent lets a volume go on after a failure.
+    # A volume that lacks a copy blocks the upgrade, because only a running agent lets the volume continue after a
+    # failure.
     of_volumes = (f for f in status.findings if f.reason in reasons.LACKS_COPY and not interrupted)
     return [*problems, *(f.cause.removesuffix(".") for f in (*of_cluster, *of_volumes))]
 
 
 def require_no_reboots(status: ClusterStatus) -> None:
-    """Go on only if no machine is about to reboot: two at once may cost the store its majority.
+    """Check that no reboots are in progress, because two machines down at once may cost the store its quorum.
 
     Raises:
-        UserError: when one is.
+        UserError: when machines are being rebooted.
     """
     if status.rebooting:
         raise UserError("machines are being rebooted; nothing was changed", "wait, or `kybern cluster reboot --cancel`")
 
 
 def require_health(status: ClusterStatus, command: str, interrupted: Collection[str] = ()) -> None:
-    """Go on only without obstacles. `command` is the one that shows the status.
+    """Check that the cluster is healthy enough for an upgrade. `command` is the status command to suggest.
 
     Raises:
-        UserError: naming the first.
+        UserError: naming the first problem.
     """
     require_no_reboots(status)
     if problems := obstacles(status, interrupted):
@@ -55,12 +56,13 @@ def require_health(status: ClusterStatus, command: str, interrupted: Collection[
 async def upgrade(
     shells: Sequence[Shell], wheel: Wheel, report: Report, around: Around | None = None, *, drain: bool = False
 ) -> None:
-    """Install a wheel on each machine in turn, within `around` for its name. With `drain`, each drains itself first.
+    """Install a wheel on one machine after the other. With `drain`, each machine is drained first.
 
-    The wheel's own code does it, and brings the old version back if the daemons do not serve.
+    Each installation runs inside the context manager that `around` returns for the machine's name. The new wheel's own
+    code does the installation, and rolls back if the daemons do not serve.
 
     Raises:
-        UserError: at the first machine on which that fails.
+        UserError: at the first machine whose upgrade fails.
     """
     path = f'"$PWD"/{shlex.quote(wheel.name)}'
     files = {wheel.name: wheel.data}
@@ -71,7 +73,7 @@ async def upgrade(
         try:
             async with around(shell.name) if around else contextlib.nullcontext():
                 if drain:
-                    # That command takes the machine's lock itself.
+                    # `kybern upgrade` takes the machine's lock itself.
                     async for line in shell.lines(f"kybern upgrade --here --drain {path}", files, changes=True):
                         if not line.startswith(("==> ", "Upgraded ")):
                             report(f"{shell.name}: {line.removeprefix(f'{shell.name}: ')}")

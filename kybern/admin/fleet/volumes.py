@@ -26,8 +26,8 @@ from kybern.api.types import Node, Pod
 # How many nodes are tried for one move. The cluster refuses a node that has no room for the volume's pods.
 _MAX_TARGETS = 3
 _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
-# It runs on a master of any version, so it uses only stable modules. It leaves out the pods' containers and
-# annotations, which may hold secrets: an error quotes the last lines of the output.
+# This script runs on a master of any version, so it uses only stable modules. It leaves out the pods' containers and
+# annotations, which may hold secrets, because an error message quotes the last lines of the output.
 _LIST_OBJECTS = b"""
 import asyncio, json, pathlib, sys
 from kybern.api import errors, resources
@@ -71,7 +71,7 @@ class Storage(msgspec.Struct, frozen=True):
     pods: list[Pod]
 
     def at_stake(self, node: str) -> list[StorageObject]:
-        """The volumes of the built-in provisioners whose data no other node has."""
+        """Return the volumes of the built-in provisioners whose current data is only on this node."""
         return [
             volume
             for volume in self.volumes
@@ -79,11 +79,11 @@ class Storage(msgspec.Struct, frozen=True):
         ]
 
     def last_copies(self, node: str) -> list[str]:
-        """The claims of the replicated volumes among those."""
+        """Return the claims of the replicated volumes whose only current copy is on this node."""
         return [claim_key(volume) or volume.name for volume in self.at_stake(node) if replication.of_volume(volume)]
 
     def describe(self, node: str, now: datetime, *, paths: bool = False) -> list[str]:
-        """An indented line for each volume at stake."""
+        """Return an indented description of each volume whose current data is only on this node."""
         return sorted(
             f"  {describe_volume(volume, self._claim_of(volume), now)}" + (f" in {_folder_of(volume)}" if paths else "")
             for volume in self.at_stake(node)
@@ -95,7 +95,10 @@ class Storage(msgspec.Struct, frozen=True):
         return sorted(f"  {describe_volume(volume, self._claim_of(volume), now)}" for volume in own)
 
     def moves(self, node: str) -> list[Move]:
-        """The moves that take all claims off a node. A pod runs only where all of its volumes are."""
+        """Plan the moves that take all local claims off a node. Claims that share a pod move together.
+
+        They must stay together because a pod can run only where all of its volumes are.
+        """
         local = (self._claim_of(volume) for volume in self.at_stake(node) if not replication.of_volume(volume))
         groups = [{(claim.namespace, claim.name)} for claim in local if claim is not None and not claim.deleting]
         pods = [pod for pod in self.pods if not pod.finished]
@@ -130,6 +133,7 @@ def _claims_of(pod: Pod) -> set[tuple[str, str]]:
 
 
 def _suits(node: Node, pods: Sequence[Pod]) -> bool:
+    """Whether a node is ready and schedulable, and satisfies the node affinity and tolerations of all the pods."""
     if not node.ready or node.spec.unschedulable:
         return False
     return all(
@@ -139,7 +143,7 @@ def _suits(node: Node, pods: Sequence[Pod]) -> bool:
 
 
 async def look(master: Shell, inventory: Inventory) -> Storage:
-    """Read the cluster's volumes.
+    """Fetch the cluster's volumes, claims, nodes and pods through a master.
 
     Raises:
         HostError: when the master or its API does not answer.

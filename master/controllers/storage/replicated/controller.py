@@ -30,12 +30,16 @@ from master.controllers.util.volumes import Item, allows, claims_of
 _REPLICATED = "replicated"
 # Seconds until a node that cannot make the second copy of an empty volume is replaced.
 _BLANK_TIMEOUT = 20.0
-# Seconds for which a pod stays that has never started: its successor may be pinned to the same node.
+# The minimum age in seconds at which a stranded pod is deleted, because its replacement may be pinned to the same node.
 _MIN_STAY = 10.0
 
 
 class ReplicatedVolumeController(Controller):
-    """One key is one volume. They take turns, so that each sees the minors and peers that the others got."""
+    """The controller that places the second copy of each DRBD volume, and requests failovers and handovers.
+
+    Each queue key is a PersistentVolume. There is one worker, so that each volume sees the DRBD minor numbers and the
+    peers that the other volumes have been given.
+    """
 
     name = "replicated-volume-controller"
     workers = 1
@@ -63,9 +67,9 @@ class ReplicatedVolumeController(Controller):
         )
         # Whether a pod can move depends on all of its volumes.
         self.watch(self._volumes.kind, self._siblings)
-        # By volume: its peer, and since when that has been of no use.
+        # For each volume with an unusable peer: the peer, and the time since which it has been unusable.
         self._away: dict[Key, tuple[str, float]] = {}
-        # By volume: the peers that were replaced since it was last whole, the latest last.
+        # For each volume, the peers that were replaced since both copies were last in sync, oldest first.
         self._tried: dict[Key, list[str]] = {}
         self._told: dict[Key, dict[str, Fault]] = {}
 
@@ -81,6 +85,7 @@ class ReplicatedVolumeController(Controller):
         return [key for claim in claims_of(pod) for key in self._of_claim(self._claims.get(claim))]
 
     def _siblings(self, volume: Item) -> Iterable[Key]:
+        """Return the keys of all replicated volumes that share a pod with this volume."""
         owner = volume.spec.get("claimRef") or {}
         pods = indices.with_claim(self._pods, Key(owner.get("namespace", ""), owner.get("name", "")))
         return {key for pod in pods for key in self._of_pod(pod)}
@@ -94,7 +99,7 @@ class ReplicatedVolumeController(Controller):
         return self._nodes.get(Key("", name))
 
     async def reconcile(self, key: Key) -> float | None:
-        """Bring a volume's record up to date, and remove the pods that it has left."""
+        """Update a volume's replication record, and delete the pods that are stranded on a node without the primary."""
         volume = self._volumes.get(key)
         stored = replication.record_of(volume.metadata.annotations) if volume is not None else None
         if volume is None or stored is None:
@@ -116,7 +121,7 @@ class ReplicatedVolumeController(Controller):
             record = replace(record, primary="", peer="", retired=nodes, keep_files=keep, disputed="")
         elif record.primary and not record.disputed:
             users = pods if in_force else []
-            # A transfer has chosen its node.
+            # The nodes are not swapped during a transfer, which has already chosen its target node.
             if TRANSFER not in volume.metadata.annotations and planning.starts_over(
                 record, self._around(record, users)
             ):
@@ -135,6 +140,7 @@ class ReplicatedVolumeController(Controller):
         return min(filter(None, waits), default=None)
 
     def _with_size(self, record: Replication, claim: Item | None) -> Replication:
+        """Return the record with its size adjusted to the storage that the claim requests."""
         wanted = volume_binding.requested(claim) if claim is not None and not record.blank else 0
         if claim is not None and wanted > MAX_SIZE:
             self.events.record(claim, "VolumeResizeFailed", "a replicated volume has less than 16Ti", type=WARNING)
@@ -148,7 +154,10 @@ class ReplicatedVolumeController(Controller):
         return primary is not None and primary.ready and not planning.has_failed(record, record.primary)
 
     def _is_useless(self, record: Replication, peer: Node) -> bool:
-        """Time without a primary is not held against a peer: after a long power cut, it may just boot later."""
+        """Whether the peer is down or has failed, so that the timer for its replacement should run.
+
+        Time without a primary does not count, because after a long power cut the peer may simply boot later.
+        """
         primary = self._node(record.primary)
         if record.whole or primary is None or not primary.ready:
             return False
@@ -157,7 +166,10 @@ class ReplicatedVolumeController(Controller):
         return not peer.ready or planning.has_failed(record, record.peer)
 
     def _with_peer(self, key: Key, record: Replication, pods: Sequence[Pod]) -> tuple[Replication, float | None]:
-        """With a minor, and a new peer if one is due; and the seconds until one may be."""
+        """Assign a DRBD minor number and a new peer to the record, where needed.
+
+        Returns the record, and the seconds until an unusable peer may be replaced, or None if no such wait is running.
+        """
         if record.minor < 0:
             record = replace(record, minor=planning.choose_minor(key.name, {r.minor for r in self._records()}))
         peer, now = self._node(record.peer), self.clock.monotonic()
@@ -193,12 +205,13 @@ class ReplicatedVolumeController(Controller):
         return replace(new, retired=retired, faults=faults, copies=copies), None
 
     def _volumes_of(self, pod: Pod) -> Iterator[tuple[Item | None, Replication | None]]:
+        """Yield each claim of a pod with its replication record, which is None if the claim is not replicated."""
         for claim in map(self._claims.get, claims_of(pod)):
             volume = self._volume_of(claim)
             yield claim, replication.of_volume(volume) if volume is not None else None
 
     def _tie(self, pod: Pod, node: Node) -> str:
-        """What keeps a pod from a node for good; empty if nothing does."""
+        """Return why a pod can never run on a node, or an empty string if nothing prevents that."""
         for key, (claim, record) in zip(claims_of(pod), self._volumes_of(pod), strict=True):
             modes = set(claim.spec.get("accessModes") or ()) if claim is not None else set()
             volume = self._volume_of(claim)
@@ -215,11 +228,13 @@ class ReplicatedVolumeController(Controller):
         return all(r is None or r.primary == node.name or r.whole or r.blank for _, r in self._volumes_of(pod))
 
     def _around(self, record: Replication, pods: Sequence[Pod]) -> Situation:
+        """Collect the nodes and pods that the planning functions need for one volume."""
         peer = self._node(record.peer)
         tied = {pod.uid for pod in pods if not self._can_run_on(pod, peer)}
         return Situation(self._node(record.primary), peer, pods, tied)
 
     def _hindrance(self, record: Replication, pods: Sequence[Pod]) -> str:
+        """Return why a healthy volume could not fail over although one of its pods may, or an empty string."""
         users, peer = [pod for pod in pods if pod.spec.node_name == record.primary], self._node(record.peer)
         if peer is None or not record.whole or not any(planning.may_fail_over(record, pod) for pod in users):
             return ""
@@ -232,18 +247,22 @@ class ReplicatedVolumeController(Controller):
         return ""
 
     def _tell_faults(self, key: Key, record: Replication, claim: Item | None) -> None:
-        """A fault that a node cures by itself is over before anybody sees its finding."""
+        """Record an event on the claim for each new fault of a copy.
+
+        Without the event, a fault that a node repairs by itself would be over before anybody sees its finding.
+        """
         told, self._told[key] = self._told.get(key, {}), record.faults
         for node, fault in record.faults.items():
             if claim is not None and told.get(node) != fault:
                 self.events.record(claim, "ReplicaFault", f"Node {node} says: {fault.message}", type=WARNING)
 
     async def _store(self, volume: Item, stored: Replication, record: Replication, claim: Item | None) -> None:
+        """Write a volume's changed record, labels, finalizer and capacity, and record events for the changes."""
         patch = replication.patch_for(volume, record)
         meta, finalizers = patch["metadata"], [f for f in volume.metadata.finalizers if f != FINALIZER]
         meta["labels"] = replication.label_changes(volume, record.nodes if record.minor >= 0 else ())
         if not record.nodes:
-            # The record of a volume that is going stays with it: without one, it would count as a plain directory.
+            # A replicated volume keeps its record while it is deleted, or it would be treated as a plain directory.
             meta["annotations"] = {} if replication.of_volume(volume) else {RECORD: None}
         elif FINALIZER in volume.metadata.finalizers or not volume.deleting:
             finalizers.append(FINALIZER)
@@ -262,7 +281,7 @@ class ReplicatedVolumeController(Controller):
             self.events.record(claim, "VolumeFailover", text, type=WARNING)
 
     async def _remove(self, record: Replication, pod: Pod) -> float | None:
-        """Delete a pod that waits on the wrong node; returns the seconds until that is due."""
+        """Delete a pod that is stranded on the wrong node. If it is too early for that, return the seconds to wait."""
         node = self._node(pod.spec.node_name)
         if not planning.is_stranded(record, pod, node):
             return None
@@ -274,7 +293,7 @@ class ReplicatedVolumeController(Controller):
                 return wait
             abandoned = True
         if abandoned and planning.may_fail_over(record, pod):
-            # It may still run, but it can no longer write.
+            # The pod may still run, but it can no longer write to the volume.
             self.events.record(pod, "VolumeFailover", text, type=WARNING)
             await remove_now(self.client, self.clock, pod, "VolumeFailover", text)
         elif not pod.deleting:

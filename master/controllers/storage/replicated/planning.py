@@ -1,4 +1,4 @@
-"""Where a volume's second copy goes, when its primary moves, and which pods must make way. Pure.
+"""Decides where a volume's second copy goes, when its primary moves, and which pods must be deleted. Pure.
 
 The controller only asks for a move. The nodes carry it out, and only they say which copy is current.
 """
@@ -23,12 +23,12 @@ _HINDERING = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What surrounds a volume. `pods` have its claim, and have not ended."""
+    """The input for decisions on a replicated volume: its two nodes, and the unfinished pods that use its claim."""
 
     primary: Node | None
     peer: Node | None
     pods: Sequence[Pod]
-    # The uids of those that could not run on the peer's node, by their own rules or for another of their volumes.
+    # The UIDs of the pods that cannot run on the peer, because of their scheduling rules or their other volumes.
     tied: Container[str] = ()
 
 
@@ -47,19 +47,19 @@ def may_fail_over(record: Replication, pod: Pod) -> bool:
 
 
 def has_failed(record: Replication, name: str) -> bool:
-    """Whether a node says that its copy is of no use."""
+    """Whether the named node reports that its copy of the volume is unusable."""
     return (fault := record.faults.get(name)) is not None and fault.of_copy
 
 
 def suits(pod: Pod, node: Node) -> bool:
-    """Whether a pod's own rules let it run on a node, apart from passing states such as a cordon."""
+    """Whether a pod's node affinity and tolerations allow a node, ignoring temporary taints such as a cordon's."""
     lasting = tuple(taint for taint in node.spec.taints if not taint.key.startswith("node.kubernetes.io/"))
     node = replace(node, spec=replace(node.spec, taints=lasting))
     return node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *_HINDERING)
 
 
 def starts_over(record: Replication, now: Situation) -> bool:
-    """Whether an empty volume leaves a first node that cannot make it, for a peer that has made its copy."""
+    """Whether to swap the primary and the peer of a still empty volume, because only the peer could create its copy."""
     peer = now.peer
     if not record.blank or record.whole or peer is None or not peer.ready or peer.spec.unschedulable:
         return False
@@ -72,7 +72,7 @@ def starts_over(record: Replication, now: Situation) -> bool:
 
 
 def move_for(record: Replication, now: Situation) -> Move:
-    """How the primary is to move."""
+    """Decide whether the primary role moves to the peer: by an orderly handover, by a takeover, or not at all."""
     primary, peer = now.primary, now.peer
     if not record.whole or peer is None or not peer.ready or has_failed(record, record.peer):
         return Move.NONE
@@ -89,7 +89,7 @@ def move_for(record: Replication, now: Situation) -> Move:
 
 
 def is_stranded(record: Replication, pod: Pod, node: Node | None) -> bool:
-    """Whether a pod waits in vain on its `node`, which is or was the peer, and something would replace it."""
+    """Whether a pod with a controller is stuck on a current or former peer, where it will not get its volume."""
     name = pod.spec.node_name
     if name == record.primary or name not in record.nodes or pod.controller is None or record.disputed:
         return False
@@ -110,9 +110,10 @@ def choose_peer(
     load: Mapping[str, int],
     tried: Sequence[str],
 ) -> str:
-    """The node for a new copy; empty if there is none.
+    """Choose the node for a volume's second copy. Return an empty string if no node qualifies.
 
-    `siblings` are the pods' other volumes, and `load` the bytes by node. Those that were `tried` come last, in turn.
+    `siblings` are the pods' other volumes, and `load` is the replicated bytes on each node. Nodes that were already
+    `tried` come last, starting with the least recently tried.
     """
     near = {node for sibling in siblings for node in (sibling.primary, sibling.peer)}
     primary = nodes.get(record.primary)
@@ -149,6 +150,10 @@ def choose_peer(
 
 
 def choose_minor(name: str, taken: Container[int]) -> int:
-    """A free one, or -1. Not the lowest: after a restore of the store, nodes may have devices that it does not know."""
+    """Return a free DRBD minor number for a volume, or -1 if all are taken.
+
+    The search starts at a hash of the name and not at 0, because nodes may have devices that a restored store does not
+    know.
+    """
     first = int.from_bytes(hashlib.sha256(name.encode()).digest()[:4])
     return next((minor for n in range(MAX_VOLUMES) if (minor := (first + n) % MAX_VOLUMES) not in taken), -1)

@@ -1,4 +1,7 @@
-"""The parts of a new replicated volume, for its provisioner, a restore or a conversion. Pure."""
+"""Validates claims for replication, and builds the record of a new replicated volume. Pure.
+
+The provisioner, restores and conversions use this module.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,14 @@ from kybern.api.types import Node
 from kybern.document import Document
 from master.controllers.util.volumes import Item, allows, has_drbd
 
-# The record says where pods can run; a volume's own affinity cannot change.
+# This node affinity matches every node. A volume's affinity is immutable, so the record says where pods can run.
 ANYWHERE: Document = {
     "required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": wellknown.LABEL_HOSTNAME, "operator": "Exists"}]}]}
 }
 
 
 def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
-    """Why a class cannot replicate a claim's volume; empty if it can."""
+    """Return why a storage class cannot provide a replicated volume for a claim, or an empty string if it can."""
     if {"ReadWriteMany", "ReadOnlyMany"} & set(claim.spec.get("accessModes") or ()):
         return "mounts a volume on one node at a time, so spec.accessModes must be ReadWriteOnce or ReadWriteOncePod"
     if volume_binding.requested(claim) > MAX_SIZE:
@@ -33,6 +36,7 @@ def unsupported(claim: Item, kind: Item, nodes: Iterable[Node]) -> str:
 
 
 def _too_few(kind: Item, able: Sequence[Node]) -> str:
+    """Return a message if the storage class allows fewer than two nodes with DRBD, and otherwise an empty string."""
     if len(able) < 2:
         found = f"only {able[0].name} has" if able else "none has"
         return f"needs two nodes with DRBD, and {found} it. On the nodes: {replication.INSTALL}"
@@ -43,7 +47,7 @@ def _too_few(kind: Item, able: Sequence[Node]) -> str:
 
 
 def new_record(name: str, claim: Item, kind: Item, node: str, root: str) -> Replication:
-    """The record of a volume without copies. The controller chooses its peer and its minor."""
+    """Return the replication record of a new, empty volume. The controller later adds a peer and a DRBD minor."""
     size = replication.size_for(volume_binding.requested(claim))
     folder = f"{root.rstrip('/')}/{name}{replication.FOLDER_SUFFIX}"
     return Replication(folder, size, kind.name, replication.policy_of(kind.parameters), node, blank=True)

@@ -13,6 +13,7 @@ import msgspec
 from kybern import daemon
 from kybern.api.helpers.administration import JOINING_PATH, JoinTarget
 from kybern.api.helpers.credentials import REVOCATIONS_PATH
+from kybern.api.resources import SECRETS
 from kybern.client.encrypted import EncryptedStore, Keyring
 from kybern.client.etcd import EtcdClient
 from kybern.client.revocations import RevocationFollower
@@ -39,6 +40,7 @@ from master.rest.router import StatusPage
 from master.rest.server import RestServer
 from master.rest.snapshots import SnapshotHandler
 from master.storage.cache.cacher import STALE_AFTER
+from master.storage.keys import resource_prefix
 from master.tunnels import Tunnels, other_masters
 
 Part = Coroutine[Any, Any, None]
@@ -51,7 +53,8 @@ class Api:
         token_keys, clock = TokenKeyFiles(config.service_account_key).current, SystemClock()
         store = self.store = EtcdClient(config.store, config.store_tls)
         stack.push_async_callback(store.close)
-        kept = EncryptedStore(store, Keyring(encryption.read(config.encryption))) if config.encryption else store
+        keyring = Keyring(encryption.read(config.encryption)) if config.encryption else None
+        kept = EncryptedStore(store, keyring) if keyring is not None else store
         issuers = authentication.read(config.authentication) if config.authentication is not None else ()
         server = self.server = ApiServer(kept, cluster=config.cluster, signing_key=token_keys, issuers=issuers)
         own = self.client = LocalClient(server.handlers, users.APISERVER)
@@ -70,7 +73,8 @@ class Api:
         keys = config.tls.cert.parent
         self.revoked = RevokedCertificates(exempt=keys / "admin.crt")
         self._revocations = RevocationFollower(own, self.revoked, keys / "revocations.copy", saves=not main)
-        self.peers = Peers(config, store, server, self.revoked, in_main=not main)
+        encrypts_secrets = keyring is not None and keyring.writing(resource_prefix(SECRETS)) is not None
+        self.peers = Peers(config, store, server, self.revoked, in_main=not main, encrypts_secrets=encrypts_secrets)
         self.health = HealthMonitor(server, self.peers.gather)
 
         def follows_store() -> bool:

@@ -83,6 +83,8 @@ class MasterReport(View):
     settings: Document | None = None
     # The revocations that it enforces; None from a version that knows none.
     revocations: dict[str, str] | None = None
+    # Whether it encrypts the Secrets that it writes; None from a version that does not say.
+    encrypts_secrets: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)

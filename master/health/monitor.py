@@ -19,6 +19,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.types import ConfigMap, decode
 from kybern.clock import Clock
 from kybern.config import settings
+from kybern.config.models import Cluster
 from kybern.explain import control_plane
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
@@ -145,6 +146,15 @@ class HealthMonitor:
             with contextlib.suppress(StatusError):
                 return tuple(await self.agents.output(pod.namespace, pod.name)) or finding.lines
         return finding.lines
+
+    @property
+    def settings(self) -> Cluster:
+        """The settings in force on this master."""
+        return self._server.settings.current
+
+    async def plane(self) -> ControlPlane:
+        """What the masters and the store's members have said within the last seconds."""
+        return await self._plane.get()
 
     async def control_plane(self) -> bytes:
         """The page `/kybern/v1/control-plane`."""

@@ -58,7 +58,9 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         revoked: RevokedCertificates,
         *,
         in_main: bool = True,
+        encrypts_secrets: bool = False,
     ) -> None:
+        self._encrypts_secrets = encrypts_secrets
         self._revoked = revoked
         self._config = config
         self._store = store
@@ -208,7 +210,14 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         settings = msgspec.json.decode(msgspec.json.encode(self._server.settings.current))
         ready = self._server.ready()
         return MasterReport(
-            self._config.name, ready, version(), tuple(findings), tuple(certificates), settings, enforced(self._revoked)
+            self._config.name,
+            ready,
+            version(),
+            tuple(findings),
+            tuple(certificates),
+            settings,
+            enforced(self._revoked),
+            self._encrypts_secrets,
         )
 
 

@@ -12,6 +12,7 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.cli.util import compose_services
+from kybern.cli.util.checklist import checklist_for, format_checklist
 from kybern.cli.util.compose_services import ComposeOption, ProjectOption
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.findings import format_findings, is_healthy, report_for, table
@@ -30,6 +31,9 @@ def status(
     namespace: Annotated[str, typer.Option("--namespace", "-n", help="The project's. Default: its name.")] = "",
     output: OutputOption = "table",
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for the findings in namespaces too.")] = False,
+    checklist: Annotated[
+        bool, typer.Option("--checklist", help="Show instead what is left to do before production.")
+    ] = False,
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -41,6 +45,12 @@ def status(
 
     For a Compose project it shows each service instead, and exits with 1 unless all are healthy.
     """
+    if checklist:
+        if services or compose or project_name or namespace or strict:
+            raise typer.BadParameter("--checklist cannot be combined with a Compose project, --namespace or --strict")
+        points = checklist_for(load_access(kubeconfig, context, folder))
+        typer.echo(msgspec.json.encode(points).decode() if output == "json" else format_checklist(points))
+        return
     if project := compose_services.chosen_project(compose, project_name):
         access = load_access(kubeconfig, context, folder)
         raise typer.Exit(0 if compose_services.print_status(access, project, namespace, services or (), output) else 1)

@@ -36,7 +36,7 @@ EXAMPLES = {
     "image remove": ["shop:1"],
     "logs": ["deploy/web --since 1h", "deploy/web -n shop --follow", "--compose . web"],
     "dashboard": ["--ttl 1h"],
-    "status": ["", "--strict -o json", "--compose ."],
+    "status": ["", "--strict -o json", "--checklist", "--compose ."],
     "why": ["deploy/web", "pvc/data -n shop"],
     "alert test": [""],
     "alert list": [""],

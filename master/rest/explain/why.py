@@ -1,4 +1,4 @@
-"""`/kybern/v1/why` and `/kybern/v1/timeline`: questions about single objects, answered with what the user may read."""
+"""`/kybern/v1/why`, `timeline` and `checklist`: questions that are answered with what the user may read."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from aiohttp import web
 
 from kybern.api import offload, resources
 from kybern.api.errors import bad_request
+from kybern.api.helpers.checklist import CHECKLIST_PATH, Checklist
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import Resource
 from kybern.clock import Clock
@@ -40,7 +41,7 @@ ObjectQuery = tuple[Resource, str, str]
 
 
 class ExplainHandler:
-    """Answers the questions about single objects."""
+    """Answers the questions about single objects, and the checklist for production."""
 
     def __init__(
         self, handlers: Handlers, nodes: NodeAgents, clock: Clock, monitor: HealthMonitor | None = None
@@ -57,15 +58,26 @@ class ExplainHandler:
 
     def serves(self, path: str) -> bool:
         """Whether a path is one of these."""
-        return path in self._pages
+        return path in self._pages or (path == CHECKLIST_PATH and self._monitor is not None)
 
     async def handle(self, request: web.BaseRequest, user: User, path: str) -> web.Response:
-        """GET with the parameters `kind`, `name` and, for kinds that have one, `namespace`."""
+        """Answer a GET. An object is named by the parameters `kind`, `name` and, if it has one, `namespace`."""
         query = request.rel_url.query
-        subject = self._parse_query(query)
-        offload.set_tenant(subject[1] or user.name)
-        result = await self._pages[path](user, subject)
+        result: object
+        if path == CHECKLIST_PATH and self._monitor is not None:
+            result = await self._checklist(user, self._monitor)
+        else:
+            subject = self._parse_query(query)
+            offload.set_tenant(subject[1] or user.name)
+            result = await self._pages[path](user, subject)
         return respond(msgspec.json.encode(result), pretty=query.get("pretty", "") in ("1", "true"))
+
+    async def _checklist(self, user: User, monitor: HealthMonitor) -> Checklist:
+        from master.rest.checklist import facts, points  # noqa: PLC0415 - API workers do without the scheduler until now
+
+        offload.set_tenant(user.name)
+        cluster = await facts.gather(self._handlers, monitor, user, self._clock.now())
+        return await offload.run_in_worker(lambda: points.evaluate(cluster))
 
     def _parse_query(self, query: Mapping[str, str]) -> ObjectQuery:
         """The object that a request is about.

@@ -1,0 +1,49 @@
+"""Gets the checklist for production from a master and formats it, for `kybern status --checklist`."""
+
+from __future__ import annotations
+
+import textwrap
+from collections import Counter
+from itertools import groupby
+
+from kybern.api.errors import StatusError
+from kybern.api.helpers.checklist import CHECKLIST_PATH, Checklist
+from kybern.cli.util.kubeconfig import api_get
+from kybern.client.kubeconfig import Access
+from kybern.errors import UserError
+from kybern.formatting import printable
+
+_WIDTH = 100
+_INDENT = " " * 13
+
+
+def checklist_for(access: Access) -> Checklist:
+    """The checklist as a kubeconfig's user may see it.
+
+    Raises:
+        UserError: the master refuses, cannot be reached or is too old.
+    """
+    try:
+        return api_get(access, "checking the cluster", CHECKLIST_PATH, {}, Checklist)
+    except UserError as error:
+        if isinstance(error.__cause__, StatusError) and error.__cause__.code == 404:
+            hint = 'run `kybern cluster upgrade`, or go through the page "Before production" of the manual'
+            raise UserError(f"the master at {access.server} is too old to evaluate the checklist", hint) from error
+        raise
+
+
+def format_checklist(checklist: Checklist) -> str:
+    """The points under their headings, and a total."""
+    lines = []
+    for group, points in groupby(checklist.points, lambda point: point.group):
+        lines.append(group)
+        for point in points:
+            lines.append(f"  {point.state}".ljust(len(_INDENT)) + point.title)
+            detail = textwrap.wrap(point.detail, _WIDTH - len(_INDENT), break_on_hyphens=False)
+            lines += [_INDENT + line for line in detail]
+            if point.command:
+                lines.append(f"{_INDENT}  {point.command}")
+        lines.append("")
+    states = Counter(point.state for point in checklist.points)
+    lines.append(f"{states['done']} done, {states['open']} open, {states['unchecked']} unchecked.")
+    return "\n".join(map(printable, lines))

@@ -1,0 +1,1 @@
+"""`/kybern/v1/checklist`: whether a cluster can be left alone. Kubernetes has no counterpart."""

@@ -1,0 +1,165 @@
+"""The checklist for production: each point's verdicts, and that the manual's page has the same points."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import fields, replace
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+import pytest
+
+from kybern import reasons
+from kybern.api.helpers import node_findings
+from kybern.api.helpers.backups import recovery, volume_backups, volume_transfers
+from kybern.api.types import Deployment, Node, Object, Pod, Secret
+from kybern.config.models import Cluster
+from kybern.explain.cluster_state import AnyObject
+from kybern.explain.control_plane import ControlPlane, MasterReport
+from kybern.findings import Finding, Next
+from master.rest.checklist.facts import Facts, Unknown
+from master.rest.checklist.points import evaluate
+from tests.manual import ROOT
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+DESTINATION = "/mnt/backup"
+WEB = {"name": "web", "namespace": "shop"}
+CLAIMED = [{"name": "data", "persistentVolumeClaim": {"claimName": "web"}}]
+ALWAYS_UNCHECKED = {"backup-password", "drill", "exposure"}
+
+
+def settings(**changes: object) -> Cluster:
+    prepared = {
+        "virtual_address": "192.0.2.1",
+        "volume_backup": {"destination": DESTINATION},
+        "alerts": {"secret": "alerts"},
+        "pod_transport": "wireguard",
+    }
+    return msgspec.convert(prepared | changes, Cluster)
+
+
+def plane(
+    masters: int = 3, *, encrypts: bool | None = True, fault: reasons.FindingReason | None = None
+) -> ControlPlane:
+    findings = (Finding(fault, "It fails.", Next("Repair it", "repair")),) if fault else ()
+    names = [f"m{number}" for number in range(masters)]
+    return ControlPlane({n: MasterReport(n, True, findings=findings, encrypts_secrets=encrypts) for n in names}, {})
+
+
+def node(name: str, allocatable: str = "3Gi", *, cordoned: bool = False, restart_pending: bool = False) -> Node:
+    pending = node_findings.encode([Finding(reasons.SETTINGS_PENDING, "It waits.", Next("Restart it", "restart"))])
+    metadata = {"name": name, "annotations": {node_findings.ANNOTATION: pending} if restart_pending else {}}
+    status = {
+        "capacity": {"memory": "4096Mi"},
+        "allocatable": {"memory": allocatable, "cpu": "2", "pods": "110"},
+        "conditions": [{"type": "Ready", "status": "True"}],
+    }
+    return msgspec.convert({"metadata": metadata, "spec": {"unschedulable": cordoned}, "status": status}, Node)
+
+
+def pod(memory: str = "2Gi", image: str = "postgres:17", pause: str = "true") -> Pod:
+    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-abc", "uid": "r", "controller": True}
+    metadata = {
+        **WEB,
+        "uid": "p",
+        "labels": {"pod-template-hash": "abc"},
+        "annotations": {volume_transfers.PAUSE: pause},
+        "ownerReferences": [owner],
+    }
+    containers = [{"name": "c", "image": image, "resources": {"requests": {"memory": memory}}}]
+    spec = {"nodeName": "n1", "containers": containers, "volumes": CLAIMED}
+    return msgspec.convert({"metadata": metadata, "spec": spec}, Pod)
+
+
+def deployment(replicas: int = 2, **pod_spec: object) -> Deployment:
+    template = {"spec": {"containers": [{"readinessProbe": {}}], **pod_spec}}
+    return msgspec.convert({"metadata": WEB, "spec": {"replicas": replicas, "template": template}}, Deployment)
+
+
+def claim(destination: str = DESTINATION, error: str = "") -> AnyObject:
+    last = volume_backups.encode(volume_backups.LastBackup(NOW, error, NOW, destination=destination))
+    metadata = {**WEB, "annotations": {volume_backups.LAST_BACKUP: last}}
+    return msgspec.convert({"metadata": metadata, "spec": {"volumeName": "v"}}, AnyObject)
+
+
+def namespace(labels: dict[str, str]) -> Object:
+    return msgspec.convert({"metadata": {"name": "shop", "labels": labels}}, Object)
+
+
+PREPARED = Facts(
+    now=NOW,
+    settings=settings(),
+    plane=plane(),
+    nodes=[node("n1"), node("n2")],
+    namespaces=[namespace({"pod-security.kubernetes.io/enforce": "baseline"})],
+    deployments=[deployment(), deployment(0), deployment(1, volumes=CLAIMED)],
+    pods=[pod()],
+    claims=[claim()],
+    volumes=[],
+    users=[Object()],
+    backup_state={},
+    cluster_backups={recovery.STATUS: volume_backups.encode(recovery.Status(succeeded=NOW, destination=DESTINATION))},
+    alert_secret=Secret(data={"phone": "eA==", "heartbeat": "eA=="}),
+)
+
+
+def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
+    left = {point.id: point.state for point in evaluate(PREPARED).points if point.state != "done"}
+    assert left == dict.fromkeys(ALWAYS_UNCHECKED, "unchecked")
+
+
+@pytest.mark.parametrize(
+    ("change", "point_id", "state", "command"),
+    [
+        ({"plane": plane(2)}, "masters", "open", "kybern cluster add root@HOST"),
+        ({"plane": replace(plane(), members={"m1": None})}, "masters", "open", "kybern cluster status"),
+        ({"settings": settings(virtual_address="")}, "api-address", "unchecked", "--endpoint"),
+        ({"deployments": [deployment(1)]}, "replicas", "open", "-n shop scale deployment/web --replicas=2"),
+        ({"deployments": [deployment(containers=[{}])]}, "replicas", "open", "edit deployment/web"),
+        ({"pods": [pod(memory="0")]}, "memory", "open", "set resources deployment/web "),
+        ({"nodes": [node("n1"), node("n2", "3996Mi")]}, "memory", "open", "node.yaml"),
+        ({"nodes": [node("n1")]}, "room", "open", "kybern cluster add"),
+        ({"nodes": [node("n1"), node("n2", "1Gi")]}, "room", "open", "--lose n1"),
+        ({"nodes": [node("n1"), node("n2", cordoned=True)]}, "room", "open", "--lose n1"),
+        ({"settings": settings(volume_backup={})}, "backups", "open", "volume_backup.destination"),
+        ({"cluster_backups": {}}, "backups", "open", "kybern backup run"),
+        ({"claims": [claim("/mnt/former")]}, "backups", "open", "volume run web -n shop"),
+        ({"claims": [claim(error="no space")]}, "backups", "open", "web"),
+        ({"plane": plane(fault=reasons.CLUSTER_BACKUP_FAILED)}, "backups", "open", "repair"),
+        ({"pods": [pod(pause="false")]}, "databases", "open", "edit deployment/web"),
+        ({"pods": [pod(image="wiki", pause="false")]}, "databases", "unchecked", "edit deployment/web"),
+        ({"settings": settings(alerts={})}, "alerts", "open", "alerts.secret=alerts"),
+        ({"alert_secret": None}, "alerts", "open", "create secret"),
+        ({"alert_secret": Secret(data={"phone": "eA=="})}, "alerts", "open", "heartbeat"),
+        ({"plane": plane(fault=reasons.ALERT_DELIVERY_FAILS)}, "alerts", "open", "repair"),
+        ({"settings": settings(pod_transport="auto")}, "node-traffic", "open", "pod_transport=wireguard"),
+        ({"nodes": [node("n1"), node("n2", restart_pending=True)]}, "node-traffic", "open", "restart"),
+        ({"users": []}, "accounts", "open", "kybern user add"),
+        ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
+        ({"plane": plane(encrypts=False)}, "secrets", "open", "kybern cluster encrypt"),
+        ({"plane": plane(encrypts=None)}, "secrets", "unchecked", "kybern encryption status"),
+    ],
+)
+def test_one_omission_affects_one_point(change: dict[str, Any], point_id: str, state: str, command: str) -> None:
+    points = evaluate(replace(PREPARED, **change)).points
+    (point,) = [point for point in points if point.state != "done" and point.id not in ALWAYS_UNCHECKED]
+    assert (point.id, point.state) == (point_id, state)
+    assert command in point.command
+
+
+@pytest.mark.parametrize("fact", [field.name for field in fields(Facts) if field.name != "now"])
+def test_a_fact_that_cannot_be_read_leaves_its_points_unchecked(fact: str) -> None:
+    change: dict[str, Any] = {fact: Unknown("You may not.")}
+    affected = set(evaluate(replace(PREPARED, **change)).points) - set(evaluate(PREPARED).points)
+    assert {(point.state, point.detail) for point in affected} == {("unchecked", "You may not.")}
+
+
+def test_the_page_has_the_same_points_under_the_same_headings() -> None:
+    page = re.sub(r"\]\([^)]*\)|[\[*]", "", (ROOT / "docs/production.md").read_text())
+    first_sentences = [
+        (section.partition("\n")[0], title)
+        for section in page.split("\n## ")
+        for title in re.findall(r"^- ([^.]*)\.", section, re.MULTILINE)
+    ]
+    assert first_sentences == [(point.group, point.title) for point in evaluate(PREPARED).points]

@@ -16,7 +16,7 @@ import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
-from typing import Any
+from typing import Any, NamedTuple
 from unittest import mock
 
 import msgspec
@@ -45,7 +45,15 @@ _FILES: dict[str, type[msgspec.Struct]] = {
 _CONFIGURATION_INTRO = """\
 `kybern init` and `kybern join` write these files to `/etc/kybern`. A daemon reads its file when it starts, so restart
 it after a change. An unknown or repeated field is an error. Durations are in seconds, and addresses are `IP:port`
-unless the description says otherwise."""
+unless the description says otherwise. For example, these lines in `node.yaml` limit what a node gives to pods:
+
+```yaml
+max_pods: 50
+reserved: {memory: 1Gi, cpu: 500m}
+```
+
+Change the settings under [`cluster`](#cluster) with [`kybern config set`](settings.md), and leave out that prefix:
+`kybern config set acme.email=admin@example.org`."""
 _COMMANDS_INTRO = """\
 Every command takes `--help`, which also shows examples. `--kubeconfig`, `--context` and `-n` may come before the name
 of a command that takes them. `kybern` manages a cluster; systemd runs the daemons
@@ -61,6 +69,23 @@ _TYPE_NAMES: dict[type[types.Type], str] = {
 
 class MissingDescriptionError(Exception):
     """A setting has no comment above its field."""
+
+
+class _Section(NamedTuple):
+    """A mapping in the configuration, under the first key that leads to it."""
+
+    key: str
+    struct: types.StructType
+
+    @property
+    def title(self) -> str:
+        variant = f" with `{self.struct.tag_field}: {self.struct.tag}`" if self.struct.tag else ""
+        return f"`{self.key}`{variant}"
+
+    @property
+    def link(self) -> str:
+        anchor = re.sub(r"[^\w -]", "", self.title.lower()).replace(" ", "-")
+        return f"[{self.struct.tag or 'section'}](#{anchor})"
 
 
 def pages() -> dict[Path, str]:
@@ -92,15 +117,15 @@ def legacy_page() -> str:
 def configuration_page() -> str:
     """A table for each file, then one for each mapping that the files contain."""
     blocks = [_NOTICE, "# Configuration", _CONFIGURATION_INTRO]
-    nested: list[types.StructType] = []
+    nested: list[_Section] = []
     for file_name, model in _FILES.items():
         struct = types.type_info(model)
         assert isinstance(struct, types.StructType)  # noqa: S101
-        blocks += _settings(f"## {file_name}", struct, nested)
+        blocks += _settings(f"## {file_name}", struct, "", nested)
     blocks.append("## Nested settings")
     # The list grows while it is read.
-    for struct in nested:
-        blocks += _settings(f"### {struct.cls.__name__}", struct, nested)
+    for section in nested:
+        blocks += _settings(f"### {section.title}", section.struct, f"{section.key}.", nested)
     return "\n\n".join(blocks) + "\n"
 
 
@@ -123,33 +148,38 @@ def descriptions(model: type) -> dict[str, str]:
     return comments
 
 
-def _settings(heading: str, struct: types.StructType, nested: list[types.StructType]) -> list[str]:
+def _settings(heading: str, struct: types.StructType, prefix: str, nested: list[_Section]) -> list[str]:
     comments = descriptions(struct.cls)
     rows = [(f"`{struct.tag_field}`", f"`{struct.tag}`", "required", "Selects this variant.")] if struct.tag else []
     rows += [
-        (f"`{field.encode_name}`", _type_name(field.type, nested), _default(field), comments[field.name])
+        (
+            f"`{field.encode_name}`",
+            _type_name(field.type, prefix + field.encode_name, nested),
+            _default(field),
+            comments[field.name],
+        )
         for field in struct.fields
     ]
     return [heading, inspect.getdoc(struct.cls) or "", _table(("setting", "type", "default", "description"), rows)]
 
 
-def _type_name(info: types.Type, nested: list[types.StructType]) -> str:
-    """A type in words; the mappings that it links to are added to `nested`."""
+def _type_name(info: types.Type, key: str, nested: list[_Section]) -> str:
+    """The type of the setting `key` in words; the mappings that it links to are added to `nested`."""
     match info:
         case types.Metadata():
-            return _type_name(info.type, nested)
+            return _type_name(info.type, key, nested)
         case types.StructType():
-            if all(struct.cls is not info.cls for struct in nested):
-                nested.append(info)
-            return f"[{info.cls.__name__}](#{info.cls.__name__.lower()})"
+            if all(section.struct.cls is not info.cls for section in nested):
+                nested.append(_Section(key, info))
+            return next(section.link for section in nested if section.struct.cls is info.cls)
         case types.UnionType():
-            return " or ".join(_type_name(member, nested) for member in info.types)
+            return " or ".join(_type_name(member, key, nested) for member in info.types)
         case types.LiteralType():
             return " or ".join(f"`{value}`" for value in info.values)
         case types.ListType() | types.VarTupleType():
-            return f"list of {_type_name(info.item_type, nested)}"
+            return f"list of {_type_name(info.item_type, key, nested)}"
         case types.DictType():
-            return f"map of {_type_name(info.value_type, nested)}"
+            return f"map of {_type_name(info.value_type, key + '.NAME', nested)}"
         case types.IntType() | types.FloatType():
             return _number(info)
         case types.CustomType():

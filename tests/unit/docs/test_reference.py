@@ -26,6 +26,12 @@ def test_every_setting_is_in_the_configuration_reference_with_a_description() ->
                 assert descriptions[name].replace("|", r"\|") in page
 
 
+def test_the_configuration_reference_has_the_keys_that_users_type_as_headings() -> None:
+    headings = [line for line in generate.configuration_page().splitlines() if line.startswith("### ")]
+    assert {"### `cluster.acme.dns`", "### `cluster.registries.NAME`", "### `runtime` with `kind: cri`"} <= {*headings}
+    assert len(set(headings)) == len(headings)
+
+
 def test_a_setting_without_a_comment_is_an_error() -> None:
     class Settings(msgspec.Struct):
         # This comment belongs to the first field only.

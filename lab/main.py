@@ -33,7 +33,7 @@ app = typer.Typer(
 
 NameOption = Annotated[str, typer.Option("--name", help="Name of the lab. Labs are independent of each other.")]
 HostArgument = Annotated[str, typer.Argument(help="m1, n1 and so on; see `kybern-lab status`.")]
-DaemonArgument = Annotated[str, typer.Argument(help="store or master; node, docker or containerd.")]
+DaemonArgument = Annotated[str, typer.Argument(help="store or master; node, docker, containerd or crio.")]
 
 
 @app.command()
@@ -48,7 +48,7 @@ def up(
         str, typer.Option(help="The masters' store: kybern, or etcd (Debian's). Default: kybern, or as running.")
     ] = "",
     runtime: Annotated[
-        str, typer.Option(help="Container runtime: docker or containerd. Default: docker, or as running.")
+        str, typer.Option(help="Container runtime: docker, containerd or crio. Default: docker, or as running.")
     ] = "",
     from_backup: Annotated[
         str,
@@ -75,7 +75,7 @@ def up(
 def show_demo(
     masters: Annotated[int, typer.Option(help="Number of masters.")] = 3,
     nodes: Annotated[int, typer.Option(help="Number of nodes; at least one.", min=1)] = 2,
-    runtime: Annotated[str, typer.Option(help="Container runtime: docker or containerd.")] = "",
+    runtime: Annotated[str, typer.Option(help="Container runtime: docker, containerd or crio.")] = "",
     name: NameOption = names.DEFAULT,
 ) -> None:
     """Bring a lab up, run examples/hello.yaml on it, and send it requests. This is `make up`."""
@@ -227,7 +227,7 @@ def reboot(
 @app.command()
 def kill(
     host: Annotated[str, typer.Argument(help="A host; or leader:store or leader:master for the current leader.")],
-    daemon: Annotated[str, typer.Argument(help="store, master, node, docker, containerd; none with leader:...")] = "",
+    daemon: Annotated[str, typer.Argument(help="store, master, node or a runtime; none with leader:...")] = "",
     signal: Annotated[str, typer.Option("--signal", "-s", help="Number or name: 9, TERM, STOP, CONT.")] = "KILL",
     name: NameOption = names.DEFAULT,
 ) -> None:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kybern.host.docker_engine import Engine
-from lab.cluster import etcd
-from lab.cluster.state import CONTAINERD, ETCD, Lab
+from lab.cluster import crio, etcd
+from lab.cluster.state import CONTAINERD, CRIO, DOCKER, ETCD, Lab
 from lab.errors import LabError
 from lab.host import processes, units
 from lab.host.processes import Process
@@ -29,7 +29,7 @@ def daemons_of(lab: Lab, host: str) -> tuple[str, ...]:
     """The daemons of a host, in the order in which they are started."""
     if host in lab.file.masters:
         return MASTER_DAEMONS
-    return tuple(name for name in NODE_DAEMONS if name != "docker" or lab.file.runtime != CONTAINERD)
+    return NODE_DAEMONS if lab.file.runtime == DOCKER else (lab.file.runtime, "node")
 
 
 def check(lab: Lab, host: str, daemon: str) -> None:
@@ -83,7 +83,7 @@ def wait_ready(lab: Lab, host: str, daemon: str, seconds: float = READY_TIMEOUT)
 
 def is_ready(lab: Lab, host: str, daemon: str) -> bool:
     """Whether a daemon that runs has said that it serves, or answers."""
-    if daemon == "containerd":
+    if daemon in (CONTAINERD, CRIO):
         return _accepts_connections(socket_path(lab, host, daemon))
     if daemon == "store" and lab.file.store == ETCD:
         return etcd.is_ready(lab, host)
@@ -102,7 +102,7 @@ def stop(lab: Lab, host: str, daemon: str, number: int, timeout: float) -> Proce
 
 
 def socket_path(lab: Lab, host: str, daemon: str) -> Path:
-    """Where containerd or the Docker engine of a host listens."""
+    """Where containerd, CRI-O or the Docker engine of a host listens."""
     return lab.run_folder / host / f"{daemon}.sock"
 
 
@@ -172,6 +172,12 @@ conf_dir = "{folder / "cni.d"}"
     return [program("containerd"), "--config", str(path)]
 
 
+def _crio(lab: Lab, host: str) -> list[str]:
+    path = program("crio", "put CRI-O's crio and pinns on the PATH, and install conmon and skopeo")
+    folder = lab.run_folder / host / CRIO
+    return [path, *crio.configure(folder, lab.data(host) / CRIO, socket_path(lab, host, CRIO), _PAUSE)]
+
+
 def _docker(lab: Lab, host: str) -> list[str]:
     folder = lab.run_folder / host
     # It is only started when it does not run: a file that is there was left by one that was killed, and names a process
@@ -207,6 +213,7 @@ _COMMANDS: dict[str, Callable[[Lab, str], list[str]]] = {
     "master": _kybern("master"),
     "node": _kybern("node"),
     "containerd": _containerd,
+    "crio": _crio,
     "docker": _docker,
 }
 

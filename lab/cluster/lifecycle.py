@@ -16,7 +16,7 @@ import msgspec
 
 from kybern.host import example_images
 from lab.cluster import daemons, filesystem, provision, state, teardown
-from lab.cluster.state import CONTAINERD, DOCKER, KNOWN_RUNTIMES, KNOWN_STORES, KYBERN_STORE, Claim, Lab, LabFile
+from lab.cluster.state import DOCKER, KNOWN_RUNTIMES, KNOWN_STORES, KYBERN_STORE, Claim, Lab, LabFile
 from lab.errors import LabError
 from lab.host import network, processes
 from lab.host.names import Names
@@ -137,7 +137,7 @@ def _create(names: Names, file: LabFile) -> Lab:
 def _start(lab: Lab, progress: Progress) -> None:
     """Start the daemons in dependency order, independent ones in parallel."""
     masters, nodes = lab.file.masters, lab.file.nodes
-    with progress.step(f"stores and {'containerd' if lab.file.runtime == CONTAINERD else 'Docker engines'}"):
+    with progress.step(f"stores and {'Docker engines' if lab.file.runtime == DOCKER else lab.file.runtime}"):
         stores = [partial(_ensure, lab, m, "store") for m in masters]
         _run_parallel([*stores, *(partial(start_runtime, lab, n) for n in nodes)])
     with progress.step("masters"):
@@ -168,12 +168,10 @@ def start_runtime(lab: Lab, node: str) -> None:
     Raises:
         LabError: when it does not start.
     """
-    _ensure(lab, node, "containerd")
-    if lab.file.runtime == CONTAINERD:
-        example_images.load_containerd(daemons.socket_path(lab, node, "containerd"))
-        return
-    _ensure(lab, node, "docker")
-    example_images.load(daemons.socket_path(lab, node, "docker"))
+    if lab.file.runtime == DOCKER:
+        _ensure(lab, node, "containerd")
+    _ensure(lab, node, lab.file.runtime)
+    example_images.load_into(daemons.socket_path(lab, node, lab.file.runtime))
 
 
 def _ensure(lab: Lab, host: str, daemon: str) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from kybern.cli.main import run
 from lab.cluster import daemons
-from lab.cluster.state import CONTAINERD, Lab
+from lab.cluster.state import DOCKER, Lab
 from lab.errors import LabError
 from lab.host import commands, network
 
@@ -67,8 +67,8 @@ def join_node(lab: Lab, host: str, name: str) -> None:
 def node_options(lab: Lab, host: str) -> list[str]:
     """The options that `kybern join node` needs on a host of the lab."""
     engine = ["--docker", f"unix://{daemons.socket_path(lab, host, 'docker')}"]
-    if lab.file.runtime == CONTAINERD:
-        engine = ["--cri", f"unix://{daemons.socket_path(lab, host, 'containerd')}"]
+    if lab.file.runtime != DOCKER:
+        engine = ["--cri", f"unix://{daemons.socket_path(lab, host, lab.file.runtime)}"]
     return [*engine, "--cgroup-parent", f"/{lab.names.cgroup(host)}", *_folders(lab, host)]
 
 

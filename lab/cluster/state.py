@@ -26,7 +26,8 @@ KYBERN_STORE, ETCD = "kybern", "etcd"
 KNOWN_STORES = (KYBERN_STORE, ETCD)
 # What its nodes run pods with.
 DOCKER, CONTAINERD = "docker", "containerd"
-KNOWN_RUNTIMES = (DOCKER, CONTAINERD)
+CRIO = "crio"
+KNOWN_RUNTIMES = (DOCKER, CONTAINERD, CRIO)
 # Created at import: hosts are handled in threads, and msgspec crashes if two first use a type at once.
 _PROCESSES = msgspec.json.Decoder(Process)
 

@@ -14,7 +14,7 @@ from tests.lab.labs import PATIENT, LabCommand
 from tests.lab.node.nodes import OneNode
 
 
-@pytest.fixture(scope="package", params=state.KNOWN_RUNTIMES)
+@pytest.fixture(scope="package", params=[state.DOCKER, state.CONTAINERD])
 def node(request: pytest.FixtureRequest) -> Iterator[OneNode]:
     command = LabCommand(f"n{os.getpid()}")
     try:

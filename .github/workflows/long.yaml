@@ -32,6 +32,7 @@ jobs:
           - helm
           - alerts
           - quiet-alerts
+          - starved
           - backup-faults
           - cluster-faults
           - providers

@@ -192,6 +192,12 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "starved",
+        "a rollout and a backup on one machine with 1 GiB and a quarter of a core",
+        full="python -m tests.fault.starved",
+        purposes=_LAB,
+    ),
+    Suite(
         "backup-faults",
         "backups, restores and moves while hosts die, disks fill, the destination vanishes and the store is restored",
         full="python -m tests.fault.backups --faults 200",

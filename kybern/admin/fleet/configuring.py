@@ -95,10 +95,11 @@ def restored_fields(files: Mapping[str, bytes]) -> dict[str, Any]:
 
     With these fields, the other masters get the same configuration.
     """
-    authenticates = yaml_file.parse(files["master.yaml"]).get("authentication")
+    # A file that master.yaml does not name may be left from an earlier cluster.
+    config = yaml_file.parse(files["master.yaml"])
     return {
-        "authentication": _parse(files, _AUTHENTICATION) if authenticates else None,
-        "audit_policy": _parse(files, _AUDIT_POLICY),
+        "authentication": _parse(files, _AUTHENTICATION) if config.get("authentication") else None,
+        "audit_policy": _parse(files, _AUDIT_POLICY) if (config.get("audit") or {}).get("policy") else None,
     }
 
 

@@ -54,6 +54,7 @@ def test_oidc_the_audit_log_and_the_proxy_s_ports_are_switched_on_and_off():
     assert change(Inventory(), FILES | on.files).files == {}
     off = change(Inventory(authentication=False, audit_policy=False, proxy_ports=False), FILES | on.files)
     assert FILES | off.files == FILES
+    assert configuring.restored_fields(on.files | off.files) == dict.fromkeys(documents)
 
 
 def test_a_master_that_was_restored_by_hand_serves_the_api_at_its_front_address():

@@ -17,7 +17,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.tasks import spawn
 from node.volumes.fs.confinement import Confinement
 
-# The command sends a piece every few seconds, if need be an empty one.
+# The client sends a piece every few seconds, even if the piece is empty.
 IDLE_TIMEOUT = 45.0
 _DISK_TIMEOUT, _KILL_TIMEOUT = 300.0, 5.0
 _SYNC_BYTES = 256 << 20
@@ -25,7 +25,7 @@ _MAX_ERROR_LENGTH = 400
 # Pieces that wait for tar, so that the network and the disk work at the same time.
 _MAX_QUEUED = 4
 _END_OF_ARCHIVE = bytes(1024)
-# Only the attributes that a container could set itself. `--ignore-zeros` makes tar read all of its input.
+# tar restores only the attributes that a container could set itself. `--ignore-zeros` makes tar read all of its input.
 _TAR = (
     "tar", "--extract", "--file=-", "--ignore-zeros", "--preserve-permissions", "--same-owner", "--numeric-owner",
     "--delay-directory-restore", "--acls", "--xattrs", "--xattrs-include=user.*",
@@ -36,6 +36,7 @@ _TAR = (
 
 @dataclass(slots=True)
 class _Upload:
+    """The state of one archive's upload, with the queue of pieces that wait for tar."""
     # The bytes of each piece, and whether it is the last.
     pieces: asyncio.Queue[tuple[bytes, bool]] = field(default_factory=lambda: asyncio.Queue(_MAX_QUEUED))
     # The bytes that were accepted so far.
@@ -44,7 +45,7 @@ class _Upload:
     has_ended: bool = False
 
     def can_answer(self, piece: pb.ArchivePiece) -> bool:
-        """Whether a piece need wait neither for room nor for a piece that it has overtaken."""
+        """Whether a piece can be handled now, without waiting for room in the queue or for an earlier piece."""
         if self.has_ended:
             raise errors.unavailable("it does not wait for this archive")
         ahead = piece.offset - self.offset
@@ -56,17 +57,17 @@ class _Upload:
 
 
 class Imports:
-    """The archives that are being unpacked, by the identities of their directories."""
+    """Receives uploaded tar archives and unpacks them. Each upload is keyed by its target directory's identity."""
 
     def __init__(self) -> None:
         self._uploads: dict[str, _Upload] = {}
 
     async def receive(self, identity: str, piece: pb.ArchivePiece) -> None:
-        """Pass a piece on to `unpack`. One that comes a second time is dropped.
+        """Queue a piece of an archive for `unpack`. A duplicate piece is ignored.
 
         Raises:
-            StatusError: 503 when it should be sent again later.
-            BackupError: when earlier ones are missing.
+            StatusError: 503 when the piece should be sent again later.
+            BackupError: when earlier pieces are missing.
         """
         if (upload := self._uploads.get(identity)) is None:
             raise errors.unavailable("it does not wait for this archive")
@@ -84,7 +85,7 @@ class Imports:
             raise errors.unavailable("its disk is slow, or an earlier piece is missing") from None
 
     async def unpack(self, identity: str, target: Confinement) -> None:
-        """Return once all of the archive is in the directory.
+        """Run tar on the pieces that `receive` queues, and return when the whole archive is unpacked in `target`.
 
         Raises:
             BackupError: when the archive is invalid or does not arrive, or the disk refuses.
@@ -103,7 +104,7 @@ class Imports:
                 whole = await _feed(upload, process, said.fileno())
                 async with asyncio.timeout(_DISK_TIMEOUT):
                     code = await process.wait()
-                # The kernel reports a failed write only once, so no sync may go unheard.
+                # The kernel reports a failed write only once, so the result of every sync must be checked.
                 upload.has_ended = True
                 await upload.notify()
                 await syncing
@@ -126,7 +127,7 @@ class Imports:
 
 
 async def _keep_syncing(upload: _Upload, path: Path) -> None:
-    """Let the disk write while the archive arrives. The kernel would leave gigabytes to the sync at the end."""
+    """Sync the file system periodically during an upload, so that the final sync need not write gigabytes."""
     synced = 0
 
     def is_due() -> bool:
@@ -142,12 +143,15 @@ async def _keep_syncing(upload: _Upload, path: Path) -> None:
 
 
 async def _feed(upload: _Upload, process: asyncio.subprocess.Process, output: int) -> bool:
-    """Returns whether all was written, with an archive's end, which tar itself does not insist on."""
+    """Write the upload's pieces to tar. Return whether all were written, including the end-of-archive marker.
+
+    tar itself accepts an archive without that marker.
+    """
     if (pipe := process.stdin) is None:
         return False
     tail = b""
     try:
-        # tar goes on after an error, with a line for each file.
+        # The size of tar's output is limited, because tar continues after an error and prints a line for each file.
         while process.returncode is None and os.fstat(output).st_size < 1 << 20:
             try:
                 async with asyncio.timeout(IDLE_TIMEOUT):

@@ -44,12 +44,15 @@ T = TypeVar("T")
 _COPY = ("cp", "--archive", "--one-file-system", "--no-target-directory")
 # The master waits twice as long for a removal.
 _COPY_TIMEOUT = 300.0
-# In the staging directory.
+# The folder in the staging directory into which an archive is unpacked.
 _IMPORTED = "imported"
 
 
 class VolumeSteps:
-    """Does the steps. The master sees to it that only one at a time writes to a repository."""
+    """Serves the masters' requests on this node's volumes, such as backing up, restoring and removing a directory.
+
+    The master ensures that only one step at a time writes to a repository.
+    """
 
     def __init__(
         self, data_dir: Path, runtime: Runtime, pauses: Pauses | None = None, keeper: TrashKeeper | None = None
@@ -78,13 +81,13 @@ class VolumeSteps:
             }  # fmt: skip
 
     async def close(self) -> None:
-        """End the work that outlives its step."""
+        """Stop the background work that steps have started: hooks, and exports from the trash."""
         await self.reader.close()
         if self._trash_steps is not None:
             await self._trash_steps.close()
 
     async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Do one step.
+        """Run the step that the request names, and return its response.
 
         Raises:
             StatusError: 404 when there is no repository; otherwise with the reason in words for the user.
@@ -123,7 +126,7 @@ class VolumeSteps:
             raise BackupError(f"the volume's data is missing: {request.directory.path} {reason}")
 
     async def _back_up(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Whatever this writes counts for nothing until it is marked, so a failure needs no cleaning up."""
+        """Take a snapshot of a volume. A snapshot without a mark is not a backup, so a failure needs no clean-up."""
         await self._check_present(request)
         restic, path = self._restic(request), _path(request)
         async with _confined(path) as volume:
@@ -150,9 +153,10 @@ class VolumeSteps:
         snapshots = await restic.snapshots(request.backup)
         if len(snapshots) != 1 or len(snapshots[0].paths) != 1:
             raise BackupError(f"the repository has no backup {request.backup[:8]} of a volume")
-        # Without the second tag, nobody knows how much of the size is holes.
+        # Without the tag `ROOM`, the space needed is unknown, because the size may consist of holes.
         size, room = (_number(snapshots[0].tags or (), prefix) for prefix in (SIZE, ROOM))
-        # No pod reaches the staging directory, but the snapshot has a pod's links and device nodes.
+        # No pod can reach the staging directory, but restic is confined because the snapshot has a pod's links and
+        # device nodes.
         async with (
             self._creating(request, snapshots[0].paths[0], size, room) as staging,
             _confined(staging, writable=True) as target,
@@ -175,11 +179,15 @@ class VolumeSteps:
         await self._within(request, lambda root: single_files.write(root, request.file, request.piece), writable=True)
 
     async def _within(self, request: pb.VolumeRequest, work: Callable[[int], T], *, writable: bool) -> T:
-        """Give a blocking function the descriptor of a confined volume. Users ask for this, so the calls take turns."""
+        """Call a blocking function with the descriptor of a confined volume.
+
+        Users can trigger these calls, so only one call at a time runs for each volume.
+        """
         async with self._turns.setdefault(request.directory.path, asyncio.Lock()):
             await self._check_present(request)
             async with _confined(_path(request), writable=writable) as volume:
-                # The thread outlives a cancelled call, and must not find another directory under the same number.
+                # The thread gets its own descriptor, because it outlives a cancelled call, whose descriptor may be
+                # reused.
                 root = os.dup(volume.directory)
 
                 def run() -> T:
@@ -194,7 +202,10 @@ class VolumeSteps:
     async def _creating(
         self, request: pb.VolumeRequest, inner: str, size: int = 0, room: int = 0
     ) -> AsyncIterator[Path]:
-        """A staging directory. What the block puts at `inner` in it becomes the request's directory, or else goes."""
+        """Yield a staging directory, and then move its subdirectory `inner` to the requested path.
+
+        If the block fails, everything that it has written is removed.
+        """
         path, identity = _path(request), request.directory.identity
         if self._keeper is not None and room:
             await self._keeper.make_room(path.parent, room)
@@ -205,7 +216,7 @@ class VolumeSteps:
             # The old directory may be removed next, and neither restic nor tar syncs.
             await command.run_async(["sync", "--file-system", path], timeout=None)
         except BaseException:
-            # The master has it removed as well, so a disk that hangs need not be waited for.
+            # The master also requests the directory's removal, so there is no need to wait for a disk that hangs.
             with contextlib.suppress(OSError, VolumeError):
                 await self._prober.run(staging, lambda: directories.remove(self._trash, path, identity, Removal.UNUSED))
             raise
@@ -246,7 +257,7 @@ class VolumeSteps:
         return Removal.SURPLUS
 
     def _claim_to_keep(self, path: Path, entry: pb.TrashEntry) -> Claim | None:
-        """What to record of files that a user has overwritten; None if they are erased at once."""
+        """Return the claim to record in the trash for overwritten files, or None if the files are erased at once."""
         if not entry.claim or self._keeper is None or not self._keeper.retention:
             return None
         return Claim(entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name)

@@ -1,4 +1,4 @@
-"""Has node agents do the steps of backups, restores and moves."""
+"""The gRPC calls with which a master runs the steps of backups, restores and moves on node agents."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kybern.rpc.agents import AgentAddress, AgentDialer
 from kybern.rpc.connections import PATIENT_OPTIONS, Connection
 from kybern.rpc.errors import from_rpc
 
-# Has a node do a step. Raises StatusError.
+# A function that runs a step on a node, and raises StatusError on failure.
 AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
 _DEFAULT_PORT = 10250
@@ -38,11 +38,11 @@ _CONNECT_TIMEOUT = 10.0
 
 
 class UnableError(BackupError):
-    """A node does not answer, or does not know the step. Another may."""
+    """A node's agent does not answer, or is too old for the step. Another node may be able to run the step."""
 
 
 def over_grpc(dialer: AgentDialer) -> AskNode:
-    """Calls to node agents. Each has a connection of its own, which ends with it."""
+    """Return a function that runs a step on a node over gRPC, with a new connection for each call."""
 
     async def ask(node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:
         connection = await connect_to(dialer, node)
@@ -55,7 +55,7 @@ def over_grpc(dialer: AgentDialer) -> AskNode:
 
 
 async def connect_to(dialer: AgentDialer, node: Node) -> Connection:
-    """A connection to a node's agent, which the caller closes. Raises StatusError."""
+    """Open a connection to a node's agent. The caller must close the connection. Raises StatusError."""
     host = f"[{node.internal_ip}]" if ":" in node.internal_ip else node.internal_ip
     address = f"{host}:{node.status.daemon_endpoints.kubelet_endpoint.port or _DEFAULT_PORT}"
     try:
@@ -65,7 +65,7 @@ async def connect_to(dialer: AgentDialer, node: Node) -> Connection:
 
 
 async def ask_over(connection: Connection, request: pb.VolumeRequest) -> pb.VolumeResponse:
-    """Have the agent at the other end do a step. Raises StatusError."""
+    """Run a step on a node's agent over an open connection, and return the response. Raises StatusError."""
     timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
     stub = node_agent_pb2_grpc.NodeAgentStub(connection.channel)
     try:
@@ -84,7 +84,7 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest) -> pb.Volu
 
 
 async def ask_node(ask: AskNode, node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:
-    """Have a node do a step.
+    """Run a step on a node, and convert a failure to the matching kind of BackupError.
 
     Raises:
         BackupError: naming the node.

@@ -27,8 +27,6 @@ _KERNEL_OPTIONS = (
     "loglevel=5",
     # Trace events go to the console, where they outlast a power cut.
     "tp_printk",
-    # On a busy host the kernel mismeasures the TSC's rate, and DRBD's timeouts would be several times too short.
-    "tsc=unstable",
     # These steps take long when emulated. Without certificates, no module's signature is checked.
     "initcall_blacklist=load_system_certificate_list,ftrace_check_for_weak_functions,trace_eval_init",
 )

@@ -149,6 +149,8 @@ class Trial:
             options = await node.machine.read(f"/proc/fs/ext4/drbd{record.minor}/options")
             return "nobarrier" in options and "init_itable=" not in options
 
+        # Otherwise a connection that a busy host breaks before the agent's remount would hang the device.
+        await node.machine.write(f"/sys/block/drbd{record.minor}/queue/write_cache", "write through")
         await node.machine.run("mount", "-o", "remount,barrier,init_itable", f"{record.folder}/mount")
         await node.kill_agent()
         await node.start_agent()

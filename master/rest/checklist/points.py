@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
@@ -17,19 +16,22 @@ from kybern.config.rules.volume_backup import NEVER
 from kybern.explain.control_plane import MasterReport
 from kybern.explain.kinds import backups
 from kybern.findings import Finding
-from kybern.formatting import ago, count, kubectl, several
+from kybern.formatting import ago, argument, count, kubectl, several
 from master.alerts import setup
+from master.controllers.workloads.deployments import revisions
 from master.rest.checklist.facts import Facts, Unknown
 from master.rest.checklist.room import first_shortage
 
 T = TypeVar("T")
 
 _MIN_MASTERS = 3
+_LEVEL = f"{pod_security.LABEL_PREFIX}enforce"
 # A node without `reserved` still withholds its eviction threshold from the pods. This is the default, in bytes.
 _EVICTION_MARGIN = 100 << 20
 # With one of these findings, a node may not use the transport that the settings name.
 _TRANSPORT_FAULTS = (reasons.SETTINGS_PENDING, reasons.SETTINGS_UNUSABLE, reasons.TUNNEL_FAILED)
-_DATABASE_IMAGE = re.compile(r"postgres|postgis|pgvector|timescale|mysql|mariadb|percona|mongo|clickhouse|influxdb")
+# Parts of the names of their images.
+_DATABASES = ("postgres", "postgis", "pgvector", "timescale", "mysql", "mariadb", "mongo", "clickhouse", "influxdb")
 
 
 class _Verdict(NamedTuple):
@@ -96,7 +98,7 @@ def _workload(pod: Pod) -> str:
     owner = pod.controller
     if owner is None or owner.kind == "Node":
         return f"pod/{pod.name}"
-    if owner.kind == "ReplicaSet" and (template_hash := pod.metadata.labels.get("pod-template-hash")):
+    if owner.kind == "ReplicaSet" and (template_hash := pod.metadata.labels.get(revisions.HASH)):
         return f"deployment/{owner.name.removesuffix(f'-{template_hash}')}"
     return f"{owner.kind.lower()}/{owner.name}"
 
@@ -152,7 +154,9 @@ def _reserves_memory(node: Node) -> bool:
 
 def _memory(facts: Facts) -> _Verdict:
     if pods := [pod for pod in _live_pods(facts) if not _requests_memory(pod)]:
-        command = kubectl(pods[0].namespace, "set", "resources", _workload(pods[0]), "--requests=memory=AMOUNT")
+        command = kubectl(
+            pods[0].namespace, "set", "resources", argument(_workload(pods[0])), "--requests=memory=AMOUNT"
+        )
         return _Verdict("open", f"These pods have a container without a memory request: {_names(pods)}.", command)
     if nodes := [node for node in _known(facts.nodes) if not _reserves_memory(node)]:
         detail = f"These nodes keep no memory for the host: {_names(nodes)}. Set `reserved: {{memory: 1Gi}}` on each."
@@ -172,7 +176,7 @@ def _room(facts: Facts) -> _Verdict:
         return _Verdict("done", "Going by their requests, the pods of each node fit on the other nodes.")
     lost, pods = shortage
     detail = f"Without {lost}, these pods would find no node: {several([str(key) for key in pods])}."
-    return _Verdict("open", detail, f"kybern simulate --lose {lost}")
+    return _Verdict("open", detail, f"kybern simulate --lose {argument(lost)}")
 
 
 def _is_backed_up(claim: Object, destination: str) -> bool:
@@ -203,7 +207,7 @@ def _backups(facts: Facts) -> _Verdict:
         return _Verdict("open", "The cluster itself has no current backup at the destination.", "kybern backup run")
     bound = [claim for claim in claims if claim.wanted.get("volumeName") and _needs_backups(claim)]
     if unsaved := [claim for claim in bound if not _is_backed_up(claim, settings.destination)]:
-        command = f"kybern backup volume run {unsaved[0].name} -n {unsaved[0].namespace}"
+        command = f"kybern backup volume run {argument(unsaved[0].name)} -n {unsaved[0].namespace}"
         return _Verdict("open", f"These claims are in no backup: {_names(unsaved)}.", command)
     return _Verdict("done", f"The cluster's last backup is {ago(status.succeeded, facts.now)} old.")
 
@@ -222,9 +226,9 @@ def _databases(facts: Facts) -> _Verdict:
     ]
     if not unprepared:
         return _Verdict("done", "No pod uses a claim without a backup hook or a pause.")
-    databases = [pod for pod in unprepared if any(_DATABASE_IMAGE.search(c.image) for c in pod.spec.containers)]
+    databases = [pod for pod in unprepared if any(name in c.image for c in pod.spec.containers for name in _DATABASES)]
     first = (databases or unprepared)[0]
-    command = kubectl(first.namespace, "edit", _workload(first))
+    command = kubectl(first.namespace, "edit", argument(_workload(first)))
     if databases:
         detail = f"These databases have neither {volume_transfers.PAUSE} nor a hook: {_names(databases)}."
         return _Verdict("open", detail, command)
@@ -249,7 +253,7 @@ def _alerts(facts: Facts) -> _Verdict:
         return _open_because(alerts.problem)
     if not alerts.heartbeat:
         patch = '{"stringData": {"heartbeat": "URL"}}'
-        command = kubectl(setup.NAMESPACE, "patch", "secret", settings.alerts.secret, "-p", patch)
+        command = kubectl(setup.NAMESPACE, "patch", "secret", argument(settings.alerts.secret), "-p", patch)
         return _Verdict("open", "Alerts are on, but there is no heartbeat.", command)
     if faults := _reported(facts, reasons.ALERT_DELIVERY_FAILS, reasons.HEARTBEAT_FAILS):
         return _open_because(faults[0])
@@ -282,10 +286,10 @@ def _accounts(facts: Facts) -> _Verdict:
         return _Verdict("open", "The cluster has no user accounts.", command)
     # The add-ons in kube-system usually need the privileges that a level would take away.
     in_use = {pod.namespace for pod in _live_pods(facts)} - {"kube-system"}
-    label = f"{pod_security.LABEL_PREFIX}enforce"
-    if unlabelled := [n for n in _known(facts.namespaces) if n.name in in_use and label not in n.metadata.labels]:
+    if unlabelled := [n for n in _known(facts.namespaces) if n.name in in_use and _LEVEL not in n.metadata.labels]:
         detail = f"These namespaces have no Pod Security level: {_names(unlabelled)}."
-        return _Verdict("open", detail, f"kubectl label namespace {unlabelled[0].name} {label}=baseline")
+        command = f"kubectl label namespace {argument(unlabelled[0].name)} {_LEVEL}=baseline"
+        return _Verdict("open", detail, command)
     return _Verdict("done", f"The cluster has {count(len(users), 'user')}, and the namespaces with pods have a level.")
 
 

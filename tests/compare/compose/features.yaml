@@ -140,7 +140,7 @@ order:
   - depends_on: {OTHER_: {condition: service_healthy}}
     other:
       environment: {DELAY: '5'}
-      healthcheck: {test: 'wget -qO- http://127.0.0.1:$$PORT/', interval: 10s, timeout~: 5s, retries~: 30, start_period~: 1s}
+      healthcheck: {test: 'wget -qO- http://127.0.0.1:$$PORT/', interval: 10s, timeout~: 60s, retries~: 30, start_period~: 1s}
   - depends_on: {setup: {condition: service_completed_successfully}}
     top: {include: [{path: [setup.yaml], project_directory~: ., env_file~: [setup.env]}]}
     files:

@@ -25,7 +25,7 @@ _CONFLICTS = (
     ('"read_only": true', '"(configs|secrets|volumes_from)"'),
     ("volumes_from", '"content"|"environment": "WORD"'),
     ("EXIT", "post_start"),
-    ('"user": "(1000|app)|declaring', '"uid"'),
+    ('"user": "(1000|app)|declaring', '"[ug]id"'),
 )
 # Others depend on the first service, so it keeps running, once, on a network of its own.
 _NOT_FOR_THE_FIRST = re.compile("OTHER_|EXIT|REPLICATED|profiles|network_mode|disable")

@@ -6,57 +6,28 @@ All coroutines raise StatusError when the API refuses or does not answer.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-import msgspec
-
 from kybern.admin.users import tokens
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.credentials import USER_PREFIX, USERS_NAMESPACE
+from kybern.api.helpers.accounts import DEFAULT_ACCOUNT, EXPIRES, KEY_ID, KEYS_PATH, Right, User, rights_in, users_of
+from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.resources import NAMESPACES, SERVICE_ACCOUNTS, Resource
 from kybern.api.syntax import names
 from kybern.api.types import Object, decode
-from kybern.api.types.rbac import BindingSubject, RoleBinding
+from kybern.api.types.rbac import RoleBinding
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.client.objects import ObjectsClient
 from kybern.clock import rfc3339
 from kybern.errors import UserError
 
-# Annotations of a user's account: when its last token expires, and which key has signed that token.
-EXPIRES = "kybern.io/token-expires"
-KEY_ID = "kybern.io/token-key"
 # The annotation with the namespace of a user's kubeconfigs. The bindings cannot tell, since any tenant may add one.
 DEFAULT_NAMESPACE = "kybern.io/default-namespace"
-VALID = "valid"
-# Every namespace has this account.
-DEFAULT_ACCOUNT = "default"
 _POD_SECURITY = "pod-security.kubernetes.io/enforce"
 _ROLES_THAT_RUN_PODS = ("edit", "admin", "cluster-admin")
-
-
-class Right(msgspec.Struct, frozen=True):
-    """A role that a binding gives to a user. Without a namespace it counts in the whole cluster."""
-
-    role: str
-    namespace: str
-    binding: str
-
-    def __str__(self) -> str:
-        return f"{self.role} in {self.namespace or 'all namespaces'}"
-
-
-class User(msgspec.Struct, frozen=True):
-    """A listed user."""
-
-    name: str
-    rights: list[Right]
-    state: str
-    expires: str = ""
-    uid: str = ""
-    key_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,21 +138,7 @@ async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> Credentia
 async def listed(api: ObjectsClient, now: datetime) -> list[User]:
     """All users, by name."""
     accounts = [decode(item, Object) for item in (await api.list(SERVICE_ACCOUNTS, USERS_NAMESPACE)).items]
-    keys = [key["kid"] for key in (await api.get("/openid/v1/jwks", {}))["keys"]]
-    bindings = await _bindings(api)
-    return [user_of(account, bindings, keys, now) for account in accounts if account.name != DEFAULT_ACCOUNT]
-
-
-def user_of(account: Object, bindings: Sequence[RoleBinding], keys: Collection[str], now: datetime) -> User:
-    """An account as a user. `keys` are those whose tokens the masters accept. Pure."""
-    expires, key_id = (account.metadata.annotations.get(key, "") for key in (EXPIRES, KEY_ID))
-    if not expires:
-        state = "no kubeconfig"
-    elif key_id not in keys:
-        state = "key replaced"
-    else:
-        state = VALID if rfc3339(now) < expires else "expired"
-    return User(account.name, _rights(account.name, bindings), state, expires, account.uid, key_id)
+    return users_of(accounts, await _bindings(api), await api.get(KEYS_PATH, {}), now)
 
 
 async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
@@ -190,7 +147,7 @@ async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
     Raises:
         UserError: when there is no such user.
     """
-    rights = _rights(name, await _bindings(api))
+    rights = rights_in(name, await _bindings(api))
     is_bound = any(right.binding == _binding_name(name) for right in rights)
     if not is_bound and await _find(api, SERVICE_ACCOUNTS, name) is None:
         raise _no_such_user(name)
@@ -212,21 +169,12 @@ async def delete_at_once(api: ObjectsClient, resource: Resource, name: str, name
 
 async def _unbind(api: ObjectsClient, name: str) -> list[Right]:
     kept = []
-    for right in _rights(name, await _bindings(api)):
+    for right in rights_in(name, await _bindings(api)):
         if right.binding == _binding_name(name):
             await delete_at_once(api, _binding_resource(right.namespace), right.binding, right.namespace)
         else:
             kept.append(right)
     return kept
-
-
-def _rights(name: str, bindings: Sequence[RoleBinding]) -> list[Right]:
-    subjects = (BindingSubject("ServiceAccount", name, USERS_NAMESPACE), BindingSubject("User", USER_PREFIX + name))
-    return [
-        Right(binding.role_ref.name, binding.namespace, binding.name)
-        for binding in bindings
-        if any(subject in subjects for subject in binding.subjects)
-    ]
 
 
 async def _bindings(api: ObjectsClient) -> list[RoleBinding]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kybern.admin.users.accounts import DEFAULT_ACCOUNT
 from kybern.api import resources
+from kybern.api.helpers.accounts import DEFAULT_ACCOUNT
 from kybern.api.helpers.credentials import REVOCATIONS, USERS_NAMESPACE
 from kybern.backups.new_cluster import NewCluster
 from kybern.bootstrap.certificates import ADMIN_USER

@@ -13,8 +13,9 @@ import msgspec
 
 from kybern import pki
 from kybern.admin.users import accounts, dashboard
-from kybern.admin.users.accounts import Right, User, ignoring
+from kybern.admin.users.accounts import ignoring
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.accounts import User, shared_key_user
 from kybern.api.helpers.credentials import (
     REVOCATIONS,
     REVOCATIONS_NAMESPACE,
@@ -40,9 +41,7 @@ _POLL_INTERVAL = 1.0
 
 async def shared_key(api: ObjectsClient) -> User:
     """The shared key as a row among the users."""
-    revoked = (await _stored(api)).get(ADMIN_USER)
-    state = f"copies from before {revoked} are revoked" if revoked else "valid (the shared key)"
-    return User(ADMIN_USER, [Right("cluster-admin", "", "cluster-admin")], state)
+    return shared_key_user(ADMIN_USER, await _stored(api))
 
 
 async def revoke_shared_key(connect: Connect) -> list[str]:

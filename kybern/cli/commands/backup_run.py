@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Sequence
 
 import msgspec
 import typer
@@ -19,18 +18,14 @@ from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import (
     PERSISTENT_VOLUME_CLAIMS,
     PERSISTENT_VOLUMES,
-    PROVISIONED_BY,
-    PROVISIONER,
-    VOLUME_HOLD,
-    VOLUME_IDENTITY,
 )
 from kybern.api.types import ConfigMap, Pod, decode
+from kybern.backups.coverage import omission
 from kybern.bootstrap import settings_editor
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient, path
-from kybern.config.rules.volume_backup import NEVER
 from kybern.errors import UserError
 from kybern.formatting import printable
 
@@ -59,26 +54,6 @@ def run(
 
 def _tell(line: str) -> None:
     typer.echo(printable(line))
-
-
-def omission(claim: StorageObject, volume: StorageObject | None, pods: Sequence[Pod]) -> str | None:
-    """Why a claim is left out; empty if it has no data to lose, and None if it is backed up. Pure.
-
-    `pods` are those of its namespace, and matter only if the claim was deleted.
-    """
-    ephemeral = claim.controller is not None and claim.controller.kind == "Pod"
-    schedule = claim.metadata.annotations.get(volume_backups.SCHEDULE)
-    if volume is None or (ephemeral and schedule in (None, NEVER)):
-        return ""
-    if claim.deleting and not volume_backups.lasting_users(claim, pods):
-        return "it is being deleted"
-    if schedule == NEVER:
-        return f"its annotation {volume_backups.SCHEDULE} is {NEVER}"
-    if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
-        return f"its volume is not of the provisioner {PROVISIONER}"
-    if hold := claim.metadata.annotations.get(VOLUME_HOLD):
-        return hold
-    return None if VOLUME_IDENTITY in volume.metadata.annotations else ""
 
 
 async def _run(api: ObjectsClient) -> list[str]:

@@ -15,6 +15,7 @@ import typer
 from kybern import atomic_file, pki
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.users import accounts, revoking, tokens
+from kybern.api.helpers.accounts import Right
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.bootstrap.certificates import ADMIN_USER, KUBECONFIG_FILE
 from kybern.bootstrap.cluster_file import check_name
@@ -219,5 +220,5 @@ def _write_kubeconfig(order: _Order, credential: accounts.Credential, api: Objec
     typer.echo(f"Wrote {order.file} for {order.name}: {_roles(rights)}, valid for {lifetime}.")
 
 
-def _roles(rights: list[accounts.Right]) -> str:
+def _roles(rights: list[Right]) -> str:
     return printable(", ".join(map(str, rights))) or "no role"

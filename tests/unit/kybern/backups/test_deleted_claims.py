@@ -7,7 +7,7 @@ from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import VOLUME_IDENTITY
 from kybern.api.types import Pod
 from kybern.backups import schedule
-from kybern.cli.commands.backup_run import omission
+from kybern.backups.coverage import omission
 from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, pod_with
 from tests.unit.kybern.explain.clusters import THEN, Cluster
 

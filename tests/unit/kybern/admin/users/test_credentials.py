@@ -12,8 +12,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kybern.admin.fleet import credentials
 from kybern.admin.fleet.shell import HostError
-from kybern.admin.users import accounts, restored, revoking, tokens
+from kybern.admin.users import restored, revoking, tokens
 from kybern.api import errors, resources
+from kybern.api.helpers.accounts import EXPIRES, KEY_ID, user_of
 from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_PATH, USERS_NAMESPACE
 from kybern.api.syntax import names
 from kybern.api.types import Object
@@ -73,8 +74,8 @@ def test_silent_masters_and_nodes_of_another_version_are_named():
     [("2999", "a", "valid"), (TIME, "a", "expired"), ("2999", "old", "key replaced"), ("", "", "no kubeconfig")],
 )
 def test_the_state_of_a_user(expires, key, state):
-    metadata = {"name": "ada", "annotations": {accounts.EXPIRES: expires, accounts.KEY_ID: key}}
-    assert accounts.user_of(msgspec.convert({"metadata": metadata}, Object), [], ["a"], utc_now()).state == state
+    metadata = {"name": "ada", "annotations": {EXPIRES: expires, KEY_ID: key}}
+    assert user_of(msgspec.convert({"metadata": metadata}, Object), [], ["a"], utc_now()).state == state
 
 
 def test_a_restore_names_the_credentials_that_it_brings_back():

@@ -1,0 +1,81 @@
+"""The users of a cluster, as `kybern user list` and the dashboard show them. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+
+import msgspec
+
+from kybern.api.helpers.credentials import USER_PREFIX, USERS_NAMESPACE
+from kybern.api.types import Object
+from kybern.api.types.rbac import BindingSubject, RoleBinding
+from kybern.clock import rfc3339
+from kybern.document import Document
+
+KEYS_PATH = "/openid/v1/jwks"
+# Annotations of a user's account: when its last token expires, and which key has signed that token.
+EXPIRES = "kybern.io/token-expires"
+KEY_ID = "kybern.io/token-key"
+VALID = "valid"
+# Every namespace has this account.
+DEFAULT_ACCOUNT = "default"
+
+
+class Right(msgspec.Struct, frozen=True):
+    """A role that a binding gives to a user. Without a namespace it counts in the whole cluster."""
+
+    role: str
+    namespace: str
+    binding: str
+
+    def __str__(self) -> str:
+        return f"{self.role} in {self.namespace or 'all namespaces'}"
+
+
+class User(msgspec.Struct, frozen=True):
+    """A listed user."""
+
+    name: str
+    rights: list[Right]
+    state: str
+    expires: str = ""
+    uid: str = ""
+    key_id: str = ""
+
+
+def users_of(
+    accounts: Sequence[Object], bindings: Sequence[RoleBinding], key_set: Document, now: datetime
+) -> list[User]:
+    """The users among the accounts of their namespace. `key_set` is the answer at `KEYS_PATH`."""
+    keys = [key["kid"] for key in key_set["keys"]]
+    return [user_of(account, bindings, keys, now) for account in accounts if account.name != DEFAULT_ACCOUNT]
+
+
+def user_of(account: Object, bindings: Sequence[RoleBinding], keys: Collection[str], now: datetime) -> User:
+    """An account as a user. `keys` are those whose tokens the masters accept."""
+    expires, key_id = (account.metadata.annotations.get(key, "") for key in (EXPIRES, KEY_ID))
+    if not expires:
+        state = "no kubeconfig"
+    elif key_id not in keys:
+        state = "key replaced"
+    else:
+        state = VALID if rfc3339(now) < expires else "expired"
+    return User(account.name, rights_in(account.name, bindings), state, expires, account.uid, key_id)
+
+
+def shared_key_user(name: str, revocations: Mapping[str, str]) -> User:
+    """The shared key, whose certificates have this name, as a row among the users."""
+    revoked = revocations.get(name)
+    state = f"copies from before {revoked} are revoked" if revoked else "valid (the shared key)"
+    return User(name, [Right("cluster-admin", "", "cluster-admin")], state)
+
+
+def rights_in(name: str, bindings: Sequence[RoleBinding]) -> list[Right]:
+    """The rights that these bindings give to a user."""
+    subjects = (BindingSubject("ServiceAccount", name, USERS_NAMESPACE), BindingSubject("User", USER_PREFIX + name))
+    return [
+        Right(binding.role_ref.name, binding.namespace, binding.name)
+        for binding in bindings
+        if any(subject in subjects for subject in binding.subjects)
+    ]

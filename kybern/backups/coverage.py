@@ -1,0 +1,31 @@
+"""Which claims a backup of everything leaves out. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER, VOLUME_HOLD, VOLUME_IDENTITY
+from kybern.api.types import Pod
+from kybern.config.rules.volume_backup import NEVER
+
+
+def omission(claim: StorageObject, volume: StorageObject | None, pods: Sequence[Pod]) -> str | None:
+    """Why a claim is left out; empty if it has no data to lose, and None if it is backed up.
+
+    `pods` are those of its namespace, and matter only if the claim was deleted.
+    """
+    ephemeral = claim.controller is not None and claim.controller.kind == "Pod"
+    schedule = claim.metadata.annotations.get(volume_backups.SCHEDULE)
+    if volume is None or (ephemeral and schedule in (None, NEVER)):
+        return ""
+    if claim.deleting and not volume_backups.lasting_users(claim, pods):
+        return "it is being deleted"
+    if schedule == NEVER:
+        return f"its annotation {volume_backups.SCHEDULE} is {NEVER}"
+    if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
+        return f"its volume is not of the provisioner {PROVISIONER}"
+    if hold := claim.metadata.annotations.get(VOLUME_HOLD):
+        return hold
+    return None if VOLUME_IDENTITY in volume.metadata.annotations else ""

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import ExitStack
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from aiohttp import web
@@ -33,6 +33,7 @@ from master.apiserver.flowcontrol.fair_queuing import FairQueues
 from master.apiserver.request_info import RequestInfo
 from master.health.monitor import HealthMonitor
 from master.interface import ANONYMOUS, Handlers, Target, UsageQuery, User
+from master.rest.actions.handler import ActionHandler
 from master.rest.aggregation.availability import ExtensionServer
 from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.audit import exchange_of
@@ -57,6 +58,9 @@ from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
 
+if TYPE_CHECKING:
+    from master.rest.summaries.handler import SummaryHandler
+
 log = logging.getLogger(__name__)
 
 RequestHandler = Callable[[ResourceRequest], Coroutine[Any, Any, web.StreamResponse]]
@@ -69,6 +73,8 @@ _OBJECT_VERBS = {"GET": "get", "HEAD": "get", "PUT": "update", "PATCH": "patch",
 _SUBRESOURCE_VERBS = {**_OBJECT_VERBS, "POST": "create"}
 USAGE = "/kybern/v1/usage"
 IMAGES = "/kybern/v1/images"
+ACTIONS = "/kybern/v1/actions"
+SUMMARIES = "/kybern/v1/summaries/"
 _USAGE_PARAMETERS = frozenset({"kind", "namespace", "name", "labelSelector", "window"})
 _PUBLISHED = {"/openid/v1/jwks": "application/jwk-set+json"}
 
@@ -103,7 +109,11 @@ class Router:
         trash: TrashHandler | None = None,
         snapshots: SnapshotHandler | None = None,
         files: VolumeFileHandler | None = None,
+        summaries: Callable[[], SummaryHandler] | None = None,
+        actions: ActionHandler | None = None,
     ) -> None:
+        self._summaries = cache(summaries) if summaries is not None else None
+        self._actions = actions
         self._files = files
         self._snapshots = snapshots
         self._trash = trash
@@ -338,7 +348,21 @@ class Router:
             _only_get(request)
             await self._handlers.visit(user, "get", path)
             return web.Response(body=await self._pages[path](), headers={"Content-Type": "application/json"})
+        if path == ACTIONS or path.startswith(SUMMARIES):
+            return await self._for_dashboard(request, path, info)
         return await self._about_objects(request, user, path, info)
+
+    async def _for_dashboard(self, request: web.BaseRequest, path: str, info: RequestInfo) -> web.StreamResponse:
+        if self._actions is None or self._summaries is None:
+            raise errors.no_such_path()
+        if path != ACTIONS:
+            _only_get(request)
+            async with self._queues.turn(info):
+                return respond(await self._summaries().get(info.user, path.removeprefix(SUMMARIES), request.query))
+        if request.method != "POST":
+            raise errors.method_not_allowed(request.method, "actions", "")
+        async with self._uploads.received(request, info):
+            return await self._actions.handle(request, info, await request.read())
 
     async def _about_objects(
         self, request: web.BaseRequest, user: User, path: str, info: RequestInfo

@@ -8,6 +8,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -30,6 +31,7 @@ from master.auth.revocation import RevocationGuard
 from master.health.monitor import HealthMonitor
 from master.images.service import ImageService
 from master.interface import Authenticator, Handlers
+from master.rest.actions.handler import ActionHandler
 from master.rest.aggregation.availability import AvailabilityController
 from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.aggregation.transport import ExtensionTransport
@@ -57,6 +59,9 @@ from master.rest.watches import WatchHandler
 from master.rest.webhook_client import WebhookClient
 from master.storage.lookup import Lookup
 
+if TYPE_CHECKING:
+    from master.rest.summaries.handler import SummaryHandler
+
 # Kubernetes' own bound; what is stored must be smaller still (the store's bound).
 MAX_BODY_BYTES = 3 * 1024 * 1024
 
@@ -75,6 +80,18 @@ def _image_handler(handlers: Handlers, images: ImageService) -> PathHandler:
     from master.rest.images import ImageHandler  # noqa: PLC0415 - loaded at the first use
 
     return ImageHandler(handlers, images.pushed).handle
+
+
+def _summary_handler(
+    handlers: Handlers,
+    authenticator: Authenticator,
+    settings: LiveSettings,
+    monitor: HealthMonitor | None,
+    clock: Clock,
+) -> SummaryHandler:
+    from master.rest.summaries.handler import SummaryHandler  # noqa: PLC0415 - loaded at the first use
+
+    return SummaryHandler(handlers, authenticator, settings, monitor, clock)
 
 
 class RestServer:
@@ -158,6 +175,8 @@ class RestServer:
             processes,
             monitor=monitor,
             alerts=alerts,
+            summaries=partial(_summary_handler, handlers, authenticator, self.settings, monitor, clock),
+            actions=ActionHandler(handlers, config.tls.ca),
             snapshots=snapshots,
             logs=WorkloadLogHandler(handlers, self.nodes, self._sessions, clock),
             trash=TrashHandler(handlers, client, dialer) if client is not None else None,

@@ -1,0 +1,147 @@
+"""Runs the command of an action, and streams its output as JSON lines: `command`, each `line`, and `succeeded`.
+
+The command calls this master's API with the request's token, so each of its steps is authorized and audited as the
+user's. It goes on when the browser leaves, because half a rollback is worse than a whole one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+import msgspec
+from aiohttp import web
+from yarl import URL
+
+from kybern.api import errors
+from kybern.linux import memory_file
+from master.apiserver.request_info import RequestInfo
+from master.interface import Handlers
+from master.rest.actions.catalog import command_of
+
+MAX_RUNNING = 4
+MAX_RUNNING_PER_NAMESPACE = 2
+_TIMEOUT = 6 * 3600.0
+# An interrupted command withdraws its request.
+_INTERRUPT_TIMEOUT = 15.0
+# A rollback unpacks a record that a tenant can write.
+_MAX_DATA_BYTES = 512 << 20
+_MAX_OUTPUT_BYTES = 1 << 20
+_SEND_TIMEOUT = 10.0
+_HEADERS = {"Content-Type": "application/jsonl", "Cache-Control": "no-store"}
+
+
+class ActionHandler:
+    """Answers a POST. `ca` is the file with the CA of this master's certificate."""
+
+    def __init__(self, handlers: Handlers, ca: Path) -> None:
+        self._handlers = handlers
+        self._ca = ca
+        # The namespace of each command that runs.
+        self._running: list[str] = []
+
+    async def handle(self, request: web.BaseRequest, info: RequestInfo, body: bytes) -> web.StreamResponse:
+        """Run an action to its end.
+
+        Raises:
+            StatusError: when the action is invalid or forbidden, or too many are running.
+        """
+        # Another site's form cannot send this type, not even through `kubectl proxy`.
+        if request.content_type != "application/json":
+            raise errors.bad_request("the Content-Type must be application/json")
+        command = command_of(body)
+        await self._handlers.permit(info.user, command.verb, command.target)
+        line, namespace = shlex.join(["kybern", *command.words]), command.target.namespace
+        scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+        if scheme.lower() != "bearer" or not token.isascii() or info.impersonator is not None:
+            raise errors.bad_request(f"This needs a login with a token from `kybern dashboard`. Or run `{line}`.")
+        if len(self._running) >= MAX_RUNNING or self._running.count(namespace) >= MAX_RUNNING_PER_NAMESPACE:
+            raise errors.too_many_requests(f"Too many actions are running. Try again later, or run `{line}`.")
+        kubeconfig, response = self._kubeconfig(request, token.strip()), web.StreamResponse(headers=_HEADERS)
+
+        async def send(**record: object) -> None:
+            try:
+                async with asyncio.timeout(_SEND_TIMEOUT):
+                    await response.write(msgspec.json.encode(record) + b"\n")
+            except (ConnectionError, TimeoutError):
+                if request.transport is not None:
+                    request.transport.abort()
+
+        info.long_running = True
+        self._running.append(namespace)
+        try:
+            await response.prepare(request)
+            await send(command=line)
+            await send(succeeded=await _run(command.words, kubeconfig, lambda text: send(line=text)))
+        finally:
+            self._running.remove(namespace)
+        return response
+
+    def _kubeconfig(self, request: web.BaseRequest, token: str) -> bytes:
+        # The address comes from the socket. The client chooses the header Host, which could name any server.
+        if (address := request.get_extra_info("sockname")) is None:
+            raise ConnectionResetError("the client is gone")
+        server = URL.build(scheme="https", host=address[0], port=address[1])
+        ca = str(self._ca.absolute())
+        cluster = {"server": str(server), "tls-server-name": "kubernetes", "certificate-authority": ca}
+        document = {
+            "clusters": [{"name": "own", "cluster": cluster}],
+            "users": [{"name": "own", "user": {"token": token}}],
+            "contexts": [{"name": "own", "context": {"cluster": "own", "user": "own"}}],
+            "current-context": "own",
+        }
+        return msgspec.json.encode(document)
+
+
+async def _start(words: Sequence[str], kubeconfig: bytes) -> asyncio.subprocess.Process:
+    setpriv, choom, prlimit = (shutil.which(name) or name for name in ("setpriv", "choom", "prlimit"))
+    limits = (setpriv, "--pdeathsig", "INT", choom, "-n", "1000", "--", prlimit, f"--data={_MAX_DATA_BYTES}")
+    # The command finds no other program and no proxy.
+    environment = {"PATH": os.devnull, "PYTHONUTF8": "1", "PYTHONPATH": os.environ.get("PYTHONPATH", "")}
+    with memory_file("kubeconfig") as file:
+        file.write(kubeconfig)
+        file.seek(0)
+        return await asyncio.create_subprocess_exec(
+            *(*limits, Path(sys.executable).with_name("kybern"), *words, "--kubeconfig=/dev/stdin"),
+            stdin=file,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+            env=environment,
+            cwd="/",
+            limit=_MAX_OUTPUT_BYTES,
+        )
+
+
+async def _run(words: Sequence[str], kubeconfig: bytes, report: Callable[[str], Awaitable[None]]) -> bool:
+    """Run `kybern`, and return whether it has succeeded."""
+    try:
+        process = await _start(words, kubeconfig)
+    except OSError as error:
+        await report(f"The master cannot start the command: {error}")
+        return False
+    try:
+        async with asyncio.timeout(_TIMEOUT):
+            while process.stdout is not None and (line := await process.stdout.readline()):
+                await report(line.decode(errors="replace").rstrip())
+            return await process.wait() == 0
+    except (TimeoutError, ValueError):
+        await report("The command was interrupted, because it took too long or printed too long a line.")
+        return False
+    finally:
+        await _end(process)
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    for number in (signal.SIGINT, signal.SIGKILL):
+        if process.returncode is None:
+            with contextlib.suppress(ProcessLookupError, TimeoutError):
+                process.send_signal(number)
+                async with asyncio.timeout(_INTERRUPT_TIMEOUT):
+                    await process.wait()

@@ -1,0 +1,68 @@
+"""The dashboard's summaries and actions have their user's rights, and no more."""
+
+import json
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.kinds.rbac import CLUSTER_ROLES
+from master.rest.actions import handler
+from master.rest.router import ACTIONS, SUMMARIES
+from tests.integration.ui.cluster import fill, shown, token
+
+BACKUP = {"action": "backup", "namespace": "default", "claim": "data"}
+
+
+def bearer(text):
+    return {"Authorization": f"Bearer {text}"}
+
+
+async def test_summaries_have_only_what_the_user_may_read():
+    async with shown() as cluster, cluster.served.session(None) as session:
+        await fill(cluster.world)
+        damaged = {"metadata": {"name": "a"}, "type": "kubernetes.io/tls", "data": {"tls.crt": "", "tls.key": ""}}
+        await cluster.world.client.create(resources.SECRETS, damaged, "default")
+        viewer = await token(cluster.world, "viewer", "view", "kube-public")
+
+        async def get(name, credential):
+            return await (await session.get(SUMMARIES + name, headers=bearer(credential))).json()
+
+        everything = await get("applications", cluster.token)
+        assert [each["name"] for each in everything["applications"]] == ["broken", "nightly", "web"]
+        for name in ("applications", "applications?namespace=default"):
+            hidden = await get(name, viewer)
+            assert (hidden["applications"], hidden["volumes"], "deployments" in hidden["unseen"]) == ([], [], True)
+        assert (await get("namespaces", viewer))["items"] == ["kube-public"]
+        for name in ("machines", "certificates", "silences", "users"):
+            assert "items" in await get(name, cluster.token)
+            assert (await get(name, viewer))["code"] == 403
+        assert (await get("applications?namespace=a/b", viewer))["code"] == 400
+
+
+@pytest.mark.slow
+async def test_an_action_is_checked_and_runs_with_the_users_token(monkeypatch):
+    async with shown() as cluster, cluster.served.session(None) as session, cluster.served.session() as certified:
+
+        async def post(body, credential=cluster.token, **headers):
+            answer = await session.post(ACTIONS, json=body, headers=bearer(credential) | headers)
+            return answer.status, await answer.text()
+
+        for change in ({"claim": "--init"}, {"claim": "../a"}, {"claim": "a\n"}, {"action": "reset"}, {"dir": "a"}):
+            assert (await post(BACKUP | change))[0] == 400
+        for headers in (
+            {"Content-Type": "text/plain"},
+            {"Impersonate-User": "a", "Impersonate-Group": "system:masters"},
+        ):
+            assert (await post(BACKUP, **headers))[0] == 400
+        assert (await post(BACKUP, await token(cluster.world, "viewer", "view")))[0] == 403
+        assert "kybern backup volume run data -n default" in await (await certified.post(ACTIONS, json=BACKUP)).text()
+
+        rule = {"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["patch"]}
+        await cluster.world.client.create(CLUSTER_ROLES, {"metadata": {"name": "patcher"}, "rules": [rule]})
+        _, text = await post(BACKUP, await token(cluster.world, "patcher", "patcher"))
+        _, refusal, outcome = map(json.loads, text.splitlines())
+        assert 'kube-system:patcher" cannot get' in refusal["line"]
+        assert outcome == {"succeeded": False}
+
+        monkeypatch.setattr(handler, "MAX_RUNNING", 0)
+        assert (await post(BACKUP))[0] == 429

@@ -1,0 +1,113 @@
+"""How objects become applications, addresses and the states of backups."""
+
+from collections import defaultdict
+from datetime import UTC, datetime
+
+import msgspec
+import pytest
+
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, SCHEDULE, LastBackup, encode
+from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER, VOLUME_IDENTITY
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.config.models import VolumeBackup
+from kybern.explain.cluster_state import AnyObject
+from master.rest.summaries import addresses, applications, volumes
+from master.rest.summaries.workloads import Workload
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+SAVED = {LAST_BACKUP: encode(LastBackup(NOW, succeeded=NOW, destination="/mnt/a"))}
+OURS = {PROVISIONED_BY: PROVISIONER, VOLUME_IDENTITY: "1"}
+
+
+def make(kind, name, spec, view=AnyObject, **metadata):
+    metadata = {"name": name, "namespace": "shop", "uid": f"{kind}/{name}", **metadata}
+    return msgspec.convert({"kind": kind, "metadata": metadata, "spec": spec}, view)
+
+
+def workload(name, pod=None, **metadata):
+    template = {"metadata": {"labels": {"app": name}}, "spec": pod or {"containers": [{"image": f"r.test/{name}:1"}]}}
+    spec = {"template": template, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}
+    return make("StatefulSet", name, spec, Workload, **metadata)
+
+
+def ingress(host, path="/", **spec):
+    paths = [{"path": path, "backend": {"service": {"name": "web"}}}]
+    return make("Ingress", "site", {"rules": [{"host": host, "http": {"paths": paths}}], **spec})
+
+
+def volume(of_claim, of_volume=OURS, destination="/mnt/a"):
+    spec = {"volumeName": "v", "resources": {"requests": {"storage": "1Gi"}}}
+    claim = make("PersistentVolumeClaim", "data-db-0", spec, annotations=of_claim)
+    stored = [] if of_volume is None else [make("PersistentVolume", "v", {}, annotations=of_volume)]
+    return next(volumes.of_claims([claim], stored, [workload("db")], {}, VolumeBackup(destination=destination), NOW))
+
+
+def test_workloads_are_grouped_by_project_and_release_within_a_namespace():
+    project = {"labels": {LABEL_COMPOSE_PROJECT: "wiki"}}
+    release = {"annotations": {"meta.helm.sh/release-name": "wiki"}}
+    workloads = [workload("cache", **project), workload("web", **project), workload("chart", **release), workload("db")]
+    workloads.append(workload("web", namespace="other", uid="other", **project))
+    services = [make("Service", "web", {"selector": {"app": "web"}})]
+    sites = applications.sites_of(defaultdict(list, Ingress=[ingress("a.test")]), (), "")
+    listed = applications.applications_of(workloads, services, sites, [volume(SAVED), volume({})])
+    assert [(a.namespace, a.kind, a.version, len(a.addresses), a.backup and a.backup.state) for a in listed] == [
+        ("other", "Compose", "web:1", 0, None),
+        ("shop", "StatefulSet", "db:1", 0, "Missing"),
+        ("shop", "Compose", "web:1", 1, None),
+        ("shop", "Helm", "chart:1", 0, None),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("subject", "url"),
+    [
+        (ingress("a.test", "/wiki/"), "http://a.test/wiki"),
+        (ingress("a.test", "/api(/|$)"), "http://a.test"),
+        (ingress("certified.test"), "https://certified.test"),
+        (ingress("a.b.test", tls=[{"hosts": ["*.b.test"]}]), "https://a.b.test"),
+        (ingress("*.a.test"), ""),
+        (ingress("javascript:alert(1)"), ""),
+    ],
+)
+def test_the_link_of_an_ingress(subject, url):
+    assert [address.url for _, address in addresses.of_ingress(subject, {"certified.test"})] == [url]
+
+
+def test_the_link_of_a_route_and_none_for_a_malformed_route():
+    gateway = make("Gateway", "door", {"listeners": [{"protocol": "HTTPS", "hostname": "a.test"}]})
+    spec = {"parentRefs": [{"name": "door"}], "rules": [{"backendRefs": [{"name": "web"}]}]}
+    ((service, address),) = addresses.of_route(make("HTTPRoute", "r", spec), {gateway.key: gateway}, ())
+    assert (service, address.url) == ("web", "https://a.test")
+    assert not list(addresses.of_route(make("HTTPRoute", "r", {"rules": [{"backendRefs": 7}]}), {}, ()))
+
+
+def test_only_ports_that_may_speak_http_are_links():
+    ports = [{"port": 8080}, {"port": 443}, {"port": 1, "targetPort": 5432}, {"port": 2, "protocol": "UDP"}]
+    listed = addresses.of_service(make("Service", "web", {"externalIPs": ["2001:db8::1"], "ports": ports}), "")
+    assert [address.url for address in listed] == ["http://[2001:db8::1]:8080", "https://[2001:db8::1]", "", ""]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "state", "possible"),
+    [
+        ((SAVED,), "Saved", True),
+        ((SAVED, None), "Saved", True),
+        (({}, None), "Missing", True),
+        ((SAVED, OURS, "/mnt/other"), "Missing", True),
+        ((SAVED, OURS, ""), "Missing", False),
+        (({SCHEDULE: "never"},), "Missing", True),
+        (({}, {}), "Missing", False),
+        (({}, {PROVISIONED_BY: PROVISIONER}), "Empty", False),
+        (({LAST_BACKUP: encode(LastBackup(NOW, "the disk is full"))},), "Failed", True),
+    ],
+)
+def test_the_backup_state_of_a_claim(arguments, state, possible):
+    backup = volume(*arguments).backup
+    assert (backup.state, backup.possible) == (state, possible)
+
+
+def test_a_writable_folder_of_a_node_is_in_no_backup():
+    paths = ("/srv/photos", "/etc/fonts", "/run/lock")
+    mounts = [{"name": path, "readOnly": path == "/etc/fonts"} for path in paths]
+    pod = {"containers": [{"volumeMounts": mounts}], "volumes": [{"name": p, "hostPath": {"path": p}} for p in paths]}
+    assert [(v.name, v.backup.state) for v in volumes.of_folders([workload("web", pod)])] == [(paths[0], "Missing")]

@@ -9,13 +9,14 @@ from dataclasses import replace
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.applying.objects import CLAIM, KINDS, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.ownership import COPY, RECORD, ROLE, role_of
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
+from kybern.api.syntax import names
 from kybern.document import Document
 
 _MAX_UNPACKED_BYTES = 64 << 20
@@ -111,6 +112,18 @@ def _as_stored(revision: Revision) -> Revision:
 
 def _unpack(packed: bytes) -> Revision | None:
     try:
-        return msgspec.json.decode(zlib.decompressobj().decompress(packed, _MAX_UNPACKED_BYTES), type=Revision)
+        revision = msgspec.json.decode(zlib.decompressobj().decompress(packed, _MAX_UNPACKED_BYTES), type=Revision)
     except (zlib.error, msgspec.MsgspecError):
         return None
+    # A rollback leaves the namespace alone.
+    shared = (document for document in revision.shared if document.get("kind") != "Namespace")
+    documents = [*shared, *(workload.document for workload in revision.workloads)]
+    return revision if all(map(_is_of_a_project, documents)) else None
+
+
+def _is_of_a_project(document: Document) -> bool:
+    """Whether an apply can have sent it. A tenant can write the history, and an administrator may roll back."""
+    match document:
+        case {"kind": kind, "metadata": {"name": str(name)}}:
+            return kind in KINDS and not names.path_segment(name)
+    return False

@@ -1,0 +1,23 @@
+"""A history that a tenant has written cannot make an administrator's rollback reach beyond the project's kinds."""
+
+import base64
+import zlib
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from kybern.admin.compose.applying.history import History, Revision
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.mounted import Record
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "is_read"),
+    [("Secret", "a", True), ("Namespace", "a", True), ("ClusterRoleBinding", "a", False), ("Secret", "../a", False)],
+)
+def test_a_revision_with_a_foreign_object_is_not_returned_to(kind, name, is_read):
+    revision = Revision([{"kind": kind, "metadata": {"name": name}}], [], Record(), [])
+    secret = {"data": {"revision": base64.b64encode(zlib.compress(msgspec.json.encode(revision)))}}
+    state = State("shop", {("Secret", "compose.shop.previous"): secret}, {})
+    assert (History(SimpleNamespace(project="shop"), state).previous is not None) == is_read

@@ -101,7 +101,8 @@ coverage: test-tools ## Branch coverage of the quick tests that need no lab (COV
 
 .PHONY: test-cgroup2
 test-cgroup2: $(VENV)/.dev ## The node tests in a VM with cgroup v2 and systemd (E2E=folder adds NodeConformance)
-	@tests/vm/run.sh
+	@$(PYTHON) lab/system.py run slow vm
+	@$(VENV)/bin/python -m tests.vm.node_tests $(if $(E2E),--e2e $(E2E))
 
 # A seed of its own each time, which it prints, unless one is given. NEMESIS: names of faults, with commas.
 fault-store: $(VENV)/.dev ## Faults on a store under load, its answers checked (ROUNDS=n SEED=s NEMESIS=kill-all,...)

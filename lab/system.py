@@ -77,7 +77,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
     },
-    # For tests/vm/run.sh.
+    # For the x86-64 machines of tests/vm.
     "vm": {
         "qemu-system-x86_64": "qemu-system-x86",
         "mmdebstrap": "mmdebstrap",

@@ -1,13 +1,13 @@
 # shellcheck shell=bash
 # Builds the file system of an emulated machine in $WORK/root: Debian 12, its kernel, and Kybern from $CHECKOUT.
-# Sourced by box.sh and tests/vm/run.sh. The base system is kept for the next build.
+# Sourced by box.sh. The base system is kept for the next build.
 #
 # An emulated processor is 10 to 20 times slower, so packages are unpacked and compiled here, by deploy/install.sh. In
 # the machines, the same script finds that work done. There is no boot loader: QEMU starts the kernel directly.
 ROOT=$WORK/root
 # shellcheck source=vagrant/common.sh
 . "$CHECKOUT/vagrant/common.sh"
-PACKAGES=$NODE_PACKAGES,openssh-server,sudo,rsync,tiny-initramfs-core${MORE_PACKAGES:+,$MORE_PACKAGES}
+PACKAGES=$NODE_PACKAGES,openssh-server,sudo,rsync,tiny-initramfs-core
 
 inside() { env -i PATH=/usr/sbin:/usr/bin LANG=C.UTF-8 unshare --mount --net --mount-proc --root "$ROOT" env "$@"; }
 

@@ -306,8 +306,8 @@ SUITES = (
     Suite(
         "cgroup2",
         "the node on cgroup v2 with the systemd driver, in an emulated machine",
-        full="tests/vm/run.sh",
-        smallest="tests/vm/run.sh tests/lab/runtime/test_cni.py",
+        full="python -m tests.vm.node_tests",
+        smallest="python -m tests.vm.node_tests tests/lab/runtime/test_cni.py",
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# What the machine of run.sh runs after it has booted. Writes /results, and /results/passed if all is well.
+# What node_tests.py runs in its machine. Writes /results.
+#
+#   guest.sh node_tests ARGUMENTS OF PYTEST...
+#   guest.sh conformance RUNTIME ADDRESS
 set -uo pipefail
-. /kybern/settings
 export PATH=/opt/kybern/bin:$PATH HOME=/root
 mkdir -p /results
-passed=yes
 
 echo "Linux $(uname -r), $(stat --file-system --format=%T /sys/fs/cgroup), $(systemctl --version | head -n 1)"
 [ -e /sys/fs/cgroup/cgroup.controllers ] || exit 1
@@ -12,7 +13,7 @@ echo "Linux $(uname -r), $(stat --file-system --format=%T /sys/fs/cgroup), $(sys
 node_tests() {
   cd /kybern || return
   python -m pytest -p tests.vm.plugin --verbose --tb=short --color=no --timeout=1800 --junitxml=/results/node.xml \
-    "${ARGUMENTS[@]}" | tee /results/node.log
+    "$@" | tee /results/node.log
 }
 
 # A cluster of one machine, as the manual installs it.
@@ -30,8 +31,18 @@ cluster() {
     systemctl start kybern-store kybern-master kybern-node
 }
 
+# systemd ends the registry with this script.
+start_registry() {
+  # Where the stand-in images look for the node's mounts (tests/e2e/images.py).
+  ln -sfT ../proc/1/ns/mnt /run/e2e-mnt
+  printf '%s\n' 'version: 0.1' 'log: {level: error, accesslog: {disabled: true}}' 'http: {addr: "127.0.0.1:5000"}' \
+    'storage: {filesystem: {rootdirectory: /e2e/registry}}' >/e2e/registry.yaml
+  /e2e/docker-registry serve /e2e/registry.yaml &>>/results/registry.log &
+}
+
 conformance() {
-  local out=/results/$1 name
+  local out=/results/$1 ADDRESS=$2 name
+  start_registry
   mkdir -p "$out"
   cluster "$1" || return
   export KUBECONFIG=/etc/kybern/admin.kubeconfig KUBE_TEST_REPO_LIST=/e2e/repositories.yaml
@@ -49,18 +60,4 @@ conformance() {
   return $code
 }
 
-# What is written survives if the machine is turned off early.
-while sleep 30; do sync; done &
-[ "$TESTS" = no ] || node_tests || passed=
-if [ -d /e2e ]; then
-  ADDRESS=192.168.77.2
-  ip link add eth0 type dummy && ip address add $ADDRESS/24 dev eth0 && ip link set eth0 up && ip route add default dev eth0
-  # Where the stand-in images look for the node's mounts (tests/e2e/images.py).
-  ln -s ../proc/1/ns/mnt /run/e2e-mnt
-  printf '%s\n' 'version: 0.1' 'log: {level: error, accesslog: {disabled: true}}' 'http: {addr: "127.0.0.1:5000"}' \
-    'storage: {filesystem: {rootdirectory: /e2e/registry}}' >/e2e/registry.yaml
-  /e2e/docker-registry serve /e2e/registry.yaml &>/results/registry.log &
-  for runtime in $RUNTIMES; do conformance "$runtime" || passed=; done
-fi
-[ -z "$passed" ] || touch /results/passed
-sync
+"$@"

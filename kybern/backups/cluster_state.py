@@ -24,12 +24,14 @@ from kybern.document import Document
 from kybern.formats.snapshots import KeyLine
 
 # The restic host names of the snapshots of the cluster's state and of the pushed images.
-STATE_HOST, IMAGES_HOST = "cluster", "images"
+STATE_HOST = "cluster"
+IMAGES_HOST = "images"
 # The tag on a backup of the state that holds the id of the matching backup of the images.
 IMAGES_TAG = "images"
 # The prefix of the store's keys for pushed images.
 IMAGES_KEYS = b"/kybern/images/"
-_FILES, _KEYS = "files/", "keys/"
+_FILES = "files/"
+_KEYS = "keys/"
 _PAGE_SIZE = 200
 # Only Kybern's own key ranges are saved, because an external etcd may also hold other programs' keys.
 _RANGES = ((b"/kybern/", b"/kybern0"), (REGISTRY, b"/registry0"))

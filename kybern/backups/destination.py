@@ -23,7 +23,8 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 
 __all__ = ["CLUSTER", "IMAGES", "OWNER", "Destination", "Ownership", "access_to", "is_repository_name"]
 
-SSH_KEY, KNOWN_HOSTS = "ssh-privatekey", "known_hosts"
+SSH_KEY = "ssh-privatekey"
+KNOWN_HOSTS = "known_hosts"
 
 
 def access_to(destination: str, credentials: Mapping[str, bytes], secret: str = "") -> pb.BackupRepository:

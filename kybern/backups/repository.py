@@ -19,7 +19,8 @@ from kybern.backups.steps import Step, Steps
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 # The repositories for which no node ever has a key. No namespace can have such a name.
-CLUSTER, IMAGES = "_cluster", "_images"
+CLUSTER = "_cluster"
+IMAGES = "_images"
 # A running restic renews its lock every five minutes. restic's own test for a stale lock takes thirty minutes, and
 # compares the clocks of two machines.
 LOCK_TIMEOUT = 360.0

@@ -12,7 +12,8 @@ from kybern.config.rules.volume_backup import NEVER, schedule_problem
 
 RETRY_INTERVAL = timedelta(minutes=10)
 # A backup is late after one more interval of its schedule, within these bounds.
-_MIN_GRACE, _MAX_GRACE = timedelta(minutes=5), timedelta(hours=6)
+_MIN_GRACE = timedelta(minutes=5)
+_MAX_GRACE = timedelta(hours=6)
 
 
 def _schedule_of(claim: Object, default: str) -> str:

@@ -16,7 +16,8 @@ from kybern.backups.errors import BackupError
 STALL_TIMEOUT = 120.0
 _POLL_INTERVAL = 2.0
 # The least activity that counts as progress. An idle Go runtime does less within the timeout.
-_MIN_BYTES, _MIN_CPU_SECONDS = 64 << 10, 2.0
+_MIN_BYTES = 64 << 10
+_MIN_CPU_SECONDS = 2.0
 # The kernel functions in which a thread waits when it opens a FIFO that has no writer.
 _FIFO_WAITS = ("wait_for_partner", "fifo_open")
 

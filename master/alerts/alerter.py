@@ -34,7 +34,8 @@ from master.alerts.transport import Send
 log = logging.getLogger(__name__)
 
 _CAMPAIGN_INTERVAL = LOCK_TTL / 3
-_CHECK_TIMEOUT, _OUTPUT_TIMEOUT = 30.0, 5.0
+_CHECK_TIMEOUT = 30.0
+_OUTPUT_TIMEOUT = 5.0
 HEARTBEAT_INTERVAL = 60.0
 # Seconds for which a finding about the alerts themselves outlasts its last report.
 _PROBLEM_TTL = 25.0

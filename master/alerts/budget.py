@@ -18,9 +18,11 @@ from master.alerts.model import Alert, Phase, age
 HELD_BACK = ALERTS_HELD_BACK
 WINDOW = 600.0
 # The limits for each group: new alerts within the window, and alerts that fire at the same time.
-MAX_NEW, MAX_OPEN = 10, 30
+MAX_NEW = 10
+MAX_OPEN = 30
 # The same limits for all tenants together. They apply separately to all of the cluster's own alerts.
-MAX_NEW_IN_ALL, MAX_OPEN_IN_ALL = 100, 300
+MAX_NEW_IN_ALL = 100
+MAX_OPEN_IN_ALL = 300
 # Beyond this many new alerts in total, only groups without a recent alert may raise an alert, so that a few namespaces
 # cannot use up the whole budget.
 _RESERVE_FROM = 50

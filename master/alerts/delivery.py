@@ -16,7 +16,8 @@ from master.alerts.transport import Send
 
 log = logging.getLogger(__name__)
 
-_MIN_RETRY_INTERVAL, _MAX_RETRY_INTERVAL = 2.0, 30.0
+_MIN_RETRY_INTERVAL = 2.0
+_MAX_RETRY_INTERVAL = 30.0
 # Seconds that a message in flight gets to finish when the master stops.
 _FINISH_TIMEOUT = 3.0
 

@@ -32,7 +32,9 @@ from master.alerts.model import Alert
 log = logging.getLogger(__name__)
 
 PREFIX = b"/kybern/alerts/"
-_ALERTS, _ABSENT, _LOCK = PREFIX + b"state/", PREFIX + b"absent/", PREFIX + b"sender"
+_ALERTS = PREFIX + b"state/"
+_ABSENT = PREFIX + b"absent/"
+_LOCK = PREFIX + b"sender"
 LOCK_TTL = 15
 _STORE_TIMEOUT = 4.0
 

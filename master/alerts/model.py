@@ -10,9 +10,13 @@ from kybern.findings import Finding, Next, Ref
 from kybern.struct import Frozen, replace
 
 # These limits keep a message within the 4,096 bytes that ntfy and Telegram accept.
-_MAX_CAUSE_BYTES, _MAX_STEP_BYTES, _MAX_COMMAND_BYTES, _MAX_NAME_BYTES = 700, 300, 500, 253
+_MAX_CAUSE_BYTES = 700
+_MAX_STEP_BYTES = 300
+_MAX_COMMAND_BYTES = 500
+_MAX_NAME_BYTES = 253
 _MAX_AFFECTED = 5
-_MAX_LINES, _MAX_LINE_BYTES = 5, 160
+_MAX_LINES = 5
+_MAX_LINE_BYTES = 160
 
 
 class Phase(StrEnum):

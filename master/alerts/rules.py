@@ -32,11 +32,14 @@ from master.alerts.relations import (
 
 _MAX_INTERVAL = 10.0
 # An alert that fires this many times within the window is flapping, and resolves only after the quiet period.
-_FLAP_FIRINGS, _FLAP_WINDOW, _FLAP_QUIET = 4, 1800.0, 600.0
+_FLAP_FIRINGS = 4
+_FLAP_WINDOW = 1800.0
+_FLAP_QUIET = 600.0
 # Seconds that a host has, after a planned absence, to get its pods and its network going.
 _SETTLE_AFTER_RETURN = 60.0
 # The limits, in seconds and in number, on the resolved alerts that are kept for a receiver that is down.
-_UNDELIVERED_RETENTION, _MAX_RESOLVED = 86_400.0, 200
+_UNDELIVERED_RETENTION = 86_400.0
+_MAX_RESOLVED = 200
 
 
 class _Pending(NamedTuple):

@@ -14,7 +14,8 @@ from master.storage.entry import Entry
 T = TypeVar("T")
 
 # The limits on what is decoded in one iteration of the event loop, which then takes a millisecond or two.
-_BATCH_BYTES, _BATCH_ITEMS = 256 * 1024, 100
+_BATCH_BYTES = 256 * 1024
+_BATCH_ITEMS = 100
 
 
 class Digest(Generic[T]):

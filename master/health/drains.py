@@ -21,7 +21,8 @@ from master.storage.cache.selection import select
 from master.storage.entry import Entry
 
 # These limits bound the work of one check.
-_MAX_NODES, _MAX_BUDGETS_OF_NAMESPACE = 20, 50
+_MAX_NODES = 20
+_MAX_BUDGETS_OF_NAMESPACE = 50
 
 
 class DrainCheck:

@@ -39,7 +39,8 @@ log = logging.getLogger(__name__)
 
 # Seconds of CPU time that one check spends on new subjects, and on subjects that already have a result. With more
 # subjects, the results are refreshed less often, and the check takes no longer.
-_BUDGET_NEW, _BUDGET_AGAIN = 1.0, 0.08
+_BUDGET_NEW = 1.0
+_BUDGET_AGAIN = 0.08
 # Seconds of work after which the check yields to the event loop.
 _SLICE = 0.002
 # Seconds for which a workload keeps its findings while its new pods are too young to have any.

@@ -36,11 +36,14 @@ T = TypeVar("T")
 
 _MAX_OUTPUT_LENGTH = 300
 # Seconds that a runtime may take to start a command, and to notice that a container has ended.
-_EXEC_DELAY, _EXIT_DELAY = 10.0, 1.0
-_POLL_INTERVAL, _MAX_RETRY_INTERVAL = 0.5, 10.0
+_EXEC_DELAY = 10.0
+_EXIT_DELAY = 1.0
+_POLL_INTERVAL = 0.5
+_MAX_RETRY_INTERVAL = 10.0
 # This timeout is well within the time that systemd gives the agent to stop.
 _CLOSE_TIMEOUT = 10.0
-_FAILED, _FAILED_TTL = reasons.POST_HOOK_FAILED, 3600.0
+_FAILED = reasons.POST_HOOK_FAILED
+_FAILED_TTL = 3600.0
 _ERRORS = (BackupError, ContainerRuntimeError, OSError)
 
 

@@ -19,7 +19,8 @@ from node.volumes.fs.confinement import Confinement
 
 # The client sends a piece every few seconds, even if the piece is empty.
 IDLE_TIMEOUT = 45.0
-_DISK_TIMEOUT, _KILL_TIMEOUT = 300.0, 5.0
+_DISK_TIMEOUT = 300.0
+_KILL_TIMEOUT = 5.0
 _SYNC_BYTES = 256 << 20
 _MAX_ERROR_LENGTH = 400
 # Pieces that wait for tar, so that the network and the disk work at the same time.

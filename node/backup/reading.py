@@ -24,7 +24,8 @@ from node.volumes.fs.mounts import mount_points
 from node.volumes.interface import run_in_thread
 
 # Tags with the bytes of a snapshot's files, with and without holes.
-SIZE, ROOM = "bytes=", "room="
+SIZE = "bytes="
+ROOM = "room="
 
 
 class Reader:

@@ -28,7 +28,8 @@ from kybern.host.installer import RUNTIMES
 from kybern.struct import Frozen, replace
 
 DEFAULT_FILE = Path("kybern-cluster.yaml")
-MASTER, NODE = "master", "node"
+MASTER = "master"
+NODE = "node"
 DAEMON_FIELDS = ("authentication", "audit_policy", "proxy_ports")
 _HEADING = "# `kybern cluster up` makes the machines match this file. It holds no secrets.\n"
 

@@ -33,7 +33,8 @@ from kybern.version import may_be_older
 DEFAULT_MASTERS = 3
 # The allowed clock skew in seconds: between machines, whose leases must agree, and between the machines and this
 # computer, which must accept new certificates.
-MAX_CLOCK_SKEW, MAX_CLIENT_CLOCK_SKEW = 30.0, 240.0
+MAX_CLOCK_SKEW = 30.0
+MAX_CLIENT_CLOCK_SKEW = 240.0
 MIN_FREE_DISK = 2 << 30
 _MIN_RELEASES = {"debian": (12,), "ubuntu": (22, 4)}
 # The private address ranges in order of preference. Carrier-grade NAT and Tailscale use the last range.

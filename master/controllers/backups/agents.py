@@ -21,7 +21,8 @@ from kybern.rpc.errors import from_rpc
 AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
 _DEFAULT_PORT = 10250
-_SHORT_TIMEOUT, _DATA_TIMEOUT = 60.0, 24 * 3600.0
+_SHORT_TIMEOUT = 60.0
+_DATA_TIMEOUT = 24 * 3600.0
 _SHORT_STEPS = (
     Step.SNAPSHOTS,
     Step.INIT,

@@ -12,7 +12,8 @@ from kybern.backups.errors import BackupError
 from kybern.duration import parse_duration
 from kybern.pb.v1 import node_agent_pb2 as pb
 
-DEFAULT_HOOK_TIMEOUT, MAX_HOOK_TIMEOUT = 60.0, 3600.0
+DEFAULT_HOOK_TIMEOUT = 60.0
+MAX_HOOK_TIMEOUT = 3600.0
 _HOOK_KEYS = (volume_transfers.PRE_HOOK, volume_transfers.POST_HOOK, volume_transfers.PAUSE)
 
 

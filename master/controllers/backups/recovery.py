@@ -28,8 +28,10 @@ from master.controllers.util.volumes import Item
 
 # A volume's node is chosen to suit its pod, so a claim without a pod waits: for the controllers to create the pod, or
 # for a StatefulSet to start the preceding pods. The seconds count from the last restore in the namespace.
-POD_TIMEOUT, ORDERED_POD_TIMEOUT = 3.0, 120.0
-_FIRST_RETRY, _MAX_RETRY = 5.0, 600.0
+POD_TIMEOUT = 3.0
+ORDERED_POD_TIMEOUT = 120.0
+_FIRST_RETRY = 5.0
+_MAX_RETRY = 600.0
 _POLL_INTERVAL = 1.0
 
 

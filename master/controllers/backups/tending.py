@@ -31,7 +31,8 @@ from master.controllers.backups.repository import OwnDestination
 
 Chore = Literal["rekey", "tidy", "check", "repair"]
 
-_SURVEY_INTERVAL, _SURVEY_RETRY_INTERVAL = 600.0, 60.0
+_SURVEY_INTERVAL = 600.0
+_SURVEY_RETRY_INTERVAL = 60.0
 # The interval of retention runs and of checks of a damaged repository, and the lifetime of a request's result.
 _DAY = timedelta(days=1)
 _replace = msgspec.structs.replace

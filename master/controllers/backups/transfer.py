@@ -46,7 +46,8 @@ Progress = Callable[[Item, str], Awaitable[None]]
 Asked = Sequence[tuple[Item, Request]]
 
 _POLL_INTERVAL = 0.5
-_BIND_TIMEOUT, _COPIES_TIMEOUT = 30.0, 120.0
+_BIND_TIMEOUT = 30.0
+_COPIES_TIMEOUT = 120.0
 # Seconds that pods get to terminate, in addition to their grace period.
 _STOP_TIMEOUT = 120.0
 _MAX_GRACE = 3600

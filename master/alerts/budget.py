@@ -45,9 +45,10 @@ def admit(ripe: Iterable[Finding], alerts: Collection[Alert], now: datetime) -> 
     def charge(finding: Finding, firings: int, *, is_open: bool) -> None:
         group = _group(finding)
         new[group] += firings
-        open_[group] += is_open
         new_in_all[bool(group[0])] += firings
-        open_in_all[bool(group[0])] += is_open
+        if is_open:
+            open_[group] += 1
+            open_in_all[bool(group[0])] += 1
 
     for alert in alerts:
         if alert.finding.reason != HELD_BACK:

@@ -193,7 +193,9 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
     cluster = yaml_file.parse(files["cluster.yaml"])
     is_master = "store.yaml" in files
     own = yaml_file.parse(files["store.yaml" if is_master else "node.yaml"])
-    daemons = ["store", "master"] * is_master + ["node"] * ("node.yaml" in files)
+    daemons = ["store", "master"] if is_master else []
+    if "node.yaml" in files:
+        daemons.append("node")
     settings = cluster.get("cluster") or {}
     address = own["peer_address"].rpartition(":")[0] if is_master else own["address"]
     extra = yaml_file.parse(files.get("master.yaml", b"{}")).get("extra_rest_addresses") or ()

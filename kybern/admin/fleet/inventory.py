@@ -189,8 +189,9 @@ def _converted(value: object, kind: Any, field: str) -> Any:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:
         fields = ", ".join(kind.__struct_fields__)
-        roles = f"; a role is {MASTER} or {NODE}" * (kind is Host)
-        raise UserError(f"{field}{': ' * bool(field)}{error}", f"the fields are {fields}{roles}") from error
+        roles = f"; a role is {MASTER} or {NODE}" if kind is Host else ""
+        prefix = f"{field}: " if field else ""
+        raise UserError(f"{prefix}{error}", f"the fields are {fields}{roles}") from error
 
 
 def load(path: Path) -> Inventory | None:

@@ -101,7 +101,7 @@ async def invitation(master: Shell, *, for_master: bool) -> AsyncIterator[Invita
     Raises:
         HostError: when the master cannot create a token.
     """
-    words = (await master.ask(f"kybern token create --ttl 30m{' --master' * for_master}")).split()
+    words = (await master.ask(f"kybern token create --ttl 30m{' --master' if for_master else ''}")).split()
     address, ca, token = (words[words.index(option) + 1] for option in ("--master", "--ca", "--token"))
     try:
         yield Invitation(address, ca, token)

@@ -61,7 +61,7 @@ class RefusedError(UserError):
 
     def __init__(self, refusals: Iterable[Refusal]) -> None:
         self.refusals = list(dict.fromkeys(refusals))
-        lines = (f"\n  {r.host}: {r.problem}" + f"\n    {r.remedy}" * bool(r.remedy) for r in self.refusals)
+        lines = (f"\n  {r.host}: {r.problem}" + (f"\n    {r.remedy}" if r.remedy else "") for r in self.refusals)
         super().__init__(f"nothing was changed, because:{''.join(lines)}")
 
 
@@ -240,7 +240,9 @@ def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) 
         remedy = f"/opt and /var/lib need {MIN_FREE_DISK >> 30} GiB"
         yield Refusal(ssh, f"only {facts.free_disk >> 20} MiB of its disk are free", remedy)
     ports = _ports(machines)
-    needed = {*_master_ports(ports) * machine.is_master, *[ports.agent] * (facts.membership is None)}
+    needed = set(_master_ports(ports)) if machine.is_master else set()
+    if facts.membership is None:
+        needed.add(ports.agent)
     if taken := sorted(needed & facts.listening):
         remedy = "`sudo ss -ltnp` there shows them; is it in another Kubernetes cluster?"
         yield Refusal(ssh, f"other programs listen on {_numbers('port', taken)}", remedy)
@@ -251,7 +253,7 @@ def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) 
         yield Refusal(ssh, "it has the remains of an earlier cluster", _RESET)
     if not candidates(machine, inventory):
         wish = machine.host.address or inventory.network
-        problem = f"it has no address {'in ' * ('/' in wish)}{wish}" if wish else "it has no IPv4 address"
+        problem = f"it has no address {'in ' if '/' in wish else ''}{wish}" if wish else "it has no IPv4 address"
         yield Refusal(ssh, problem, f"its interfaces have {', '.join(facts.addresses)}" if facts.addresses else "")
     # The installer's checks run here too, because on the machine they can run only after Python is installed.
     found = installer.HostFacts(
@@ -338,7 +340,7 @@ def _of_other_clusters(inventory: Inventory, machines: Sequence[Machine]) -> Ite
         if own is None and not found.complete and list(found.masters) == [machine.name]:
             continue
         masters = ", ".join(f"{master} ({address})" for master, address in found.masters.items())
-        option = f" with --name {found.cluster}" * (found.cluster != name)
+        option = f" with --name {found.cluster}" if found.cluster != name else ""
         remedy = f"check the address. To work on that cluster, list its masters first in another file{option}; {_RESET}"
         yield Refusal(
             machine.host.ssh, f"it is in another cluster, {found.cluster}, with the masters {masters}", remedy
@@ -390,7 +392,8 @@ def _ports(machines: Sequence[Machine]) -> Ports:
 
 
 def _master_ports(ports: Ports, *, for_node: bool = False) -> tuple[int, ...]:
-    return (ports.rest, ports.grpc, ports.join) + (ports.store, ports.peers) * (not for_node)
+    api_ports = (ports.rest, ports.grpc, ports.join)
+    return api_ports if for_node else (*api_ports, ports.store, ports.peers)
 
 
 def _rank(address: str) -> int:
@@ -432,13 +435,13 @@ def _endpoint(inventory: Inventory, machines: Sequence[Machine]) -> str:
     The masters' certificates must cover the URL, so an existing cluster uses the endpoint that it had before this run.
     """
     if (own := own_cluster(inventory, machines)) is not None:
-        return own.endpoint * (urlsplit(own.endpoint).hostname not in own.masters.values())
+        return own.endpoint if urlsplit(own.endpoint).hostname not in own.masters.values() else ""
     first = next(machine.facts for machine in machines if machine.is_master)
     is_public = (
         bool(first.dialed) and _rank(first.dialed) == len(_PRIVATE) and not IPv4Address(first.dialed).is_loopback
     )
     behind_nat = is_public and first.dialed not in first.addresses
-    return inventory.endpoint or f"https://{first.dialed}:{Ports().rest}" * behind_nat
+    return inventory.endpoint or (f"https://{first.dialed}:{Ports().rest}" if behind_nat else "")
 
 
 def _endpoint_dials(inventory: Inventory, machines: Sequence[Machine]) -> list[Dial]:
@@ -635,7 +638,8 @@ def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[St
     exists = any(machine.member for machine in machines)
     for machine in (machine for machine in machines if machine.joins and machine.is_master):
         address, front = addresses[machine.name], front_address(machine.facts)
-        steps.append(Step(Action.JOIN_MASTER if exists else Action.INIT, machine, address, front * (front != address)))
+        api_address = front if front != address else ""
+        steps.append(Step(Action.JOIN_MASTER if exists else Action.INIT, machine, address, api_address))
         exists = True
     nodes = (machine for machine in machines if machine.joins and not machine.is_master)
     return steps + [Step(Action.JOIN_NODE, node, addresses[node.name]) for node in nodes]
@@ -697,4 +701,4 @@ def check_against(state: ClusterStatus, machines: Sequence[Machine], recorded: C
 
 def _numbers(noun: str, numbers: Sequence[int]) -> str:
     """Format a noun with a list of numbers, such as "ports 80, 443"."""
-    return f"{noun}{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
+    return f"{noun}{'s' if len(numbers) > 1 else ''} {', '.join(map(str, numbers))}"

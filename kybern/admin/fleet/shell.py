@@ -206,7 +206,7 @@ async def on_all(work: Iterable[Awaitable[T]]) -> list[T]:
 
 def _quoted(lines: list[str]) -> str:
     """Format lines of output as the end of an error message: a colon and the indented lines, if there are any."""
-    return "".join([":"] * bool(lines) + [f"\n    {line}" for line in lines])
+    return ":" + "".join(f"\n    {line}" for line in lines) if lines else ""
 
 
 def _archive(files: Files) -> bytes:

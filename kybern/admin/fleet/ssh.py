@@ -74,7 +74,9 @@ class Destination:
 
     def arguments(self) -> list[str]:
         """Return the arguments that select this destination on ssh's command line."""
-        return [*["-l", self.user] * bool(self.user), *["-p", str(self.port)] * bool(self.port), self.host]
+        user = ["-l", self.user] if self.user else []
+        port = ["-p", str(self.port)] if self.port else []
+        return [*user, *port, self.host]
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,13 +145,16 @@ async def _log_in(
     interactive: bool,
 ) -> tuple[Shell, str]:
     """Open the shared connection; returns its shell, and how the user becomes root."""
-    options = [*_OPTIONS, f"ControlPath={socket}", *["StrictHostKeyChecking=accept-new"] * login.accept_host_keys]
+    options = [*_OPTIONS, f"ControlPath={socket}"]
+    if login.accept_host_keys:
+        options.append("StrictHostKeyChecking=accept-new")
     ssh = ["ssh", *(f"-o{option}" for option in options)]
     if login.identity:
         # An agent with many keys would use up the attempts that sshd allows.
         ssh += ["-i", login.identity, "-oIdentitiesOnly=yes"]
     batch, target = ["-oBatchMode=yes"], destination.arguments()
-    arguments = [*ssh, "-oControlMaster=yes", *batch * (not interactive), *target, shlex.join(["sh", "-c", _GREET])]
+    login_mode = [] if interactive else batch
+    arguments = [*ssh, "-oControlMaster=yes", *login_mode, *target, shlex.join(["sh", "-c", _GREET])]
     errors, pipe = socket.with_suffix(".log"), asyncio.subprocess.PIPE
     try:
         with errors.open("wb") as log:
@@ -230,7 +235,7 @@ async def _become_root(shell: Shell, privilege: str, login: Login, password: str
     refusal = "it needs a password"
     for _ in range(_MAX_PASSWORD_ATTEMPTS if ask else 1):
         # One machine's password goes to another only if the user says so.
-        typed = ask(f"[sudo] password on {shell.name}{' (Enter: the same)' * bool(password)}: ") if ask else ""
+        typed = ask(f"[sudo] password on {shell.name}{' (Enter: the same)' if password else ''}: ") if ask else ""
         shell.password = typed or password
         if shell.password and not (refusal := await shell.refusal_of_sudo()):
             return shell.password

@@ -267,7 +267,7 @@ def overview(machines: Sequence[Machine], planned: Plan) -> list[str]:
     """Return a line for each machine with its role, planned address and operating system. Pure."""
     return [
         f"{m.name}: {m.host.role} at {planned.addresses[m.name]} "
-        f"({m.facts.system.capitalize()} {m.facts.release}, {m.facts.architecture}{', new' * m.joins})"
+        f"({m.facts.system.capitalize()} {m.facts.release}, {m.facts.architecture}{', new' if m.joins else ''})"
         for m in machines
     ]
 
@@ -277,7 +277,8 @@ def _daemons(machine: Machine) -> tuple[str, ...]:
     runs_pods = (
         machine.member is None or "node-enabled" in machine.facts.flags or "kybern-node" in machine.member.stopped
     )
-    return _MASTER_DAEMONS * machine.is_master + ("node",) * runs_pods
+    daemons = _MASTER_DAEMONS if machine.is_master else ()
+    return (*daemons, "node") if runs_pods else daemons
 
 
 def _doing(step: Step) -> str:
@@ -306,26 +307,24 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.I
     # joined a cluster in the meantime.
     place = ["--force", f"--name={machine.name}", f"--address={step.address}"]
     if machine.is_master:
-        place += ["--node", *[f"--api-address={step.api_address}"] * bool(step.api_address)]
+        place.append("--node")
+        if step.api_address:
+            place.append(f"--api-address={step.api_address}")
     if step.action is Action.INSTALL:
-        command = [
-            "bash",
-            "deploy/install.sh",
-            "--node",
-            *[f"--runtime={wanted.runtime}"] * bool(wanted.runtime),
-            wheel,
-        ]
+        runtime = [f"--runtime={wanted.runtime}"] if wanted.runtime else []
+        command = ["bash", "deploy/install.sh", "--node", *runtime, wheel]
     elif invitation is None:
         settings = (f"--set={assignment}" for assignment in wanted.assignments())
         command = ["kybern", "init", *place, f"--cluster-name={wanted.name}", "--no-tokens", *settings]
-        command += [f"--endpoint={step.endpoint}"] * bool(step.endpoint)
+        if step.endpoint:
+            command.append(f"--endpoint={step.endpoint}")
     else:
         command = ["kybern", "join", machine.host.role, *place, "--token-file=token"]
         _, colon, port = invitation.master.partition(":")
         master = f"{urlsplit(step.endpoint).hostname}{colon}{port}" if step.endpoint else invitation.master
         command += [f"--master={master}", f"--ca={invitation.ca}"]
     # Where a join was interrupted, the installer keeps the old version for an upgrade that will not come.
-    after = "\nrm -rf /opt/kybern.previous" * (step.action is Action.INSTALL)
+    after = "\nrm -rf /opt/kybern.previous" if step.action is Action.INSTALL else ""
     return facts.unless_changed(machine.facts) + shlex.join(command) + after
 
 

@@ -26,7 +26,7 @@ def unsuitable(node: Node, kind: Item | None, users: Sequence[Pod], others: Coll
     if node.spec.unschedulable:
         return "is cordoned"
     if kind is not None and not allows(kind, node):
-        lacks = "has no DRBD, or " * (kind.provisioner == replication.PROVISIONER)
+        lacks = "has no DRBD, or " if kind.provisioner == replication.PROVISIONER else ""
         return f"{lacks}is not among the allowedTopologies of the storage class {kind.name}"
     for pod in users:
         if not node_affinity.matches_node_affinity(pod, node):

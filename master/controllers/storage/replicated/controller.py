@@ -47,9 +47,9 @@ class ReplicatedVolumeController(Controller):
     def __init__(self, context: ControllerContext) -> None:
         super().__init__(context)
         self._volumes = self.watch(
-            Kind(PERSISTENT_VOLUMES, Item), lambda v: [v.key] * (RECORD in v.metadata.annotations)
+            Kind(PERSISTENT_VOLUMES, Item), lambda v: [v.key] if RECORD in v.metadata.annotations else []
         )
-        self._volumes.index(_REPLICATED, lambda volume: [""] * (RECORD in volume.metadata.annotations))
+        self._volumes.index(_REPLICATED, lambda volume: [""] if RECORD in volume.metadata.annotations else [])
         self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim)
         self._classes = self.read(Kind(STORAGE_CLASSES, Item))
         self._pods = self.watch(kinds.PODS, self._of_pod)

@@ -67,7 +67,7 @@ async def repair(restic: Restic, location: str, scratch: Path) -> pb.VolumeRespo
         files = " ".join(f"{location}/snapshots/{one}" for one in ids if one.startswith(prefixes))
         return pb.VolumeResponse(warnings=[f"restic can neither read nor remove {files}; delete that yourself"])
     verdict = await _verdict(restic, errors)
-    return pb.VolumeResponse(ids=await _keep_backups(restic, list(verdict.ids))) if verdict.ids else verdict
+    return pb.VolumeResponse(ids=await _clean_up_broken(restic, list(verdict.ids))) if verdict.ids else verdict
 
 
 async def _salvage(restic: Restic, packs: list[str], scratch: Path) -> None:
@@ -92,7 +92,7 @@ async def _verdict(restic: Restic, errors: str) -> pb.VolumeResponse:
     return pb.VolumeResponse(warnings=[in_words(errors)])
 
 
-async def _keep_backups(restic: Restic, broken: list[str]) -> list[str]:
+async def _clean_up_broken(restic: Restic, broken: list[str]) -> list[str]:
     """Clean up the broken snapshots that are not backups, and return the short ids of the broken backups.
 
     Broken marks are rewritten and broken leftovers are removed, because they would block pruning.

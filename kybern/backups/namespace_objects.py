@@ -24,7 +24,7 @@ from kybern.document import Document
 
 # The objects that pods depend on come first. LimitRanges and quotas come before everything that creates pods, but after
 # the other objects, which may predate the limits and exceed them.
-_FIRST = (
+_CREATION_ORDER = (
     "serviceaccounts", "secrets", "configmaps", "roles", "rolebindings", "networkpolicies", "persistentvolumeclaims",
     "limitranges", "services", "endpoints", "endpointslices", "resourcequotas", "controllerrevisions", "replicasets",
 )  # fmt: skip
@@ -48,9 +48,9 @@ def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
     by_uid = {stored.metadata.get("uid"): stored for stored in own}
 
     def rank(stored: Stored) -> tuple[int, int, bool]:
-        place = _FIRST.index(stored.plural) if stored.plural in _FIRST else len(_FIRST)
+        place = _CREATION_ORDER.index(stored.plural) if stored.plural in _CREATION_ORDER else len(_CREATION_ORDER)
         depth, above = 0, stored
-        while depth < len(_FIRST) and (owner := by_uid.get(above.controller.get("uid"))) is not None:
+        while depth < len(_CREATION_ORDER) and (owner := by_uid.get(above.controller.get("uid"))) is not None:
             depth, above = depth + 1, owner
         # A custom resource's operator may be one of the namespace's workloads.
         return place, -depth, "." in stored.plural

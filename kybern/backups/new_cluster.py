@@ -29,7 +29,7 @@ from kybern.key import Key
 
 _SYSTEM = recovery.NAMESPACE
 # The prefixes of the keys that describe the original cluster's machines and their activity.
-_OF_THE_ORIGINAL = (
+_MACHINE_KEY_PREFIXES = (
     b"/kybern/alerts/", b"/kybern/claims/podcidr/", b"/kybern/fences/", b"/kybern/masters/",
     *(REGISTRY + path.encode() for path in (
         "nodes/", "csinodes/", "csistoragecapacities/", "volumeattachments/", "resourceslices/", "events/",
@@ -38,7 +38,7 @@ _OF_THE_ORIGINAL = (
     )),
 )  # fmt: skip
 # Annotations of claims about work that was under way.
-_OF_THE_MOMENT = (
+_TRANSIENT_ANNOTATIONS = (
     volume_transfers.REQUEST,
     volume_transfers.RESULT,
     volume_transfers.PROVISIONAL,
@@ -97,7 +97,7 @@ class NewCluster:
 
     def leave_machines_behind(self) -> None:
         """Remove nodes, masters and all that was bound to them. Controllers then create their pods anew."""
-        for key in [key for key in self.keys if key.startswith(_OF_THE_ORIGINAL)]:
+        for key in [key for key in self.keys if key.startswith(_MACHINE_KEY_PREFIXES)]:
             self._remove(key)
         # Without the ConfigMap `backup-state`, the new cluster generates its own id.
         for name in (recovery.BACKUPS, backup_state.NAME, reboots.NAME):
@@ -146,7 +146,7 @@ class NewCluster:
                 continue
             backup = awaited.get(Key(claim.namespace, claim.name)) if local else None
             had_data = bool(claim.spec.get("volumeName")) or VOLUME_HOLD in claim.annotations
-            values: dict[str, str | None] = dict.fromkeys(_OF_THE_MOMENT)
+            values: dict[str, str | None] = dict.fromkeys(_TRANSIENT_ANNOTATIONS)
             if backup is not None:
                 values |= {VOLUME_HOLD: recovery.AWAITS_DATA, recovery.AWAITED: encode(backup)}
             elif volume is not None and not local:

@@ -85,7 +85,7 @@ class Repository:
         return self.name in (CLUSTER, IMAGES)
 
     @property
-    def _remembered_as(self) -> tuple[str, Password, bool]:
+    def _cache_key(self) -> tuple[str, Password, bool]:
         """The key of this repository in `Memory.keys`."""
         return self.location, self._link.password, self._link.local
 
@@ -97,7 +97,7 @@ class Repository:
         derived = Key(await asyncio.to_thread(keys.derive, password.text, self.name), True)
         return [derived, own] if self._link.local or own.for_nodes else [derived]
 
-    async def _wanted(self) -> list[Key]:
+    async def _required_keys(self) -> list[Key]:
         """Return the keys that the repository should have, the preferred key first.
 
         If steps run on a node, the user's password is left out: it is not sent to a node merely to add a key.
@@ -122,7 +122,7 @@ class Repository:
             await self.break_dead_locks(error)
         return await self._link.steps(request)
 
-    async def _with_id(self, key: Key) -> tuple[Key | None, int]:
+    async def _try_key(self, key: Key) -> tuple[Key | None, int]:
         """Try a key. Return the key with its id and the repository's number of keys, or (None, 0) if it is refused."""
         try:
             ids = (await self._step(key, Step.FIND_KEY)).ids
@@ -132,13 +132,13 @@ class Repository:
 
     async def key(self) -> Key:
         """Find and cache a key that opens the repository, trying the current password before the previous ones."""
-        if (known := self._link.memory.keys.get(self._remembered_as)) is not None:
+        if (known := self._link.memory.keys.get(self._cache_key)) is not None:
             return known
-        await self._wanted()
+        await self._required_keys()
         for password in self._link.password.all:
             for candidate in await self._keys_of(password):
-                if (key := (await self._with_id(candidate))[0]) is not None:
-                    self._link.memory.keys[self._remembered_as] = key
+                if (key := (await self._try_key(candidate))[0]) is not None:
+                    self._link.memory.keys[self._cache_key] = key
                     return key
         raise WrongPasswordError(
             f"the password does not open {self.location}; the Secret {keys.SYSTEM}/{PASSWORD_SECRET} must have the "
@@ -147,7 +147,7 @@ class Repository:
 
     def forget_key(self) -> None:
         """Drop the cached key, so that the next operation searches for a working key again."""
-        self._link.memory.keys.pop(self._remembered_as, None)
+        self._link.memory.keys.pop(self._cache_key, None)
 
     async def access(self) -> pb.BackupRepository:
         """Return the location, credentials and password with which restic opens the repository on this machine."""
@@ -161,7 +161,7 @@ class Repository:
 
     async def step(self, step: Step.Step.ValueType, **fields: Any) -> pb.VolumeResponse:
         """Run one restic operation on the repository. If the cached key is refused, find another key and retry."""
-        remembered = self._remembered_as in self._link.memory.keys
+        remembered = self._cache_key in self._link.memory.keys
         try:
             return await self._step(await self.key(), step, **fields)
         except WrongPasswordError:
@@ -194,7 +194,7 @@ class Repository:
         The user's key is added first, so the user can read whatever a node can write.
         """
         self.forget_key()
-        *others, first = await self._wanted()
+        *others, first = await self._required_keys()
         await self._step(first, Step.INIT)
         for key in others:
             await self._add(first, key)
@@ -202,19 +202,19 @@ class Repository:
     async def _add(self, opening: Key, key: Key) -> None:
         """Add `key` to the repository, using the key `opening` to open it."""
         ids = (await self._step(opening, Step.ADD_KEY, new_password=key.password)).ids
-        if ids and key == (await self._wanted())[0]:
-            self._link.memory.keys[self._remembered_as] = Key(key.password, key.for_nodes, ids[0])
+        if ids and key == (await self._required_keys())[0]:
+            self._link.memory.keys[self._cache_key] = Key(key.password, key.for_nodes, ids[0])
 
     async def has_current_key(self) -> bool:
         """Whether the repository opens with the preferred key of the current password."""
-        return (await self.key()).password == (await self._wanted())[0].password
+        return (await self.key()).password == (await self._required_keys())[0].password
 
     async def add_keys(self) -> None:
         """Add the keys of the current password that the repository lacks."""
         self.forget_key()
         opening = await self.key()
-        for key in reversed(await self._wanted()):
-            if key.password != opening.password and (await self._with_id(key))[0] is None:
+        for key in reversed(await self._required_keys()):
+            if key.password != opening.password and (await self._try_key(key))[0] is None:
                 await self._add(opening, key)
                 self.forget_key()
 
@@ -223,12 +223,12 @@ class Repository:
         await self.add_keys()
         if not self._link.password.previous:
             return
-        current, wanted = await self.key(), await self._wanted()
-        surplus = (await self._with_id(current))[1] - len(wanted)
+        current, wanted = await self.key(), await self._required_keys()
+        surplus = (await self._try_key(current))[1] - len(wanted)
         for password in self._link.password.all[1:]:
             for candidate in await self._keys_of(password):
                 # Keys that the user has added with restic stay.
-                while surplus > 0 and (old := (await self._with_id(candidate))[0]) is not None:
+                while surplus > 0 and (old := (await self._try_key(candidate))[0]) is not None:
                     await self._step(current, Step.REMOVE_KEY, ids=[old.id])
                     surplus -= 1
 

@@ -43,7 +43,7 @@ _CONTAINS_ERRORS = "repository contains errors"
 _RETRY = " returned error, retrying after "
 # These texts indicate configuration errors. restic retries them for a quarter of an hour, although only a person can
 # fix them.
-_MISTAKES = (
+_CONFIG_ERRORS = (
     "access key",
     "signature",
     "bucket does not exist",
@@ -52,7 +52,7 @@ _MISTAKES = (
     "token has expired",
 )
 # A server that is starting may refuse a good key for a moment.
-_MAX_MISTAKES = 3
+_MAX_CONFIG_ERRORS = 3
 _DAMAGED = ("ciphertext verification failed", "invalid data returned", "not found in repository", "<data/", "<index/")
 # ssh ignores the host's own configuration, keys and known hosts.
 _SSH_OPTIONS = (
@@ -128,7 +128,7 @@ class Options(TypedDict, total=False):
     cwd: Path
 
 
-class _MistakeError(Exception):
+class _ConfigError(Exception):
     """restic keeps retrying a request that cannot succeed, for example because of wrong credentials."""
 
 
@@ -319,7 +319,7 @@ class Restic:
             # ssh gets its own log, because restic forwards only the messages that it reads before ssh exits.
             ssh_log = files.enter_context(memory_file("ssh"))
             if isinstance(stdin, bytes):
-                stdin = files.enter_context(_holding(stdin))
+                stdin = files.enter_context(_memory_file_with(stdin))
             # restic ends with the daemon, and does not inherit the daemon's protection from the OOM killer.
             wrapper = ("setpriv", "--pdeathsig", "INT", "choom", "-n", "500", "--", *(inside.wrapper if inside else ()))
             process = await asyncio.create_subprocess_exec(
@@ -332,7 +332,7 @@ class Restic:
                     code = await stalls.wait(process)
                 else:
                     code = await _wait(process, output, errors, progress)
-            except _MistakeError as error:
+            except _ConfigError as error:
                 raise BackupError(f"{self._repository.location} cannot be used: {error}") from None
             except BackupError as error:
                 if complaints := _complaints(ssh_log, errors):
@@ -349,7 +349,7 @@ class Restic:
         """Return restic's options for the CA, or for the SSH key and known hosts. These files exist only in memory."""
 
         def path(data: bytes) -> str:
-            return _path_of(files.enter_context(_holding(data)))
+            return _path_of(files.enter_context(_memory_file_with(data)))
 
         repository = self._repository
         if is_sftp(repository.location):
@@ -368,7 +368,7 @@ def _path_of(file: IO[bytes]) -> str:
 
 
 @contextlib.contextmanager
-def _holding(data: bytes) -> Iterator[IO[bytes]]:
+def _memory_file_with(data: bytes) -> Iterator[IO[bytes]]:
     """Yield a private in-memory file that contains `data`."""
     with memory_file("restic") as file:
         os.fchmod(file.fileno(), 0o600)
@@ -406,8 +406,8 @@ async def _wait(
 ) -> int:
     """Wait for restic's exit code while reporting progress. Give up early on a configuration error."""
     while process.returncode is None:
-        if mistake := _mistake(_tail(errors)):
-            raise _MistakeError(mistake)
+        if mistake := _config_error(_tail(errors)):
+            raise _ConfigError(mistake)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_PROGRESS_INTERVAL):
                 await process.wait()
@@ -431,14 +431,14 @@ def _retry_reasons(errors: str) -> list[str]:
     return [retry.partition(": ")[2][:_MAX_ERROR_LENGTH] for retry in retries]
 
 
-def _mistake(errors: str) -> str:
+def _config_error(errors: str) -> str:
     """Return the configuration error that keeps restic from opening the repository, or an empty string.
 
     Errors after the repository has been opened are ignored, so that work in progress is never abandoned.
     """
-    last = [line for line in errors.splitlines()[-_MAX_MISTAKES:] if "(<config/" in line]
-    reasons = [reason for reason in _retry_reasons("\n".join(last)) if any(m in reason.lower() for m in _MISTAKES)]
-    return reasons[-1] if len(reasons) == _MAX_MISTAKES else ""
+    last = [line for line in errors.splitlines()[-_MAX_CONFIG_ERRORS:] if "(<config/" in line]
+    reasons = [reason for reason in _retry_reasons("\n".join(last)) if any(m in reason.lower() for m in _CONFIG_ERRORS)]
+    return reasons[-1] if len(reasons) == _MAX_CONFIG_ERRORS else ""
 
 
 def _complaints(ssh_log: IO[bytes], errors: IO[bytes]) -> list[str]:

@@ -33,10 +33,10 @@ def expired(backups: Iterable[Backup], keep: Mapping[str, int], claims: Collecti
         if backup.claim_uid:
             by_claim.setdefault(backup.claim_uid, []).append(backup)
     ours = (group for uid, group in by_claim.items() if uid in claims or group[0].own)
-    return [backup for group in ours for backup in _beyond(group, keep)]
+    return [backup for group in ours for backup in _not_retained(group, keep)]
 
 
-def _beyond(newest_first: list[Backup], keep: Mapping[str, int]) -> list[Backup]:
+def _not_retained(newest_first: list[Backup], keep: Mapping[str, int]) -> list[Backup]:
     """Return the backups of one claim that no retention rule keeps. The newest backup is always kept."""
     kept = {backup.id for backup in newest_first[: max(keep.get("last", 1), 1)]}
     for period, pattern in _PERIODS.items():

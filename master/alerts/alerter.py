@@ -98,13 +98,13 @@ class Alerter:
         self._setup = setup
         try:
             async with asyncio.TaskGroup() as tasks:
-                loops = (self._check, self._beat, self._save_to_store, self._save_to_disk)
+                loops = (self._check, self._send_heartbeats, self._save_to_store, self._save_to_disk)
                 running = [tasks.create_task(loop(), name="alerts") for loop in loops]
                 await self._campaign(tasks)
                 for task in (*running, *(task for _, task in self._receivers.values())):
                     task.cancel()
         except asyncio.CancelledError:
-            await self._leave()
+            await self._hand_over()
             raise
         await self._clear()
 
@@ -125,7 +125,7 @@ class Alerter:
                 log.info("this master sends the alerts" if sends else "another master sends the alerts")
             self._sending_until = started + LOCK_TTL if sends else -math.inf
             self._follow_receivers(tasks, try_new=edited and sends)
-            self._spread()
+            self._notify_changed()
             # The return is announced late, because the sender (possibly this master) must first see that the absence
             # was planned.
             if world.name in ledger.absent and started >= back_at and world.setup() is not None:
@@ -153,9 +153,9 @@ class Alerter:
         alert = self._ledger.alerts.get(sent.key)
         if alert is not None and alert.notice == sent.notice:
             self._ledger.put(replace(alert, told=(*alert.told, receiver)))
-            self._spread()
+            self._notify_changed()
 
-    def _spread(self) -> None:
+    def _notify_changed(self) -> None:
         """Wake the tasks that save and deliver the alerts, because the alerts may have changed."""
         self._to_store.set()
         self._to_disk.set()
@@ -179,7 +179,7 @@ class Alerter:
                 alerts, self._timers = rules.step(self._ledger.alerts, self._timers, seen)
                 self._ledger.update(alerts)
                 self._checked_at = -math.inf if rules.is_blind(seen) else seen.monotonic
-                self._spread()
+                self._notify_changed()
             await asyncio.sleep(rules.interval(self._setup.settings))
 
     def _round(self, findings: Sequence[Finding], *, current: bool) -> rules.Round:
@@ -241,7 +241,7 @@ class Alerter:
         """Whether at least one receiver works. That is enough, because it is alerted about the failing receivers."""
         return any(not receiver.problem for receiver, _ in self._receivers.values())
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Periodically ping the heartbeat URL, as long as this master is the sender and checks and delivery work."""
         clock, next_at = self._world.clock, -math.inf
         while True:
@@ -277,7 +277,7 @@ class Alerter:
     def _saved(self) -> Saved:
         return Saved(self._setup, dict(self._ledger.stored), dict(self._ledger.unsaved))
 
-    async def _leave(self) -> None:
+    async def _hand_over(self) -> None:
         """Hand over at shutdown: save the alerts, announce a planned absence and release the sender's lock."""
         self._sending_until = -math.inf
 

@@ -55,7 +55,7 @@ def admit(ripe: Iterable[Finding], alerts: Collection[Alert], now: datetime) -> 
             recent = sum(age(moment, now) < WINDOW for moment in alert.firings)
             charge(alert.finding, recent, is_open=alert.phase is not Phase.RESOLVED)
     admitted, held = [], defaultdict[str, list[Finding]](list)
-    for finding in _in_turns(ripe, new.copy()):
+    for finding in _round_robin(ripe, new.copy()):
         group = _group(finding)
         tenants = bool(group[0])
         if new[group] >= MAX_NEW or open_[group] >= MAX_OPEN:
@@ -81,7 +81,7 @@ def _group(finding: Finding) -> _Group:
     return tenant, "" if tenant else finding.reason, finding.severity is Severity.CRITICAL
 
 
-def _in_turns(findings: Iterable[Finding], used: Counter[_Group]) -> list[Finding]:
+def _round_robin(findings: Iterable[Finding], used: Counter[_Group]) -> list[Finding]:
     """Order findings round-robin by group. `used` counts the turns that each group has had, and is updated."""
     turns = []
     for finding in findings:

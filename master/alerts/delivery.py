@@ -83,7 +83,7 @@ class Receiver:
             if not due and self._probe is None:
                 self._served.clear()
                 await self._woken()
-            elif await (self._finishing(min(due, key=self._urgency)) if due else self._send_probe()):
+            elif await (self._attempt_shielded(min(due, key=self._urgency)) if due else self._send_probe()):
                 self._probe = None
                 backoff.reset()
             else:
@@ -107,7 +107,7 @@ class Receiver:
         about = str(alert.finding.object)
         return self._failures[alert.key], bool(tenant), self._served[tenant], minor, alert.noticed, about
 
-    async def _finishing(self, alert: Alert) -> bool:
+    async def _attempt_shielded(self, alert: Alert) -> bool:
         """Run `_attempt`, and give it a few seconds to finish if this task is cancelled.
 
         If the attempt were cancelled after the message has left, the next sender would repeat the message.

@@ -42,7 +42,7 @@ def describe(logged: Iterable[str], redact: Callable[[str], str]) -> str:
         return f"it redirects with HTTP status {status[1]}; use the URL that it leads to"
     if status:
         body = _HTTP_BODY.search(text)
-        return quoting(f"it answers with HTTP status {status[1]}", _complaint(_decode(body[1])) if body else "")
+        return quoting(f"it answers with HTTP status {status[1]}", _error_in_body(_decode(body[1])) if body else "")
     if reply := _SMTP_REPLY.search(text):
         verb = "refuses the login" if reply[1] in ("534", "535") else "answers"
         return quoting(f"it {verb} with SMTP status {reply[1]}", _decode(reply[2]))
@@ -62,7 +62,7 @@ def _decode(literal: str) -> str:
         return ""
 
 
-def _complaint(body: str) -> str:
+def _error_in_body(body: str) -> str:
     """Extract the error message from an HTTP body. Whole pages are left out, because they may echo the request."""
     with contextlib.suppress(ValueError, RecursionError):
         if isinstance(document := json.loads(body), dict):

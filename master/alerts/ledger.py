@@ -96,12 +96,12 @@ class Ledger:
     async def read(self) -> bool:
         """Reload the alerts, the lock and the absences from the store. Return False if the store does not answer."""
         answered = False
-        async with _tolerant(), self._turn:
-            self._take({pair.key: pair for pair in (await self._store.range(PREFIX, prefix_end(PREFIX))).items})
+        async with _ignoring_store_errors(), self._turn:
+            self._load({pair.key: pair for pair in (await self._store.range(PREFIX, prefix_end(PREFIX))).items})
             answered = True
         return answered
 
-    def _take(self, pairs: Mapping[bytes, KeyValue]) -> None:
+    def _load(self, pairs: Mapping[bytes, KeyValue]) -> None:
         """Replace the cached state with the keys read from the store, and keep the unsaved changes that are newer."""
         self._lock = pairs.get(_LOCK)
         self.absent = {key.removeprefix(_ABSENT).decode() for key in pairs if key.startswith(_ABSENT)}
@@ -132,7 +132,7 @@ class Ledger:
     async def _save(self, key: str) -> bool:
         """Write or delete one alert with compare-and-swap. Return whether the store answered."""
         where, answered = _ALERTS + key.encode(), False
-        async with _tolerant(), self._turn:
+        async with _ignoring_store_errors(), self._turn:
             unchanged = [Compare(where, Target.MOD_REVISION, self._revisions.get(key, 0))]
             if (alert := self.unsaved.get(key)) is not None:
                 result = await self._store.txn(unchanged, [Put(where, msgspec.json.encode(alert))])
@@ -156,7 +156,7 @@ class Ledger:
         if self._lock is not None and self._lock.lease != self._lease:
             self._held_until = -math.inf
             return Access.SEES_LOCK
-        async with _tolerant():
+        async with _ignoring_store_errors():
             if self._lock is None:
                 self._held_until = -math.inf
                 self._lease = await self._store.lease_grant(LOCK_TTL)
@@ -171,23 +171,23 @@ class Ledger:
     async def resign(self) -> None:
         """Give up the lock, so that a successor need not wait."""
         if self._held_until > -math.inf:
-            async with _tolerant():
+            async with _ignoring_store_errors():
                 await self._store.lease_revoke(self._lease)
 
     async def announce_absence(self, seconds: float) -> None:
         """Record in the store that this master has a planned absence. The record expires after `seconds`."""
-        async with _tolerant():
+        async with _ignoring_store_errors():
             lease = await self._store.lease_grant(math.ceil(seconds))
             await self._store.txn((), [Put(_ABSENT + self._name.encode(), b"", lease, reserve=True)])
 
     async def announce_return(self) -> None:
         """Delete the record of this master's planned absence from the store."""
-        async with _tolerant():
+        async with _ignoring_store_errors():
             await self._store.txn((), [Delete(_ABSENT + self._name.encode())])
 
 
 @contextlib.asynccontextmanager
-async def _tolerant() -> AsyncIterator[None]:
+async def _ignoring_store_errors() -> AsyncIterator[None]:
     """Run a block with a timeout, and suppress the store's errors. The health checks report a failing store."""
     try:
         async with asyncio.timeout(_STORE_TIMEOUT):

@@ -117,14 +117,14 @@ def step(alerts: Mapping[str, Alert], timers: Timers, seen: Round) -> tuple[dict
         for key, finding in findings.items()
         if key in pending and not is_excused(finding, away) and not is_silenced(finding, seen.settings, seen.now)
     ]
-    admitted, summaries = budget.admit(_ripe(waiting, seen.settings), alerts.values(), seen.now)
+    admitted, summaries = budget.admit(_due_to_fire(waiting, seen.settings), alerts.values(), seen.now)
     after, gone = dict(alerts), {}
     for finding in (*admitted, *summaries):
         key = key_of(finding)
         findings[key] = finding
         if not _is_open(alerts.get(key)) and not is_silenced(finding, seen.settings, seen.now):
             after[key] = _fired(finding, alerts.get(key), seen)
-    blind, hidden = is_blind(seen), _hidden(seen.findings)
+    blind, hidden = is_blind(seen), _masked_objects(seen.findings)
     hidden |= {Ref(kind, host) for host in away for kind in HOST_KINDS}
     for key, alert in alerts.items():
         if not _is_open(alert):
@@ -135,9 +135,11 @@ def step(alerts: Mapping[str, Alert], timers: Timers, seen: Round) -> tuple[dict
             continue
         elif not blind and hidden.isdisjoint((alert.finding.object, Ref("Namespace", namespace_of(alert.finding)))):
             # The checks of a master that has just taken over may need a while to find everything again.
-            gone[key] = timers.gone.get(key, seen.monotonic + (_settle(seen) if timers.at is None else 0.0))
-            if seen.monotonic - gone[key] >= (_FLAP_QUIET if alert.phase is Phase.FLAPPING else _settle(seen)):
-                after[key] = replace(_noticed(alert, seen), phase=Phase.RESOLVED, audience=tuple(seen.receivers))
+            gone[key] = timers.gone.get(key, seen.monotonic + (_resolve_delay(seen) if timers.at is None else 0.0))
+            if seen.monotonic - gone[key] >= (_FLAP_QUIET if alert.phase is Phase.FLAPPING else _resolve_delay(seen)):
+                after[key] = replace(
+                    _with_new_notice(alert, seen), phase=Phase.RESOLVED, audience=tuple(seen.receivers)
+                )
                 del gone[key]
     return _pruned(after, seen), Timers(seen.monotonic, pending, gone, absences)
 
@@ -146,7 +148,7 @@ def _is_open(alert: Alert | None) -> bool:
     return alert is not None and alert.phase is not Phase.RESOLVED
 
 
-def _settle(seen: Round) -> float:
+def _resolve_delay(seen: Round) -> float:
     """For how long a finding must be gone to count as over: three rounds, with room for a timer that is early."""
     return 2.9 * interval(seen.settings)
 
@@ -156,7 +158,7 @@ def _delay(finding: Finding, settings: Alerts) -> float:
     return max(settings.delay, LASTING.get(finding.reason, 0.0))
 
 
-def _ripe(waiting: Sequence[tuple[Finding, float]], settings: Alerts) -> list[Finding]:
+def _due_to_fire(waiting: Sequence[tuple[Finding, float]], settings: Alerts) -> list[Finding]:
     """Return the findings that are due to fire. `waiting` pairs each finding with its remaining delay in seconds.
 
     Machines notice the same fault at slightly different times. When the first finding is due, similar findings that are
@@ -175,7 +177,7 @@ def _causes(findings: Sequence[Finding]) -> list[Finding]:
     return [f for f in findings if f.severity is not Severity.UNKNOWN or not (no_quorum or f.object in explained)]
 
 
-def _hidden(findings: Iterable[Finding]) -> set[Ref]:
+def _masked_objects(findings: Iterable[Finding]) -> set[Ref]:
     """Return the objects whose faults are masked by these findings, and whose alerts must therefore not resolve."""
     hidden = set[Ref]()
     for finding in findings:
@@ -209,7 +211,7 @@ def _pending(timers: Timers, keys: Iterable[str], seen: Round) -> dict[str, _Pen
     pending = {
         key: timer
         for key, timer in timers.pending.items()
-        if timer.last_seen == timers.at or now - timer.last_seen < _settle(seen)
+        if timer.last_seen == timers.at or now - timer.last_seen < _resolve_delay(seen)
     }
     elapsed = 0.0 if timers.at is None else now - timers.at
     for key in keys:
@@ -244,10 +246,10 @@ def _continued(alert: Alert, finding: Finding, seen: Round) -> Alert:
     if not (news or 0 < seen.settings.repeat_interval <= quiet_for) or is_silenced(finding, seen.settings, seen.now):
         return alert
     shown = outgoing(finding, container_output=seen.settings.container_output)
-    return replace(_noticed(alert, seen), finding=shown, affected=len(finding.affected), reminder=not news)
+    return replace(_with_new_notice(alert, seen), finding=shown, affected=len(finding.affected), reminder=not news)
 
 
-def _noticed(alert: Alert, seen: Round) -> Alert:
+def _with_new_notice(alert: Alert, seen: Round) -> Alert:
     """Return the alert with a new notice, which no receiver has got yet."""
     return replace(alert, noticed=seen.now, notice=alert.notice + 1, told=(), reminder=False)
 

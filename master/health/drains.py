@@ -49,7 +49,7 @@ class DrainCheck:
             for entry in (entry for entry in on_node if entry.namespace in budgets):
                 await asyncio.sleep(0)
                 pod, candidates = decode(entry.raw, Pod), budgets[entry.namespace][:_MAX_BUDGETS_OF_NAMESPACE]
-                found += [_finding(budget, pod) for budget in candidates if _holds(budget, pod)]
+                found += [_finding(budget, pod) for budget in candidates if _blocks_eviction(budget, pod)]
         return found
 
 
@@ -60,7 +60,7 @@ def _if_too_strict(entry: Entry) -> AnyObject | None:
     return budget if 0 < expected <= needed else None
 
 
-def _holds(budget: AnyObject, pod: Pod) -> bool:
+def _blocks_eviction(budget: AnyObject, pod: Pod) -> bool:
     """Whether the budget selects the pod, and the pod is a ready pod that a drain has to evict."""
     if not pod.ready or pod.deleting or stays_in_drain(pod):
         return False

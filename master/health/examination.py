@@ -33,7 +33,7 @@ _MINOR_KINDS = frozenset({"Service", "HorizontalPodAutoscaler", "Namespace"})
 # Objects of these kinds are examined separately, so the diagnosis of another object does not report their findings.
 _EXAMINED_KINDS = frozenset({"Pod", "Service", "Node"})
 # These findings are delayed while the pods behind the webhook's Service settle, just like the pods' own findings.
-_OF_WEBHOOKS = frozenset({webhooks.FAILS, webhooks.SKIPPED, webhooks.CONVERSION_FAILS})
+_WEBHOOK_REASONS = frozenset({webhooks.FAILS, webhooks.SKIPPED, webhooks.CONVERSION_FAILS})
 # A pod without a readiness probe is ready before its program listens.
 _LISTENS_AFTER = timedelta(seconds=45)
 
@@ -81,7 +81,9 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         verdict = diagnose(world, subject.resource, subject.namespace, subject.name)
     if verdict is None:
         return Result()
-    findings = [finding for finding in _counting(subject, verdict, world) if _holds(world, subject, finding)]
+    findings = [
+        finding for finding in _reportable_findings(subject, verdict, world) if _is_real_fault(world, subject, finding)
+    ]
     # The pods of a failed Job are deleted or finished, so the Job reports their findings.
     speaks_for_pods = is_pod or (
         isinstance(found, AnyObject) and found.kind == "Job" and bool(found.condition("Failed"))
@@ -91,8 +93,8 @@ def examine(world: ClusterState, subject: Subject) -> Result:
         about = finding.object or subject.ref
         if about.kind == "Pod" and speaks_for_pods:
             about = subject.ref
-        if about != subject.ref and not speaks_for_pods and _from_elsewhere(about, verdict):
-            foreign.append(home_of_pod(world, about) if about.kind == "Pod" else about)
+        if about != subject.ref and not speaks_for_pods and _comes_from_dependency(about, verdict):
+            foreign.append(workload_of_pod(world, about) if about.kind == "Pod" else about)
         elif about.kind != "Node" or subject.resource == resources.NODES:
             minor = (
                 about.kind in _MINOR_KINDS
@@ -108,20 +110,20 @@ def examine(world: ClusterState, subject: Subject) -> Result:
     return Result(tuple(own), where, tuple(foreign), subject.ref if is_pod else None, ports)
 
 
-def _from_elsewhere(about: Ref, verdict: Diagnosis) -> bool:
+def _comes_from_dependency(about: Ref, verdict: Diagnosis) -> bool:
     """Whether a finding about `about` may come from a dependency that is examined separately, such as a pod."""
     reaches_pods = any(link.object.kind == "Pod" for link in verdict.chain)
     return about.kind in _EXAMINED_KINDS or (
-        reaches_pods and about != verdict.chain[0].object and not _is_tls(about, verdict)
+        reaches_pods and about != verdict.chain[0].object and not _has_certificate_finding(about, verdict)
     )
 
 
-def _is_tls(about: Ref, verdict: Diagnosis) -> bool:
+def _has_certificate_finding(about: Ref, verdict: Diagnosis) -> bool:
     """Whether the diagnosis has a certificate finding about the object."""
     return any(finding.object == about and finding.reason.startswith("Certificate") for finding in verdict.findings)
 
 
-def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list[Finding]:
+def _reportable_findings(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list[Finding]:
     """Return the findings of a diagnosis that are worth reporting.
 
     Intended states are left out. An object that is still in progress yields only warnings until it is overdue; from
@@ -140,9 +142,9 @@ def _counting(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list
     return findings or [Finding(reasons.OVERDUE, cause, step, subject.ref, severity=Severity.WARNING)]
 
 
-def _holds(world: ClusterState, subject: Subject, finding: Finding) -> bool:
+def _is_real_fault(world: ClusterState, subject: Subject, finding: Finding) -> bool:
     """Whether a finding is a real fault, and not a normal or transient state of an installation or a rollout."""
-    if finding.reason in _OF_WEBHOOKS and not subject.namespace:
+    if finding.reason in _WEBHOOK_REASONS and not subject.namespace:
         pods = (world.get(PODS, Pod, p.name, p.namespace) for p in list(world.dependencies) if p.kind == "Pod")
         return not any(pod is not None and is_settling(pod, world.now) for pod in pods)
     # A Service without pods is fine if it selects a workload that currently has no pods.
@@ -193,7 +195,7 @@ def workload_of(world: ClusterState, about: Object) -> Ref:
     return where
 
 
-def home_of_pod(world: ClusterState, pod: Ref) -> Ref:
+def workload_of_pod(world: ClusterState, pod: Ref) -> Ref:
     """Look up a pod and return its workload, or the pod's own reference if the pod no longer exists."""
     found = world.get(PODS, AnyObject, pod.name, pod.namespace)
     return workload_of(world, found) if found is not None else pod

@@ -88,7 +88,7 @@ def folded(
         hosts: the addresses of the masters by their names.
     """
     causes = _Causes(found)
-    _of_nodes(causes, nodes, stranded)
+    _fold_node_outages(causes, nodes, stranded)
     for pressure in causes.with_reason({reasons.NODE_PRESSURE})[:1]:
         causes.absorb(pressure, causes.with_reason({reasons.EVICTED}))
     for eviction in causes.with_reason({reasons.EVICTED}):
@@ -96,8 +96,8 @@ def folded(
             # A pod that outgrows its node is sometimes OOM-killed and sometimes evicted. Both are the same problem.
             causes.rename(eviction, reasons.OUT_OF_MEMORY)
     skews = causes.with_reason({reasons.CLOCK_SKEW})
-    for skew in [finding for finding in skews if _is(finding, MASTER)][:1]:
-        causes.absorb(skew, [finding for finding in skews if _is(finding, "Node")])
+    for skew in [finding for finding in skews if _is_about_kind(finding, MASTER)][:1]:
+        causes.absorb(skew, [finding for finding in skews if _is_about_kind(finding, "Node")])
     by_key = causes.by_key
     lost = {facts.address: Ref("Node", facts.name) for facts in nodes if facts.lost}
     for name, host in hosts.items():
@@ -146,7 +146,7 @@ class _Causes:
         self.affect(cause, (ref for effect in taken for ref in (effect.object, *effect.affected)))
 
 
-def _of_nodes(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Mapping[str, Iterable[Ref]]) -> None:
+def _fold_node_outages(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Mapping[str, Iterable[Ref]]) -> None:
     """Attribute stranded workloads and scheduling failures to the nodes that are down or cordoned."""
     down: dict[Ref | None, str] = {Ref("Node", facts.name): facts.name for facts in nodes if not facts.ready}
     why_down: dict[str, Finding] = {}
@@ -164,5 +164,5 @@ def _of_nodes(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Mapping[str
         causes.affect(finding, away)
 
 
-def _is(finding: Finding, kind: str) -> bool:
+def _is_about_kind(finding: Finding, kind: str) -> bool:
     return finding.object is not None and finding.object.kind == kind

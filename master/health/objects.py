@@ -44,11 +44,11 @@ _BUDGET_AGAIN = 0.08
 # Seconds of work after which the check yields to the event loop.
 _SLICE = 0.002
 # Seconds for which a workload keeps its findings while its new pods are too young to have any.
-_REPLACEMENT = 120.0
+_CARRY_OVER_TIMEOUT = 120.0
 # Seconds between two questions about a pod's ports.
 _PORTS_INTERVAL = 30.0
 # The reasons of Normal events that clear an earlier warning.
-_ENDING = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttachVolume"})
+_CLEARING_REASONS = frozenset({SERVED, RULES_APPLIED, "SuccessfulCreate", "SuccessfulAttachVolume"})
 
 # The key of one examination: namespace, kind, name or owner, and symptoms. Pods with the same owner and the same
 # symptoms share a key.
@@ -101,30 +101,32 @@ class ObjectChecks:
         """
         await self._refresh()
         now = self._clock.now()
-        state = CachedState(self._cacher, self._registry, self._by_uid(), self._digests[PODS].kept, self._listening)
+        state = CachedState(
+            self._cacher, self._registry, self._events_by_uid(), self._digests[PODS].kept, self._listening
+        )
         subjects, stranded, young = await self._subjects(down, now)
         self._examined = {group: known for group, known in self._examined.items() if group in subjects}
-        new = _in_turns((group for group in subjects if group not in self._examined), self._examined)
+        new = _round_robin((group for group in subjects if group not in self._examined), self._examined)
         await self._examine(state, subjects, new, _BUDGET_NEW, now)
         began = self._clock.monotonic()
         oldest_first = sorted((g for g, known in self._examined.items() if known.at < began - 1), key=self._age)
-        await self._examine(state, subjects, _in_turns(oldest_first), _BUDGET_AGAIN, now)
+        await self._examine(state, subjects, _round_robin(oldest_first), _BUDGET_AGAIN, now)
         if agents is not None:
             asking = {group: known.result.ports for group, known in self._examined.items() if known.result.ports}
             changed = await self._ports.refresh(list(asking.values()), agents.ports)
             await self._examine(state, subjects, [g for g, ports in asking.items() if ports in changed], math.inf, now)
         outcome = Outcome(list(_unchecked(group for group in subjects if group not in self._examined)))
         outcome.findings += examination.joined([known.result for known in self._examined.values()])
-        homes = await self._homes(state, [*stranded, *young], now)
+        owners = await self._owners(state, [*stranded, *young], now)
         for subject in stranded:
-            outcome.stranded[subject.suspect.node][homes[_owner_key(subject)]] = None
-        outcome.findings += self._carried_over({homes[_owner_key(subject)] for subject in young})
+            outcome.stranded[subject.suspect.node][owners[_owner_key(subject)]] = None
+        outcome.findings += self._carried_over({owners[_owner_key(subject)] for subject in young})
         return outcome
 
     def home_of(self, pod: Ref) -> Ref:
         """The workload of a pod."""
         state = CachedState(self._cacher, self._registry, {}, (), self._listening)
-        return examination.home_of_pod(state.world(self._clock.now()), pod)
+        return examination.workload_of_pod(state.world(self._clock.now()), pod)
 
     def _age(self, group: _Group) -> float:
         return self._examined[group].at
@@ -145,7 +147,7 @@ class ObjectChecks:
         suspect = suspects.of_object(resource, entry.raw, self._clock.now())
         return (entry.namespace, entry.name, suspect) if suspect is not None else None
 
-    def _by_uid(self) -> dict[tuple[str, str], list[Entry]]:
+    def _events_by_uid(self) -> dict[tuple[str, str], list[Entry]]:
         """Group the relevant events by namespace and by the UID of their object, newest first."""
         events = defaultdict(list)
         for about, _, entry in sorted(self._events.kept.values(), key=lambda event: -event[2].revision):
@@ -219,18 +221,18 @@ class ObjectChecks:
                 paused_at = spent
                 await asyncio.sleep(0)
 
-    async def _homes(self, state: CachedState, pods: Sequence[Subject], now: datetime) -> dict[tuple[str, str], Ref]:
+    async def _owners(self, state: CachedState, pods: Sequence[Subject], now: datetime) -> dict[tuple[str, str], Ref]:
         """Return the workload of each pod, by the pod's `_owner_key`."""
-        homes = {}
+        owners = {}
         for number, (key, subject) in enumerate({_owner_key(subject): subject for subject in pods}.items()):
             if number % 50 == 0:
                 await asyncio.sleep(0)
-            owners = (subject.suspect.owner,) if subject.suspect.owner is not None else ()
+            references = (subject.suspect.owner,) if subject.suspect.owner is not None else ()
             stub = Object(
-                kind="Pod", metadata=ObjectMeta(subject.name, namespace=subject.namespace, owner_references=owners)
+                kind="Pod", metadata=ObjectMeta(subject.name, namespace=subject.namespace, owner_references=references)
             )
-            homes[key] = examination.workload_of(state.world(now), stub)
-        return homes
+            owners[key] = examination.workload_of(state.world(now), stub)
+        return owners
 
     def _carried_over(self, unsettled: Container[Ref]) -> list[Finding]:
         """Return the previous findings of workloads whose failing pods were replaced by pods that are not yet ready.
@@ -249,7 +251,7 @@ class ObjectChecks:
         kept = {
             home: (at, findings)
             for home, (at, findings) in self._earlier.items()
-            if home not in current and home in unsettled and now - at < _REPLACEMENT
+            if home not in current and home in unsettled and now - at < _CARRY_OVER_TIMEOUT
         }
         self._earlier, self.samples = kept | {home: (now, findings) for home, findings in current.items()}, samples
         return [finding for _, findings in kept.values() for finding in findings]
@@ -263,8 +265,10 @@ def _event(entry: Entry) -> tuple[ObjectReference, str, Entry] | None:
     about = event.involved_object
     # A user who may write events must not be able to inject text into findings about another namespace.
     genuine = (about.namespace or "default") == entry.namespace
-    telling = event.type == "Warning" or event.reason in _ENDING or is_stop_by_node(event.reason, event.message)
-    return (about, event.reason, entry) if genuine and telling else None
+    is_relevant = (
+        event.type == "Warning" or event.reason in _CLEARING_REASONS or is_stop_by_node(event.reason, event.message)
+    )
+    return (about, event.reason, entry) if genuine and is_relevant else None
 
 
 def _owner_key(pod: Subject) -> tuple[str, str]:
@@ -287,7 +291,7 @@ def _without_older_runs(kept: Iterable[tuple[str, str, Suspect]]) -> list[tuple[
     return [*others, *(item for _, _, item in latest.values())]
 
 
-def _in_turns(groups: Iterable[_Group], served: Iterable[_Group] = ()) -> list[_Group]:
+def _round_robin(groups: Iterable[_Group], served: Iterable[_Group] = ()) -> list[_Group]:
     """Order the groups round-robin by namespace, so that a namespace with thousands of subjects starves no other.
 
     The groups in `served` count as turns that their namespaces have already had.

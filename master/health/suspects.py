@@ -35,11 +35,11 @@ SLOW_START = timedelta(seconds=45)
 # An object that is in progress for this long gets a finding even if no cause is known.
 OVERDUE = timedelta(minutes=10)
 # The time allowed for a controller to notice a change, an autoscaler to get metrics, or a deletion to finish.
-_PATIENCE = timedelta(seconds=50)
+_REACTION_TIMEOUT = timedelta(seconds=50)
 # A container whose runs are shorter than this is in a crash loop. The agent's back-off uses the same limit.
 _SHORT_RUN = timedelta(minutes=10)
 # An evicted pod that has a controller is reported for this long.
-_EVICTION_COUNTS = timedelta(minutes=5)
+_EVICTION_REPORT_PERIOD = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,16 +126,16 @@ def _times_of_pod(pod: Pod, now: datetime) -> tuple[datetime, datetime | None, d
         return min(max(moment or created, created), now)
 
     if (deleted := pod.metadata.deletion_timestamp) is not None:
-        return deleted + _PATIENCE, deleted + 2 * _PATIENCE, None
+        return deleted + _REACTION_TIMEOUT, deleted + 2 * _REACTION_TIMEOUT, None
     ready = pod.condition("Ready")
     changed = by_node(ready.last_transition_time if ready is not None else None)
     if pod.finished:
         if pod.controller is None:
             return changed, None, None
         # Its owner replaces it, and a Job says itself when it gives up.
-        return (changed, None, changed + _EVICTION_COUNTS) if pod.status.reason == "Evicted" else None
+        return (changed, None, changed + _EVICTION_REPORT_PERIOD) if pod.status.reason == "Evicted" else None
     statuses = (*pod.status.init_container_statuses, *pod.status.container_statuses)
-    proofs = [(status, proof) for status in statuses if (proof := _proof_of_recovery(status)) is not None]
+    proofs = [(status, proof) for status in statuses if (proof := _recovery_time(status)) is not None]
     if pod.ready:
         ends = [by_node(s.state.running.started_at) + proof for s, proof in proofs if s.state.running is not None]
         return (created, None, max(ends)) if ends and max(ends) > now else None
@@ -149,7 +149,7 @@ def is_settling(pod: Pod, now: datetime) -> bool:
     return times is not None and now < times[0]
 
 
-def _proof_of_recovery(status: ContainerStatus) -> timedelta | None:
+def _recovery_time(status: ContainerStatus) -> timedelta | None:
     """Return how long a container must run to count as recovered, or None if it is not in a crash loop."""
     last = status.last_state.terminated
     if status.restart_count < 2 or last is None or last.started_at is None or last.finished_at is None:
@@ -203,14 +203,14 @@ class Outline(Object):
         return any(condition.true and condition.type in types for condition in self.status.conditions)
 
 
-def _settled(metadata: ObjectMeta, now: datetime) -> datetime:
+def _grace_period_end(metadata: ObjectMeta, now: datetime) -> datetime:
     """Return the end of the grace period that follows an object's creation."""
     return min(metadata.creation_timestamp or now, now) + SETTLE
 
 
 def _always(subject: Outline, now: datetime) -> Suspect | None:
     """Suspect an object unconditionally. This rule is for kinds whose own documents do not show their faults."""
-    return Suspect(_settled(subject.metadata, now))
+    return Suspect(_grace_period_end(subject.metadata, now))
 
 
 def _workload(subject: Outline, now: datetime) -> Suspect | None:
@@ -220,12 +220,12 @@ def _workload(subject: Outline, now: datetime) -> Suspect | None:
     """
     status = subject.status
     if status.observed_generation < subject.metadata.generation:
-        return Suspect(_settled(subject.metadata, now), now + _PATIENCE)
+        return Suspect(_grace_period_end(subject.metadata, now), now + _REACTION_TIMEOUT)
     if subject.kind == "DaemonSet":
         lacking = status.current_number_scheduled < status.desired_number_scheduled
     else:
         lacking = status.replicas < subject.spec.replicas
-    return Suspect(_settled(subject.metadata, now), now + OVERDUE) if lacking else None
+    return Suspect(_grace_period_end(subject.metadata, now), now + OVERDUE) if lacking else None
 
 
 def _job(job: Outline, now: datetime) -> Suspect | None:
@@ -240,7 +240,7 @@ def _job(job: Outline, now: datetime) -> Suspect | None:
     if job.holds("Complete"):
         return Suspect(now, end=created, owner=owner, finished_run=created) if scheduled else None
     idle = not job.spec.suspend and bytes(job.status.active) in (b"", b"0")
-    return Suspect(_settled(job.metadata, now), owner=owner) if idle else None
+    return Suspect(_grace_period_end(job.metadata, now), owner=owner) if idle else None
 
 
 def _claim(claim: Outline, now: datetime) -> Suspect | None:
@@ -254,12 +254,12 @@ def _autoscaler(scaler: Outline, now: datetime) -> Suspect | None:
     if scaler.status.conditions and not failing:
         return None
     since = failing[0].last_transition_time if failing else scaler.metadata.creation_timestamp
-    return Suspect(min(since or now, now) + _PATIENCE)
+    return Suspect(min(since or now, now) + _REACTION_TIMEOUT)
 
 
 def _extension(subject: Outline, now: datetime) -> Suspect | None:
     """Suspect an API extension, such as a webhook, after a grace period in which its backend may be installed."""
-    return Suspect(min(subject.metadata.creation_timestamp or now, now) + _PATIENCE)
+    return Suspect(min(subject.metadata.creation_timestamp or now, now) + _REACTION_TIMEOUT)
 
 
 def _definition(definition: Outline, now: datetime) -> Suspect | None:
@@ -267,7 +267,7 @@ def _definition(definition: Outline, now: datetime) -> Suspect | None:
     return _extension(definition, now) if definition.spec.conversion.strategy == "Webhook" else None
 
 
-def _at_rest(_subject: Outline, _now: datetime) -> Suspect | None:
+def _never(_subject: Outline, _now: datetime) -> Suspect | None:
     """Never suspect the object. This rule is for kinds of which only the deletion can fail."""
     return None
 
@@ -285,7 +285,7 @@ RULES: Mapping[Resource, _Rule] = {
     resources.SERVICES: _always,
     resources.INGRESSES: _always,
     HORIZONTAL_POD_AUTOSCALERS: _autoscaler,
-    resources.NAMESPACES: _at_rest,
+    resources.NAMESPACES: _never,
     VALIDATING_WEBHOOKS: _extension,
     MUTATING_WEBHOOKS: _extension,
     VALIDATING_BINDINGS: _extension,
@@ -307,5 +307,5 @@ def of_object(resource: Resource, raw: bytes, now: datetime) -> Suspect | None:
     if (deleted := subject.metadata.deletion_timestamp) is not None:
         # A namespace waits for its pods' grace periods; nothing but finalizers holds it for long.
         slow = subject.holds("NamespaceContentRemaining") and not subject.holds("NamespaceFinalizersRemaining")
-        return Suspect(min(deleted, now) + (OVERDUE if slow else _PATIENCE))
+        return Suspect(min(deleted, now) + (OVERDUE if slow else _REACTION_TIMEOUT))
     return RULES.get(resource, _always)(subject, now)

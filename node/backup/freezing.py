@@ -28,7 +28,7 @@ _FREEZE_INTERVAL = 0.02
 # Seconds that a runtime may take to notice that a container has ended.
 _EXIT_DELAY = 1.0
 # This script freezes a cgroup, and thaws it when the script's input is closed or the timeout expires.
-_KEEPER = 'trap "" INT TERM HUP; echo "$2" >"$1" || exit; timeout "$4" cat; echo "$3" >"$1"'
+_FREEZE_SCRIPT = 'trap "" INT TERM HUP; echo "$2" >"$1" || exit; timeout "$4" cat; echo "$3" >"$1"'
 
 
 class Freezing:
@@ -93,7 +93,7 @@ class Freezing:
         await run_in_thread(lambda: atomic_file.write(record, f"{freezer.thaw} {freezer.control}".encode()))
         arguments = (str(freezer.control), freezer.freeze, freezer.thaw, f"{hook.timeout:g}")
         keeper = await asyncio.create_subprocess_exec(
-            "sh", "-c", _KEEPER, "sh", *arguments, stdin=asyncio.subprocess.PIPE, start_new_session=True
+            "sh", "-c", _FREEZE_SCRIPT, "sh", *arguments, stdin=asyncio.subprocess.PIPE, start_new_session=True
         )
 
         def thaw() -> None:

@@ -151,7 +151,7 @@ class Hooks:
         ref = hook.container
         pod, name = PodIdentity(ref.namespace, ref.pod, ref.pod_uid), name_of(ref.container, ref.pod)
         async with self._locks.setdefault(pod.uid, asyncio.Lock()):
-            await self._settle_earlier(pod.uid)
+            await self._run_recorded(pod.uid)
             if not (container_id := await running_id(self._runtime, pod.uid, ref.container)):
                 warnings.append(f"the hooks in {name} did not run, because it is not running")
                 yield
@@ -167,12 +167,12 @@ class Hooks:
                 restarted = await running_id(self._runtime, pod.uid, ref.container) != container_id
             except Exception as error:
                 with contextlib.suppress(*_ERRORS):
-                    await self._settle(owed, pre_may_run=isinstance(error, ContainerRuntimeError))
+                    await self._run_pending(owed, pre_may_run=isinstance(error, ContainerRuntimeError))
                 raise
             if restarted:
                 warnings.append(f"{name} ended during the backup, and with it what its pre-hook did")
             try:
-                await self._settle(owed, pre_may_run=False)
+                await self._run_pending(owed, pre_may_run=False)
             except BackupError as error:
                 if not restarted and not isinstance(error, _NotRunningError):
                     raise
@@ -226,7 +226,7 @@ class Hooks:
     def _file(self, pod_uid: str) -> Path:
         return below(self._folder, FileName(f"{pod_uid}.json"))
 
-    async def _settle(self, owed: _PendingHook, *, pre_may_run: bool) -> None:
+    async def _run_pending(self, owed: _PendingHook, *, pre_may_run: bool) -> None:
         """Run a pending post-hook. Report a finding if it fails, or schedule a retry if it cannot run yet."""
         if not owed.command:
             return
@@ -270,11 +270,11 @@ class Hooks:
         ):
             await asyncio.sleep(_POLL_INTERVAL)
 
-    async def _settle_earlier(self, pod_uid: str) -> bool:
+    async def _run_recorded(self, pod_uid: str) -> bool:
         """Try to run a pod's recorded post-hook, if there is one. Return False if the post-hook is still pending."""
         try:
             owed = msgspec.json.decode(await self._blocking(self._file(pod_uid).read_bytes), type=_PendingHook)
-            await self._settle(owed, pre_may_run=True)
+            await self._run_pending(owed, pre_may_run=True)
         except FileNotFoundError:
             pass
         except _NotRunningError:
@@ -292,7 +292,7 @@ class Hooks:
             while True:
                 async with self._locks.setdefault(pod_uid, asyncio.Lock()):
                     with contextlib.suppress(ContainerRuntimeError, OSError):
-                        if await self._settle_earlier(pod_uid):
+                        if await self._run_recorded(pod_uid):
                             del self._retries[pod_uid]
                             return
                 await asyncio.sleep(backoff.next())

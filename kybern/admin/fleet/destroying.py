@@ -59,7 +59,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
         *(KEEP_PASSWORD.splitlines() if fleet.masters else ()),
         f"These machines will be reset: {', '.join(f'{m.name} ({m.host.ssh})' for m in doomed)}.",
         *(f"{name} does not answer, and will not be reset." for name in connections.failures),
-        *await _at_stake(fleet, doomed, wanted, shells, keep_volumes=ending.keep_volumes),
+        *await _volume_warnings(fleet, doomed, wanted, shells, keep_volumes=ending.keep_volumes),
     ]
     if request.dry_run:
         for line in (*warning, "Nothing was changed."):
@@ -82,7 +82,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
     report(f"The cluster {wanted.name} has ended, and {request.file} was deleted. Kybern stays installed.")
 
 
-async def _at_stake(
+async def _volume_warnings(
     fleet: Fleet, doomed: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], *, keep_volumes: bool
 ) -> list[str]:
     """Return warning lines that list the cluster's claims, and the volume folders that the API does not know.

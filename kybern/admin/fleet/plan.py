@@ -141,7 +141,12 @@ def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, mas
     _require_own_cluster(inventory, machines)
     refusals = [
         *_duplicates(machines),
-        *(refusal for machine in machines if machine.joins for refusal in _unfit(machine, inventory, machines)),
+        *(
+            refusal
+            for machine in machines
+            if machine.joins
+            for refusal in _unmet_requirements(machine, inventory, machines)
+        ),
         *(refusal for machine in machines for refusal in _contradictions(machine)),
         *_of_other_clusters(inventory, machines),
         *_removed(inventory, machines),
@@ -217,7 +222,7 @@ def _duplicates(machines: Sequence[Machine]) -> Iterator[Refusal]:
                 break
 
 
-def _unfit(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
+def _unmet_requirements(machine: Machine, inventory: Inventory, machines: Sequence[Machine]) -> Iterator[Refusal]:
     """Yield a refusal for each requirement that a joining machine fails, such as its system, disk or ports."""
     ssh, facts = machine.host.ssh, machine.facts
     try:
@@ -483,7 +488,7 @@ def plan(
         addresses[master.name] = _master_address(master, inventory, machines, reach)
         failed = [dial for dial in _dials(master, addresses[master.name], machines) if dial not in reach]
         outsiders |= have_detour & {dial.caller for dial in failed}
-        refusals += _closed(master, [dial for dial in failed if dial.caller not in have_detour], machines)
+        refusals += _connection_refusals(master, [dial for dial in failed if dial.caller not in have_detour], machines)
     for node in (machine for machine in machines if not machine.is_master):
         # A node gets the source address of its connections to the masters, which is also the right address behind NAT.
         sources = [
@@ -491,7 +496,7 @@ def plan(
         ]
         own = candidates(node, inventory)
         addresses[node.name] = next((address for address in own if address in sources), own[0])
-    if refusals := refusals or list(_unusable(inventory, machines, addresses)):
+    if refusals := refusals or list(_address_conflicts(inventory, machines, addresses)):
         raise RefusedError(refusals)
     own_settings = stored or getattr(own_cluster(inventory, machines), "settings", None)
     is_public = len(machines) > 1 and any(_rank(address) == len(_PRIVATE) for address in addresses.values())
@@ -548,7 +553,7 @@ def front_address(facts: Facts) -> str:
     return facts.arrives_at if facts.arrives_at in facts.addresses else facts.addresses[0]
 
 
-def _closed(master: Machine, failed: Sequence[Dial], machines: Sequence[Machine]) -> Iterator[Refusal]:
+def _connection_refusals(master: Machine, failed: Sequence[Dial], machines: Sequence[Machine]) -> Iterator[Refusal]:
     """Yield refusals that name the machines which cannot connect to a master, with the ports and a remedy."""
     callers: dict[tuple[int, ...], list[str]] = {}
     for caller in dict.fromkeys(dial.caller for dial in failed):
@@ -591,7 +596,9 @@ def _firewall_notes(machines: Sequence[Machine], addresses: Mapping[str, str]) -
             yield f"{firewall} is on at {machine.name}. Unless it allows the other machines already, run there: {allow}"
 
 
-def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]) -> Iterator[Refusal]:
+def _address_conflicts(
+    inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]
+) -> Iterator[Refusal]:
     """Yield refusals for joining machines whose addresses or routes clash with the cluster's ranges or machines."""
     joining = [machine for machine in machines if machine.joins]
     if not joining:
@@ -613,14 +620,14 @@ def _unusable(inventory: Inventory, machines: Sequence[Machine], addresses: Mapp
             )
             yield Refusal(machine.host.ssh, str(error), remedy)
         else:
-            yield from _diverted(machine, (settings.pod_cidr, settings.service_cidr))
+            yield from _route_conflicts(machine, (settings.pod_cidr, settings.service_cidr))
         # Nodes behind different NATs may have the same private address. The masters see the NATs, and so they decide.
         may_share = nodes if machine.name in nodes and _rank(address) < len(_PRIVATE) else {machine.name}
         if twin := next((name for name, at in addresses.items() if at == address and name not in may_share), ""):
             yield Refusal(machine.host.ssh, f"{twin} has its address too, {address}", "each machine needs its own")
 
 
-def _diverted(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusal]:
+def _route_conflicts(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusal]:
     """Yield a refusal if a new machine has a route into the cluster's ranges, as flannel and Calico leave behind."""
     for network, link in machine.facts.routes.items() if machine.facts.membership is None else ():
         if own := next((r for r in ranges if IPv4Network(network, strict=False).subnet_of(IPv4Network(r))), ""):

@@ -42,7 +42,7 @@ _GREET = (
 )
 _NO_ANSWER = ("timed out", "Could not resolve", "Connection refused", "No route", "unreachable")
 # The errors of ssh for which an interactive retry would not help.
-_HOPELESS = (*_NO_ANSWER, "HAS CHANGED")
+_FATAL_ERRORS = (*_NO_ANSWER, "HAS CHANGED")
 
 
 class UnreachableError(HostError):
@@ -121,7 +121,7 @@ async def connect(destinations: Mapping[str, Destination], login: Login) -> Asyn
 
         result, password = Connections({}, {}), login.sudo_password
         for name, first in zip(destinations, await asyncio.gather(*map(attempt, destinations)), strict=True):
-            may_help = isinstance(first, HostError) and not any(text in str(first) for text in _HOPELESS)
+            may_help = isinstance(first, HostError) and not any(text in str(first) for text in _FATAL_ERRORS)
             outcome = await attempt(name, interactive=True) if may_help and login.ask_password else first
             if isinstance(outcome, HostError):
                 result.failures[name] = outcome
@@ -178,7 +178,7 @@ async def _log_in(
                     return shell, words[1]
                 said.append(" ".join(words))
     except TimeoutError:
-        last = _last_words([*said, *errors.read_text(errors="replace").splitlines()])
+        last = _last_lines([*said, *errors.read_text(errors="replace").splitlines()])
         hint = "does the user's shell wait for input when it starts?"
         raise HostError(f"{name}: the login timed out: {last}", hint) from None
     await process.wait()
@@ -199,7 +199,7 @@ async def _hostname(destination: Destination) -> str:
     return match[1] if match else destination.host
 
 
-def _last_words(lines: list[str]) -> str:
+def _last_lines(lines: list[str]) -> str:
     return "; ".join([line.strip() for line in lines if line.strip()][-2:]) or "no answer"
 
 
@@ -218,7 +218,7 @@ def _login_error(name: str, destination: Destination, login: Login, lines: list[
         return HostError(f"{name}: its host key is not known", remedy)
     remedy = "--identity names a key file, and `ssh-copy-id` installs one" if "Permission denied" in text else ""
     kind = UnreachableError if any(words in text for words in _NO_ANSWER) else HostError
-    return kind(f"{name}: cannot log in: {_last_words(lines)}", remedy or f"`ssh {typed} true` must work")
+    return kind(f"{name}: cannot log in: {_last_lines(lines)}", remedy or f"`ssh {typed} true` must work")
 
 
 async def _become_root(shell: Shell, privilege: str, login: Login, password: str) -> str:

@@ -98,7 +98,7 @@ async def up(request: Request, connections: Connections, report: Report) -> None
             report(f"{error}; looking again")
 
 
-async def _described(request: Request, by_key: Mapping[str, Shell], report: Report) -> list[Machine]:
+async def _checked_machines(request: Request, by_key: Mapping[str, Shell], report: Report) -> list[Machine]:
     """Gather the facts of all machines, assign names and roles, and run the preflight checks."""
     found = dict(zip(by_key, await on_all(facts.look(shell, report) for shell in by_key.values()), strict=True))
     return plan.describe(request.inventory, found, version(), request.masters)
@@ -119,11 +119,11 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     """Make one attempt at `up`: gather facts, plan, run the steps, and update the record and the user's files."""
     wanted = request.inventory
     try:
-        machines = await _described(request, by_key, report)
+        machines = await _checked_machines(request, by_key, report)
     except RefusedError:
         # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
         # again.
-        machines = await _described(request, by_key, report)
+        machines = await _checked_machines(request, by_key, report)
     shells = by_name(machines, by_key)
     own = plan.own_cluster(wanted, machines)
     recorded = own.record if own else record.Record()
@@ -175,7 +175,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines})
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
-    members = await _looked_again(machines, shells) if planned.steps else machines
+    members = await _with_fresh_facts(machines, shells) if planned.steps else machines
     changed |= await configuring.configure(members, wishes, shells, report) or request.has_changed
     await _record(request, wanted, wishes, members, shells, report)
     report(f"The cluster {wanted.name} is up." if changed else f"The cluster {wanted.name} is up; nothing was changed.")
@@ -204,14 +204,14 @@ def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[st
 def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
     """Report what a dry run would have done."""
     for step in planned.steps:
-        report(f"{step.machine.name}: would be {_doing(step)}")
+        report(f"{step.machine.name}: would be {_describe_step(step)}")
     for machine in machines:
         if machine.member and (files := configuring.change_for(machine, wishes).files):
             report(f"{machine.name}: would be changing {', '.join(files)}")
     report("Nothing was changed.")
 
 
-async def _looked_again(machines: Sequence[Machine], shells: Mapping[str, Shell]) -> list[Machine]:
+async def _with_fresh_facts(machines: Sequence[Machine], shells: Mapping[str, Shell]) -> list[Machine]:
     found = await on_all(facts.look(shells[machine.name]) for machine in machines)
     return [Machine(machine.name, machine.host, own) for machine, own in zip(machines, found, strict=True)]
 
@@ -281,7 +281,7 @@ def _daemons(machine: Machine) -> tuple[str, ...]:
     return (*daemons, "node") if runs_pods else daemons
 
 
-def _doing(step: Step) -> str:
+def _describe_step(step: Step) -> str:
     """Return the phrase that describes a step in progress messages, such as "joining as a node"."""
     stopped = step.machine.member.stopped if step.machine.member else ()
     return {
@@ -347,7 +347,7 @@ async def act(
             report(line)
 
     async def run(step: Step, text: str, files: Mapping[str, bytes] | None = None) -> None:
-        report(f"{step.machine.name}: {_doing(step)}")
+        report(f"{step.machine.name}: {_describe_step(step)}")
         await shells[step.machine.name].change(text, once, files)
 
     async def join(joining: Sequence[Step]) -> None:

@@ -38,8 +38,8 @@ _OPTIONS = [*PATIENT_OPTIONS, ("grpc.max_receive_message_length", 64 << 20)]
 _CONNECT_TIMEOUT = 10.0
 
 
-class UnableError(BackupError):
-    """A node's agent does not answer, or is too old for the step. Another node may be able to run the step."""
+class AgentUnavailableError(BackupError):
+    """A node does not answer, or does not know the step. Another may."""
 
 
 def over_grpc(dialer: AgentDialer) -> AskNode:
@@ -96,6 +96,6 @@ async def ask_node(ask: AskNode, node: Node, request: pb.VolumeRequest) -> pb.Vo
         if error.reason == Reason.NOT_FOUND:
             raise NoRepositoryError(f"node {node.name} finds no repository at {request.repository.location}") from error
         if UNKNOWN_STEP in error.message:
-            raise UnableError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
-        kind = UnableError if error.code == 502 else type(from_status(error))
+            raise AgentUnavailableError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
+        kind = AgentUnavailableError if error.code == 502 else type(from_status(error))
         raise kind(f"on node {node.name}: {error.message}") from error

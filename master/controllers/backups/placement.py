@@ -13,7 +13,7 @@ from kybern.api.types import Node, Pod
 from kybern.backups.errors import BackupError
 from master.controllers.util.volumes import Item, allows
 
-_HINDERING = ("NoSchedule", "NoExecute")
+_BLOCKING_TAINT_EFFECTS = ("NoSchedule", "NoExecute")
 
 
 def unsuitable(node: Node, kind: Item | None, users: Sequence[Pod], others: Collection[Pod]) -> str:
@@ -31,7 +31,7 @@ def unsuitable(node: Node, kind: Item | None, users: Sequence[Pod], others: Coll
     for pod in users:
         if not node_affinity.matches_node_affinity(pod, node):
             return f"does not match the nodeSelector or node affinity of pod {pod.name}"
-        if not node_affinity.tolerates(pod, node, *_HINDERING):
+        if not node_affinity.tolerates(pod, node, *_BLOCKING_TAINT_EFFECTS):
             return f"has a taint that pod {pod.name} does not tolerate"
     needed = sum((Counter(total_requests(pod)) for pod in users if not pod.deleting), Counter[str]())
     taken = sum((Counter(total_requests(pod)) for pod in others), Counter[str]())
@@ -98,7 +98,7 @@ def choose_node(
 
     def rank(node: Node) -> tuple[int, bool, int, int, str]:
         place = preferred.index(node.name) if node.name in preferred else len(preferred)
-        tainted = not users and any(taint.effect in _HINDERING for taint in node.spec.taints)
+        tainted = not users and any(taint.effect in _BLOCKING_TAINT_EFFECTS for taint in node.spec.taints)
         # Replicas of one database should not end up on one machine, and often must not.
         siblings = sum(pod.controller is not None and pod.controller.uid in owners for pod in running[node.name])
         return place, tainted, siblings, len(running[node.name]), node.name

@@ -95,7 +95,7 @@ class RecoveryController(Controller):
             if len(nodes) < max(awaited.min_nodes, 1) or REQUEST in claim.metadata.annotations:
                 self._quiet_since[namespace] = now
             elif self._is_due(claim, attempts.setdefault(claim.uid, _Attempts()), nodes):
-                await self._ask(claim, awaited)
+                await self._request_restore(claim, awaited)
                 attempts[claim.uid] = _Attempts(attempts[claim.uid].count + 1, None, nodes)
         return _POLL_INTERVAL
 
@@ -109,10 +109,10 @@ class RecoveryController(Controller):
             return now >= attempts.next or not nodes <= attempts.nodes
         if any(not pod.finished for pod in indices.with_claim(self._pods, claim.key)):
             return True
-        timeout = ORDERED_POD_TIMEOUT if self._gets_pod_in_turn(claim) else POD_TIMEOUT
+        timeout = ORDERED_POD_TIMEOUT if self._belongs_to_stateful_set(claim) else POD_TIMEOUT
         return now >= self._quiet_since.setdefault(claim.namespace, now) + timeout
 
-    def _gets_pod_in_turn(self, claim: Item) -> bool:
+    def _belongs_to_stateful_set(self, claim: Item) -> bool:
         """Whether the claim belongs to a StatefulSet's replica, whose pod may have to wait for earlier replicas."""
         stem, _, ordinal = claim.name.rpartition("-")
         return ordinal.isdecimal() and any(
@@ -122,7 +122,7 @@ class RecoveryController(Controller):
             for template in owner.spec.volume_claim_templates
         )
 
-    async def _ask(self, claim: Item, awaited: Awaited) -> None:
+    async def _request_restore(self, claim: Item, awaited: Awaited) -> None:
         """Request the restore of a claim by writing the request annotation."""
         request = Request(
             id=f"{self.context.rng.getrandbits(64):016x}",

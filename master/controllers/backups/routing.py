@@ -18,7 +18,7 @@ from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.backups.steps import RepositorySteps, Step, look
 from kybern.client.interface import Client
 from kybern.pb.v1 import node_agent_pb2 as pb
-from master.controllers.backups.agents import AskNode, UnableError, ask_node
+from master.controllers.backups.agents import AgentUnavailableError, AskNode, ask_node
 from master.controllers.storage.persistent_volumes import node_of
 from master.controllers.util.volumes import Item
 
@@ -153,7 +153,7 @@ class Routes:
                 continue
             try:
                 return await ask_node(self._ask, node, request)
-            except (UnableError, NoRepositoryError) as error:
+            except (AgentUnavailableError, NoRepositoryError) as error:
                 failures.append(error)
         failures.sort(key=lambda error: isinstance(error, NoRepositoryError))
         raise failures[0] if failures else BackupError("no node is ready to reach the backups")

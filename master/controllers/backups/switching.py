@@ -131,7 +131,7 @@ class Switching:
             if volume.deleting or host_path_of(volume) != old_path:
                 raise BackupError(f"volume {name} is being deleted, or has just changed")
             if (earlier := transfer_in(volume)) is not None and earlier != transfer:
-                self._give_up(volume, _leftover(volume, earlier))
+                self._report_leftover(volume, _leftover(volume, earlier))
             return {"metadata": {"annotations": {TRANSFER: encode(transfer), **notes}}}
 
         self._begun[name] = transfer.target
@@ -190,24 +190,24 @@ class Switching:
             return True
         ending = Ending.CALL_OFF if self._begun.get(name) == own.target else await self._ending_of(members)
         if ending is Ending.COMPLETE:
-            await self._catch_up(members)
+            await self._complete_lost_commit(members)
         elif ending is Ending.CALL_OFF:
-            await self._call_off(members)
+            await self._abort(members)
         else:
             self._events.record(volume, LEFTOVER_EVENT, undecided(own), type=WARNING)
         return ending is not Ending.WAIT
 
     async def _ending_of(self, members: Sequence[tuple[Item, Transfer]]) -> Ending:
         """Inspect the old and new directories on their nodes, and decide how an interrupted transfer ends."""
-        targets = [await self._look(member, transfer.target) for member, transfer in members]
-        sources = [await self._look_at_source(member) for member, _ in members]
+        targets = [await self._inspect(member, transfer.target) for member, transfer in members]
+        sources = [await self._inspect_source(member) for member, _ in members]
         return evidence.ending_of(
             targets,
             sources_exist=all(source is not None and source.exists for source in sources),
             deletes_sources=all(member.spec.get("persistentVolumeReclaimPolicy") == "Delete" for member, _ in members),
         )
 
-    async def _catch_up(self, members: Sequence[tuple[Item, Transfer]]) -> None:
+    async def _complete_lost_commit(self, members: Sequence[tuple[Item, Transfer]]) -> None:
         """Complete a transfer that was committed, but whose commit the store has lost in a restore."""
         for member, _ in members:
             # The store may have brought back pods that use the old directory.
@@ -216,7 +216,7 @@ class Switching:
                     await self.delete_pod(pod)
         await self._complete(members)
 
-    async def _call_off(self, members: Sequence[tuple[Item, Transfer]]) -> None:
+    async def _abort(self, members: Sequence[tuple[Item, Transfer]]) -> None:
         """Abort a transfer: mark it as ended on every volume, and release the holds of the volumes that had data."""
         for member, transfer in members:
             # The volume is not read again, so that this write fails after a commit whose response was lost.
@@ -255,7 +255,7 @@ class Switching:
         if (transfer := transfer_in(volume)) is not None:
             pending_new = bool(transfer.new_for) and not is_switched(volume)
             if not pending_new:
-                await self._remove_leftovers(volume)
+                await self._delete_misplaced_pods(volume)
             if not await self._dispose(volume, transfer):
                 return False
             if pending_new:
@@ -286,7 +286,7 @@ class Switching:
         claim = Key(owner.get("namespace", ""), owner.get("name", ""))
         return await self.bound_pods(claim.namespace, [claim])
 
-    async def _remove_leftovers(self, volume: Item) -> None:
+    async def _delete_misplaced_pods(self, volume: Item) -> None:
         """Delete the controller-owned pods of a volume that are bound to a node which does not have the volume.
 
         A scheduler that had not seen the hold yet may have sent a pod to the old node, where the pod would be stuck.
@@ -307,7 +307,7 @@ class Switching:
         node = self._nodes.get(Key("", directory.node if record is None else record.disputed or record.primary))
         return None if planning.is_fenced(node) else node
 
-    async def _look(self, volume: Item, directory: Directory, *, confirm: bool = False) -> Seen:
+    async def _inspect(self, volume: Item, directory: Directory, *, confirm: bool = False) -> Seen:
         """Ask a directory's node for its state.
 
         With `confirm`, the node also records that the directory is in effect.
@@ -327,23 +327,23 @@ class Switching:
             return Seen.MISSING
         return evidence.seen_in(response)
 
-    async def _look_at_source(self, volume: Item) -> Seen | None:
+    async def _inspect_source(self, volume: Item) -> Seen | None:
         """Inspect the old directory of a volume that is not switched. Return None if no pod has ever used it."""
         source = planning.directory_of(volume)
-        return await self._look(volume, source) if source is not None and source.identity else None
+        return await self._inspect(volume, source) if source is not None and source.identity else None
 
     async def _dispose(self, volume: Item, transfer: Transfer) -> bool:
         """Delete or set aside the directory that a transfer has left unused. Return False if that has to wait."""
         directory = _leftover(volume, transfer)
         # A target is confirmed before its source goes, so a missing source always has a confirmed target.
-        target = await self._look(volume, transfer.target, confirm=is_switched(volume))
+        target = await self._inspect(volume, transfer.target, confirm=is_switched(volume))
         if directory is None:
             return target is not Seen.NO_ANSWER
         if is_switched(volume):
             restored = await has_epoch_changed(self._client, [transfer.revision])
             disposal = evidence.disposal_of_source(target, restored=restored)
         else:
-            source = await self._look_at_source(volume)
+            source = await self._inspect_source(volume)
             if _record_of(volume, directory) is not None and replication.of_volume(volume) is None:
                 # The replicas of an aborted conversion are removed as a whole, together with the transfer's record.
                 # Nodes keep any replica that a claim has used.
@@ -360,7 +360,7 @@ class Switching:
     async def _remove(self, volume: Item, directory: Directory, disposal: Disposal) -> bool:
         """Have a directory's node carry out a disposal. Return False if the disposal has to be retried."""
         if (node := self._node_with(volume, directory)) is None:
-            self._give_up(volume, directory)
+            self._report_leftover(volume, directory)
             return True
         if node.ready and disposal is Disposal.WAIT:
             text = f"{directory.path} stays until both the old and the new directory have been seen"
@@ -378,7 +378,7 @@ class Switching:
                 return True
         return False
 
-    def _give_up(self, about: Item, directory: Directory | None) -> None:
+    def _report_leftover(self, about: Item, directory: Directory | None) -> None:
         """Record a warning event which says that a leftover directory stays on its node."""
         if directory is not None:
             text = f"{directory.path} on node {directory.node} is left over from a transfer, and stays there"

@@ -53,7 +53,7 @@ def chores(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: da
     return {chore: max(when, earliest or when) for chore, when in due.items() if when is not None}
 
 
-def _verdict(name: str, tended: Tended) -> str:
+def _damage_message(name: str, tended: Tended) -> str:
     """Return a message that describes a repository's damage and the commands that deal with it."""
     if tended.damage:
         return f"{tended.damage}. New backups may be damaged too, until you run `{backup_state.repair_command(name)}`"
@@ -119,7 +119,7 @@ class Tending:
         status = Status(settings.destination, settings.schedule, before.since if before and same else now)
         status = _replace(status, credentials_secret=settings.credentials_secret)
         try:
-            status = await self._look(status)
+            status = await self._inspect_destination(status)
         except WrongPasswordError as error:
             status = _replace(status, problem="Password", message=str(error))
         except BackupError as error:
@@ -138,7 +138,7 @@ class Tending:
             self._controller.queue.add(Key("", name))
         return _SURVEY_RETRY_INTERVAL if status.problem else _SURVEY_INTERVAL
 
-    async def _look(self, status: Status) -> Status:
+    async def _inspect_destination(self, status: Status) -> Status:
         """Open the destination, verify ownership and list the repositories. Return the updated status."""
         destination = await self._destinations.open()
         ownership = await destination.check_owner()
@@ -181,9 +181,9 @@ class Tending:
         due, now = self._chores(name), self._controller.clock.now()
         if (chore := next((chore for chore, when in due.items() if when <= now), None)) is not None:
             with contextlib.suppress(BackupError):
-                await self._do(name, chore)
+                await self._run_and_record(name, chore)
 
-    async def _do(self, name: str, chore: Chore) -> str:
+    async def _run_and_record(self, name: str, chore: Chore) -> str:
         """Run a maintenance task, record its outcome, and return a message for the user."""
         settings, now = self._backups.settings, self._controller.clock.now()
         tended = _replace(self._record(name, settings.destination), failed=None, error="")
@@ -211,7 +211,7 @@ class Tending:
             return "there is no such repository"
         await self._write(name, done)
         if chore in ("check", "repair") and not done.sound:
-            raise BackupError(_verdict(name, done))
+            raise BackupError(_damage_message(name, done))
         return {"rekey": "has the current password", "tidy": "is tidy"}.get(chore, "all data can be read")
 
     async def _is_expected(self, name: str) -> bool:
@@ -278,7 +278,7 @@ class Tending:
                 "Repeat the command if it is still wanted"
             )
         if request.action != "remove" and request.action != "take-over":  # noqa: PLR1714 - this form narrows the type
-            return await self._do(request.repository, request.action)
+            return await self._run_and_record(request.repository, request.action)
         destination = await self._destinations.open()
         if request.action == "take-over":
             former = await destination.take_over()

@@ -101,7 +101,7 @@ class Transfers:
 
     async def restore(self, asked: Asked, progress: Progress) -> list[Outcome]:
         """Restore backups into new directories, stop the claims' pods, and switch the claims to those directories."""
-        parts = await self._replacing(asked)
+        parts = await self._plan_replacement(asked)
         sources = [await self._sources.for_restore(part.claim, part.request, part.node) for part in parts]
         await self._begin(parts, "restored")
         outcomes = []
@@ -117,7 +117,7 @@ class Transfers:
 
     async def import_(self, asked: Asked, progress: Progress) -> list[Outcome]:
         """Replace the claims' files with the archives that the user uploads to the nodes during this call."""
-        parts = await self._replacing(asked)
+        parts = await self._plan_replacement(asked)
         await self._begin(parts, "imported")
         for part in parts:
             await progress(part.claim, RECEIVING)
@@ -190,7 +190,7 @@ class Transfers:
         await self._stop_pods(parts, progress)
         for part in parts:
             await self._copy(part, homes[part.claim.name], progress)
-        await self._commit(parts, [await self._state(part) for part in parts])
+        await self._commit(parts, [await self._inspect_old(part) for part in parts])
 
     async def end_earlier(self, claim: Item) -> None:
         """Complete or abort a claim's previous transfer, which must end before a new transfer begins."""
@@ -236,7 +236,7 @@ class Transfers:
         owners = (transfer.new_for, (volume.spec.get("claimRef") or {}).get("uid"))
         return (volume.name, transfer) if claim.uid in owners else None
 
-    async def _replacing(self, asked: Asked) -> list[_Part]:
+    async def _plan_replacement(self, asked: Asked) -> list[_Part]:
         """Plan a restore or import: check that each claim's files may be replaced, and choose the target nodes."""
         parts: list[_Part] = []
         for claim, request in asked:
@@ -364,7 +364,7 @@ class Transfers:
     async def _ask(self, node: Node, step: Step.Step.ValueType, directory: pb.VolumeDirectory) -> pb.VolumeResponse:
         return await ask_node(self._backups.ask, node, pb.VolumeRequest(step=step, directory=directory))
 
-    async def _state(self, part: _Part) -> pb.VolumeResponse | None:
+    async def _inspect_old(self, part: _Part) -> pb.VolumeResponse | None:
         """Inspect a claim's old directory. Return None if there is none, or if its node is fenced."""
         node = self._live_node(part.old)
         return None if node is None or part.old is None else await self._ask(node, Step.INSPECT, message_of(part.old))
@@ -390,13 +390,15 @@ class Transfers:
                 await self._create(part, document)
             notes = {VOLUME_HOLD: hold}
             if part.record is not None:
-                await self._until(name, lambda record: record is None)
+                await self._wait_for_replication(name, lambda record: record is None)
                 notes[replication.RECORD] = encode(part.record)
             await self._switching.begin(name, path, part.transfer, notes)
         for part in parts:
-            await self._until(_volume_name(part.claim), lambda record: record is None or not record.blank)
+            await self._wait_for_replication(
+                _volume_name(part.claim), lambda record: record is None or not record.blank
+            )
 
-    async def _until(self, name: str, holds: Callable[[Replication | None], bool]) -> None:
+    async def _wait_for_replication(self, name: str, holds: Callable[[Replication | None], bool]) -> None:
         """Wait until a volume's replication record satisfies `holds`, while nodes create or remove the copies."""
         deadline = self._controller.clock.monotonic() + _COPIES_TIMEOUT
         while (volume := await self._switching.find(name)) is not None:
@@ -467,7 +469,7 @@ class Transfers:
             pods = pods or await self._switching.bound_pods(keys[0].namespace, keys)
             for pod in pods:
                 await self._switching.delete_pod(pod)
-            if not pods and not any([state.in_use for part in parts if (state := await self._state(part))]):  # noqa: C419
+            if not pods and not any([state.in_use for part in parts if (state := await self._inspect_old(part))]):  # noqa: C419
                 return
             if clock.monotonic() > deadline:
                 raise BackupError(f"{f'pod {pods[0].name}' if pods else 'a deleted pod'} still uses the claim")

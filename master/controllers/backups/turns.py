@@ -15,7 +15,7 @@ SLICE = 15.0
 
 
 @dataclass(eq=False)
-class _Line:
+class _NodeQueue:
     """The queue of waiting and running backups of one node."""
 
     # The lock serves its waiters in the order of their arrival.
@@ -35,12 +35,12 @@ class NodeTurns:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._lines: WeakValueDictionary[str, _Line] = WeakValueDictionary()
+        self._lines: WeakValueDictionary[str, _NodeQueue] = WeakValueDictionary()
 
     @contextlib.asynccontextmanager
     async def take(self, node: str) -> AsyncIterator[None]:
         """Wait until a backup may start on a node, and count the backup as running for the duration of the block."""
-        line = self._lines.setdefault(node, _Line())
+        line = self._lines.setdefault(node, _NodeQueue())
         async with line.lock:
             while line.running:
                 left = max(line.running) + SLICE * 2 ** (len(line.running) - 1) - self._clock.monotonic()

@@ -31,7 +31,7 @@ _REPLICATED = "replicated"
 # Seconds until a node that cannot make the second copy of an empty volume is replaced.
 _BLANK_TIMEOUT = 20.0
 # The minimum age in seconds at which a stranded pod is deleted, because its replacement may be pinned to the same node.
-_MIN_STAY = 10.0
+_MIN_POD_AGE = 10.0
 
 
 class ReplicatedVolumeController(Controller):
@@ -68,10 +68,10 @@ class ReplicatedVolumeController(Controller):
         # Whether a pod can move depends on all of its volumes.
         self.watch(self._volumes.kind, self._siblings)
         # For each volume with an unusable peer: the peer, and the time since which it has been unusable.
-        self._away: dict[Key, tuple[str, float]] = {}
+        self._unusable_peers: dict[Key, tuple[str, float]] = {}
         # For each volume, the peers that were replaced since both copies were last in sync, oldest first.
         self._tried: dict[Key, list[str]] = {}
-        self._told: dict[Key, dict[str, Fault]] = {}
+        self._reported_faults: dict[Key, dict[str, Fault]] = {}
 
     def _volume_of(self, claim: Item | None) -> Item | None:
         volume = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
@@ -103,7 +103,7 @@ class ReplicatedVolumeController(Controller):
         volume = self._volumes.get(key)
         stored = replication.record_of(volume.metadata.annotations) if volume is not None else None
         if volume is None or stored is None:
-            for table in (self._away, self._tried, self._told):
+            for table in (self._unusable_peers, self._tried, self._reported_faults):
                 table.pop(key, None)
             return None
         owner = volume.spec.get("claimRef") or {}
@@ -123,20 +123,20 @@ class ReplicatedVolumeController(Controller):
             users = pods if in_force else []
             # The nodes are not swapped during a transfer, which has already chosen its target node.
             if TRANSFER not in volume.metadata.annotations and planning.starts_over(
-                record, self._around(record, users)
+                record, self._situation(record, users)
             ):
                 record = record.swapped(Standing.STALE)
             record, wait = self._with_peer(key, self._with_size(record, claim), pods)
             # Without a primary that works, an older copy may be the best that is left.
             keep = not (record.whole or record.blank or self._has_sound_primary(record))
-            move = planning.move_for(record, self._around(record, users))
+            move = planning.move_for(record, self._situation(record, users))
             if move is Move.HANDOVER and volume.metadata.annotations.get(VOLUME_HOLD):
                 # A restore has stopped the pods, and works on the primary.
                 move = Move.NONE
             record = replace(record, move=move, keep_files=keep, hindrance=self._hindrance(record, users))
-            self._tell_faults(key, record, claim)
+            self._report_faults(key, record, claim)
         await self._store(volume, stored, record, claim)
-        waits = [wait, *[await self._remove(record, pod) for pod in pods if in_force]]
+        waits = [wait, *[await self._delete_if_stranded(record, pod) for pod in pods if in_force]]
         return min(filter(None, waits), default=None)
 
     def _with_size(self, record: Replication, claim: Item | None) -> Replication:
@@ -153,7 +153,7 @@ class ReplicatedVolumeController(Controller):
         primary = self._node(record.primary)
         return primary is not None and primary.ready and not planning.has_failed(record, record.primary)
 
-    def _is_useless(self, record: Replication, peer: Node) -> bool:
+    def _is_peer_unusable(self, record: Replication, peer: Node) -> bool:
         """Whether the peer is down or has failed, so that the timer for its replacement should run.
 
         Time without a primary does not count, because after a long power cut the peer may simply boot later.
@@ -176,13 +176,13 @@ class ReplicatedVolumeController(Controller):
         if record.whole:
             self._tried.pop(key, None)
         if peer is not None:
-            if not self._is_useless(record, peer):
-                self._away.pop(key, None)
+            if not self._is_peer_unusable(record, peer):
+                self._unusable_peers.pop(key, None)
                 return record, None
-            if self._away.get(key, ("", 0.0))[0] != record.peer:
-                self._away[key] = record.peer, now
+            if self._unusable_peers.get(key, ("", 0.0))[0] != record.peer:
+                self._unusable_peers[key] = record.peer, now
             patience = _BLANK_TIMEOUT if record.blank else record.policy.rebuild_after
-            if (wait := self._away[key][1] + patience - now) > 0:
+            if (wait := self._unusable_peers[key][1] + patience - now) > 0:
                 return record, wait
         # Unless it is stale, the old copy may have the only record of a write.
         if not (record.blank or (record.standing is Standing.STALE and self._has_sound_primary(record))):
@@ -210,7 +210,7 @@ class ReplicatedVolumeController(Controller):
             volume = self._volume_of(claim)
             yield claim, replication.of_volume(volume) if volume is not None else None
 
-    def _tie(self, pod: Pod, node: Node) -> str:
+    def _placement_obstacle(self, pod: Pod, node: Node) -> str:
         """Return why a pod can never run on a node, or an empty string if nothing prevents that."""
         for key, (claim, record) in zip(claims_of(pod), self._volumes_of(pod), strict=True):
             modes = set(claim.spec.get("accessModes") or ()) if claim is not None else set()
@@ -223,11 +223,11 @@ class ReplicatedVolumeController(Controller):
         return "" if planning.suits(pod, node) else f"is kept from node {node.name} by its node affinity or a taint"
 
     def _can_run_on(self, pod: Pod, node: Node | None) -> bool:
-        if node is None or self._tie(pod, node):
+        if node is None or self._placement_obstacle(pod, node):
             return False
         return all(r is None or r.primary == node.name or r.whole or r.blank for _, r in self._volumes_of(pod))
 
-    def _around(self, record: Replication, pods: Sequence[Pod]) -> Situation:
+    def _situation(self, record: Replication, pods: Sequence[Pod]) -> Situation:
         """Collect the nodes and pods that the planning functions need for one volume."""
         peer = self._node(record.peer)
         tied = {pod.uid for pod in pods if not self._can_run_on(pod, peer)}
@@ -242,16 +242,16 @@ class ReplicatedVolumeController(Controller):
             if not planning.may_fail_over(record, pod):
                 why = "declines a failover" if pod.controller else "has no controller"
                 return f"pod {pod.name} uses it too, and {why}"
-            if tie := self._tie(pod, peer):
+            if tie := self._placement_obstacle(pod, peer):
                 return f"pod {pod.name} {tie}"
         return ""
 
-    def _tell_faults(self, key: Key, record: Replication, claim: Item | None) -> None:
+    def _report_faults(self, key: Key, record: Replication, claim: Item | None) -> None:
         """Record an event on the claim for each new fault of a copy.
 
         Without the event, a fault that a node repairs by itself would be over before anybody sees its finding.
         """
-        told, self._told[key] = self._told.get(key, {}), record.faults
+        told, self._reported_faults[key] = self._reported_faults.get(key, {}), record.faults
         for node, fault in record.faults.items():
             if claim is not None and told.get(node) != fault:
                 self.events.record(claim, "ReplicaFault", f"Node {node} says: {fault.message}", type=WARNING)
@@ -280,7 +280,7 @@ class ReplicatedVolumeController(Controller):
             text = f"Node {record.peer} takes the volume over from node {record.primary}"
             self.events.record(claim, "VolumeFailover", text, type=WARNING)
 
-    async def _remove(self, record: Replication, pod: Pod) -> float | None:
+    async def _delete_if_stranded(self, record: Replication, pod: Pod) -> float | None:
         """Delete a pod that is stranded on the wrong node. If it is too early for that, return the seconds to wait."""
         node = self._node(pod.spec.node_name)
         if not planning.is_stranded(record, pod, node):
@@ -289,7 +289,7 @@ class ReplicatedVolumeController(Controller):
         abandoned, due = planning.is_lost(node), pod.metadata.deletion_timestamp
         if due is not None and not abandoned and record.is_broken(pod.spec.node_name):
             # A process that waits for a disk cannot be killed.
-            if (wait := (due - self.clock.now()).total_seconds() + _MIN_STAY) > 0:
+            if (wait := (due - self.clock.now()).total_seconds() + _MIN_POD_AGE) > 0:
                 return wait
             abandoned = True
         if abandoned and planning.may_fail_over(record, pod):
@@ -298,8 +298,8 @@ class ReplicatedVolumeController(Controller):
             await remove_now(self.client, self.clock, pod, "VolumeFailover", text)
         elif not pod.deleting:
             age = (self.clock.now() - (pod.metadata.creation_timestamp or self.clock.now())).total_seconds()
-            if 0 <= age < _MIN_STAY:
-                return _MIN_STAY - age
+            if 0 <= age < _MIN_POD_AGE:
+                return _MIN_POD_AGE - age
             self.events.record(pod, "VolumeFailover", text, type=WARNING)
             await disrupt(self.client, self.clock, pod, "VolumeFailover", text)
         return None

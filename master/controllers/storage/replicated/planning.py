@@ -18,7 +18,7 @@ from kybern.struct import replace
 from master.controllers.nodes import taints
 from master.controllers.util.volumes import has_drbd
 
-_HINDERING = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
+_BLOCKING_TAINT_EFFECTS = (taints.NO_SCHEDULE, taints.NO_EXECUTE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,9 @@ def suits(pod: Pod, node: Node) -> bool:
     """Whether a pod's node affinity and tolerations allow a node, ignoring temporary taints such as a cordon's."""
     lasting = tuple(taint for taint in node.spec.taints if not taint.key.startswith("node.kubernetes.io/"))
     node = replace(node, spec=replace(node.spec, taints=lasting))
-    return node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *_HINDERING)
+    return node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(
+        pod, node, *_BLOCKING_TAINT_EFFECTS
+    )
 
 
 def starts_over(record: Replication, now: Situation) -> bool:
@@ -129,9 +131,10 @@ def choose_peer(
 
     def rank(node: Node) -> tuple[int, bool, bool, bool, bool, int, str]:
         takes_pods = all(
-            node_affinity.matches_node_affinity(pod, node) and node_affinity.tolerates(pod, node, *_HINDERING)
+            node_affinity.matches_node_affinity(pod, node)
+            and node_affinity.tolerates(pod, node, *_BLOCKING_TAINT_EFFECTS)
             for pod in pods
-        ) and (bool(pods) or all(taint.effect not in _HINDERING for taint in node.spec.taints))
+        ) and (bool(pods) or all(taint.effect not in _BLOCKING_TAINT_EFFECTS for taint in node.spec.taints))
         same_zone = zone is not None and node.metadata.labels.get(wellknown.LABEL_ZONE) in (zone, None)
         turn = tried.index(node.name) if node.name in tried else -1
         # A pod fails over only if all of its volumes can.

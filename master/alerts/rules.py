@@ -149,7 +149,7 @@ def _is_open(alert: Alert | None) -> bool:
 
 
 def _resolve_delay(seen: Round) -> float:
-    """For how long a finding must be gone to count as over: three rounds, with room for a timer that is early."""
+    """Return the seconds that a finding must be absent to resolve: three rounds, less a margin for early timers."""
     return 2.9 * interval(seen.settings)
 
 
@@ -169,7 +169,7 @@ def _due_to_fire(waiting: Sequence[tuple[Finding, float]], settings: Alerts) -> 
 
 
 def _causes(findings: Sequence[Finding]) -> list[Finding]:
-    """Without what is never sent, and what cannot be checked because of another finding."""
+    """Drop the findings that never alert, and the findings of unknown severity that a critical finding explains."""
     findings = [finding for finding in findings if finding.reason not in reasons.NEVER_ALERTS]
     critical = [finding for finding in findings if finding.severity is Severity.CRITICAL]
     no_quorum = any(finding.reason == reasons.NO_QUORUM for finding in critical)

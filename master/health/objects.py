@@ -157,7 +157,7 @@ class ObjectChecks:
     async def _subjects(
         self, down: Container[str], now: datetime
     ) -> tuple[dict[_Group, Subject], list[Subject], list[Subject]]:
-        """Those to explain, the pods on nodes that are down, and the pods that may replace failing ones."""
+        """Return the subjects to examine, the pods on down nodes, and the possible replacements of failing pods."""
         subjects: dict[_Group, Subject] = {}
         stranded: dict[tuple[str, str, str], Subject] = {}
         young: dict[tuple[str, str], Subject] = {}

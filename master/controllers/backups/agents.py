@@ -39,7 +39,7 @@ _CONNECT_TIMEOUT = 10.0
 
 
 class AgentUnavailableError(BackupError):
-    """A node does not answer, or does not know the step. Another may."""
+    """A node's agent does not answer, or is too old for the step. Another node may be able to run the step."""
 
 
 def over_grpc(dialer: AgentDialer) -> AskNode:

@@ -38,6 +38,7 @@ _TAR = (
 @dataclass(slots=True)
 class _Upload:
     """The state of one archive's upload, with the queue of pieces that wait for tar."""
+
     # The bytes of each piece, and whether it is the last.
     pieces: asyncio.Queue[tuple[bytes, bool]] = field(default_factory=lambda: asyncio.Queue(_MAX_QUEUED))
     # The bytes that were accepted so far.

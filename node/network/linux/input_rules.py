@@ -150,7 +150,7 @@ def _match_interface(patterns: Sequence[str], visit: Visit) -> Match:
 
 def _iptables_rule(line: str, visit: Visit) -> list[_Rule]:
     """The rule in a line, unless it has no target. A target such as LOG acts like an empty chain."""
-    matches = set()
+    matches: set[Match] = set()
     for negation, option, text in _IPTABLES_OPTION.findall(line):
         value = text.strip()
         if option in ("-j", "-g"):
@@ -164,10 +164,10 @@ def _iptables_rule(line: str, visit: Visit) -> list[_Rule]:
 
 def _nft_rules(statements: Sequence[Any], visit: Visit) -> Iterator[_Rule]:
     """The rules in a list of statements. A verdict map has a rule for each of its elements."""
-    matches = set()
+    matches: set[Match] = set()
     for index, statement in enumerate(statements):
         # nft prints a statement as text if it has no JSON for it.
-        kind, body = next(iter(statement.items())) if isinstance(statement, dict) else ("", None)
+        kind, body = next(iter(statement.items())) if isinstance(statement, dict) else ("", {})
         if kind in _VERDICTS:
             yield _Rule(frozenset(matches), _VERDICTS[kind])
         elif kind in ("jump", "goto"):

@@ -109,7 +109,7 @@ class Replica:
         # A stop takes several attempts while containers end. In between, the device must not be used again.
         self._stopping = False
         self._mounted, self._inspect_at = False, -math.inf
-        # An older agent has mounted the file system, or somebody has changed its options.
+        # Whether the file system is mounted with options that let it send flushes.
         self._needs_remount = False
         # Whatever uses the file system, and so hangs while the device is frozen. The loop must go on to thaw it.
         self._work: asyncio.Task[None] | None = None

@@ -11,6 +11,7 @@ from kybern.api.kinds.scheduling import RUNTIME_CLASSES
 from node.runtime.interface import ContainerState
 from tests.lab.agent.conftest import WAIT, Node, shell
 from tests.lab.containerd import Containerd
+from tests.lab.engine import Engine
 from tests.lab.runtime.backends import Backend
 from tests.ports import free_port
 
@@ -134,5 +135,6 @@ async def test_a_runtime_class_chooses_the_handler(node: Node, backend: Backend)
     if isinstance(backend, Containerd):
         assert (backend.folder / "other/k8s.io" / key).exists()
     else:
+        assert isinstance(backend, Engine)
         assert backend.request("GET", f"/containers/{key}/json")["HostConfig"]["Runtime"] == "other"
     await node.until(lambda: 'no runtime for "missing" is configured' in node.waits("missing"))

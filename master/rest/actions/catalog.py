@@ -13,13 +13,16 @@ import msgspec
 from kybern.api import errors, resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.struct import Frozen
+from master.admission.plugins.cluster_settings import SETTINGS
 from master.interface import Target
 from master.rest.volume_trash import TRASH
 
 _Name = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9._-]{0,252}\Z")]
 _NameOrEmpty = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9-]{0,64}\Z")]
 _ObjectOrEmpty = Annotated[str, msgspec.Meta(pattern=r"\A([a-z0-9]{1,64}/[A-Za-z0-9.:_-]{1,253})?\Z")]
-_SETTINGS = Target(resources.CONFIG_MAPS, "kube-system")
+_SETTINGS = Target(SETTINGS)
+# A rollback compares texts that a tenant can write, and that takes quadratic time.
+MAX_CPU_SECONDS = 120
 
 
 @dataclass(frozen=True)
@@ -29,6 +32,8 @@ class Command:
     words: tuple[str, ...]
     verb: str
     target: Target
+    # None for commands that only wait, or copy an administrator's data.
+    cpu_seconds: int | None = None
 
 
 class _Action(Frozen, tag_field="action", forbid_unknown_fields=True):
@@ -42,7 +47,7 @@ class _RollBack(_Action, tag="rollback"):
     def command(self) -> Command:
         # Without --no-data, an apply looks for data in the Docker of the computer on which it runs.
         words = ("apply", "--rollback", "--wait", "--no-data", "-p", self.project, "-n", self.namespace)
-        return Command(words, "patch", Target(resources.SECRETS, self.namespace))
+        return Command(words, "patch", Target(resources.SECRETS, self.namespace), MAX_CPU_SECONDS)
 
 
 class _BackUp(_Action, tag="backup"):

@@ -13,7 +13,7 @@ import shlex
 import shutil
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -23,9 +23,10 @@ from yarl import URL
 from kybern.api import errors
 from kybern.linux import memory_file
 from master.apiserver.request_info import RequestInfo
-from master.interface import Handlers
-from master.rest.actions.catalog import command_of
+from master.interface import Handlers, Target, User
+from master.rest.actions.catalog import Command, command_of
 
+# Tenants share these slots. Administrators have as many of their own, because a tenant's hook can hold a slot for long.
 MAX_RUNNING = 4
 MAX_RUNNING_PER_NAMESPACE = 2
 _TIMEOUT = 6 * 3600.0
@@ -45,7 +46,8 @@ class ActionHandler:
         self._handlers = handlers
         self._ca = ca
         # The namespace of each command that runs.
-        self._running: list[str] = []
+        self._of_tenants: list[str] = []
+        self._of_administrators: list[str] = []
 
     async def handle(self, request: web.BaseRequest, info: RequestInfo, body: bytes) -> web.StreamResponse:
         """Run an action to its end.
@@ -62,7 +64,8 @@ class ActionHandler:
         scheme, _, token = request.headers.get("Authorization", "").partition(" ")
         if scheme.lower() != "bearer" or not token.isascii() or info.impersonator is not None:
             raise errors.bad_request(f"This needs a login with a token from `kybern dashboard`. Or run `{line}`.")
-        if len(self._running) >= MAX_RUNNING or self._running.count(namespace) >= MAX_RUNNING_PER_NAMESPACE:
+        running = self._of_administrators if await self._may_everywhere(info.user, command) else self._of_tenants
+        if len(running) >= MAX_RUNNING or (namespace and running.count(namespace) >= MAX_RUNNING_PER_NAMESPACE):
             raise errors.too_many_requests(f"Too many actions are running. Try again later, or run `{line}`.")
         kubeconfig, response = self._kubeconfig(request, token.strip()), web.StreamResponse(headers=_HEADERS)
 
@@ -75,14 +78,23 @@ class ActionHandler:
                     request.transport.abort()
 
         info.long_running = True
-        self._running.append(namespace)
+        running.append(namespace)
         try:
             await response.prepare(request)
             await send(command=line)
-            await send(succeeded=await _run(command.words, kubeconfig, lambda text: send(line=text)))
+            await send(succeeded=await _run(command, kubeconfig, lambda text: send(line=text)))
         finally:
-            self._running.remove(namespace)
+            running.remove(namespace)
         return response
+
+    async def _may_everywhere(self, user: User, command: Command) -> bool:
+        try:
+            await self._handlers.permit(user, command.verb, Target(command.target.resource))
+        except errors.StatusError as error:
+            if error.reason != errors.Reason.FORBIDDEN:
+                raise
+            return False
+        return True
 
     def _kubeconfig(self, request: web.BaseRequest, token: str) -> bytes:
         # The address comes from the socket. The client chooses the header Host, which could name any server.
@@ -100,16 +112,18 @@ class ActionHandler:
         return msgspec.json.encode(document)
 
 
-async def _start(words: Sequence[str], kubeconfig: bytes) -> asyncio.subprocess.Process:
+async def _start(command: Command, kubeconfig: bytes) -> asyncio.subprocess.Process:
     setpriv, choom, prlimit = (shutil.which(name) or name for name in ("setpriv", "choom", "prlimit"))
-    limits = (setpriv, "--pdeathsig", "INT", choom, "-n", "1000", "--", prlimit, f"--data={_MAX_DATA_BYTES}")
+    limits = [setpriv, "--pdeathsig", "INT", choom, "-n", "1000", "--", prlimit, f"--data={_MAX_DATA_BYTES}"]
+    if command.cpu_seconds is not None:
+        limits.append(f"--cpu={command.cpu_seconds}")
     # The command finds no other program and no proxy.
     environment = {"PATH": os.devnull, "PYTHONUTF8": "1", "PYTHONPATH": os.environ.get("PYTHONPATH", "")}
     with memory_file("kubeconfig") as file:
         file.write(kubeconfig)
         file.seek(0)
         return await asyncio.create_subprocess_exec(
-            *(*limits, Path(sys.executable).with_name("kybern"), *words, "--kubeconfig=/dev/stdin"),
+            *(*limits, Path(sys.executable).with_name("kybern"), *command.words, "--kubeconfig=/dev/stdin"),
             stdin=file,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -119,10 +133,10 @@ async def _start(words: Sequence[str], kubeconfig: bytes) -> asyncio.subprocess.
         )
 
 
-async def _run(words: Sequence[str], kubeconfig: bytes, report: Callable[[str], Awaitable[None]]) -> bool:
+async def _run(command: Command, kubeconfig: bytes, report: Callable[[str], Awaitable[None]]) -> bool:
     """Run `kybern`, and return whether it has succeeded."""
     try:
-        process = await _start(words, kubeconfig)
+        process = await _start(command, kubeconfig)
     except OSError as error:
         await report(f"The master cannot start the command: {error}")
         return False
@@ -130,7 +144,9 @@ async def _run(words: Sequence[str], kubeconfig: bytes, report: Callable[[str], 
         async with asyncio.timeout(_TIMEOUT):
             while process.stdout is not None and (line := await process.stdout.readline()):
                 await report(line.decode(errors="replace").rstrip())
-            return await process.wait() == 0
+            if (code := await process.wait()) == -signal.SIGKILL:
+                await report("The command was killed, probably for its CPU time or memory. Run it on your computer.")
+            return code == 0
     except (TimeoutError, ValueError):
         await report("The command was interrupted, because it took too long or printed too long a line.")
         return False

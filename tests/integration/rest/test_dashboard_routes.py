@@ -1,12 +1,14 @@
 """The dashboard's summaries and actions have their user's rights, and no more."""
 
+import asyncio
 import json
+import sys
 
 import pytest
 
 from kybern.api import resources
 from kybern.api.kinds.rbac import CLUSTER_ROLES
-from master.rest.actions import handler
+from master.rest.actions import catalog, handler
 from master.rest.router import ACTIONS, SUMMARIES
 from tests.integration.ui.cluster import fill, shown, token
 
@@ -66,3 +68,40 @@ async def test_an_action_is_checked_and_runs_with_the_users_token(monkeypatch):
 
         monkeypatch.setattr(handler, "MAX_RUNNING", 0)
         assert (await post(BACKUP))[0] == 429
+
+
+async def test_tenants_cannot_take_the_action_slots_of_administrators(monkeypatch):
+    finish = asyncio.Event()
+    monkeypatch.setattr(handler, "_run", lambda *_: finish.wait())
+    async with shown() as cluster, cluster.served.session(None) as session:
+        tenants = {name: await token(cluster.world, f"of-{name}", "edit", name) for name in ("default", "kube-public")}
+        callers = [*tenants.items()] * 3 + [("default", cluster.token)]
+        answers = [
+            await session.post(ACTIONS, json=BACKUP | {"namespace": namespace}, headers=bearer(credential))
+            for namespace, credential in callers
+        ]
+        finish.set()
+        await asyncio.gather(*(answer.read() for answer in answers))
+        assert [answer.status for answer in answers] == [200, 200, 200, 200, 429, 429, 200]
+
+
+async def test_a_silence_takes_the_right_to_change_settings():
+    async with shown() as cluster, cluster.served.session(None) as session:
+        editor = bearer(await token(cluster.world, "editor", "edit"))
+        answer = await session.post(ACTIONS, json={"action": "unsilence", "id": "a"}, headers=editor)
+        text = await answer.text()
+        assert answer.status == 403, text
+
+
+@pytest.mark.slow
+async def test_an_action_that_only_computes_is_ended(monkeypatch, tmp_path):
+    program = tmp_path / "kybern"
+    program.write_text(f"#!{sys.executable}\nimport time\nwhile time.process_time() < 3: pass\n")
+    program.chmod(0o700)
+    async with shown() as cluster, cluster.served.session(None) as session:
+        monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
+        monkeypatch.setattr(catalog, "MAX_CPU_SECONDS", 1)
+        body = {"action": "rollback", "namespace": "default", "project": "shop"}
+        text = await (await session.post(ACTIONS, json=body, headers=bearer(cluster.token))).text()
+        assert json.loads(text.splitlines()[-1]) == {"succeeded": False}
+        assert "CPU time" in text

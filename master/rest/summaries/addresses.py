@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping
-from itertools import product
 from typing import Any
 from urllib.parse import quote
 
@@ -21,6 +20,10 @@ _HTTPS_PORTS = frozenset({443, 8443})
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 # The limit of the Gateway API for a route's hosts, parents and backends.
 _MAX_ROUTE_ITEMS = 16
+# A route with more pairs of a Service and a host shows all of its hosts only for its first Service.
+_MAX_ROUTE_PAIRS = 64
+# A summary repeats an address for each application behind it.
+_MAX_PATH_LENGTH = 200
 
 
 class Address(Frozen):
@@ -36,7 +39,7 @@ def _address(scheme: str, host: str, port: int = 0, path: str = "") -> Address:
     if port not in (0, _DEFAULT_PORTS.get(scheme)):
         text += f":{port}"
     # A path with other characters is a pattern.
-    if path.startswith("/") and quote(path) == path:
+    if path.startswith("/") and len(path) <= _MAX_PATH_LENGTH and quote(path) == path:
         text += path.rstrip("/")
     return Address(text, f"{scheme}://{text}" if scheme and is_valid else "")
 
@@ -83,9 +86,12 @@ def of_route(
     secured = {listener.hostname for listener in listeners if listener.protocol == "HTTPS"}
     hosts = spec.hostnames or [listener.hostname for listener in listeners if listener.hostname]
     services = {each.name for rule in rules for each in rule.backend_refs if each.namespace in ("", route.namespace)}
-    for service, host in product(sorted(services), hosts[:_MAX_ROUTE_ITEMS]):
-        is_secure = host in certified or secured & {"", host, f"*.{host.partition('.')[2]}"}
-        yield service, _address("https" if is_secure else "http", host)
+    hosts = hosts[:_MAX_ROUTE_ITEMS]
+    later_hosts = hosts if len(services) * len(hosts) <= _MAX_ROUTE_PAIRS else hosts[:1]
+    for number, service in enumerate(sorted(services)):
+        for host in later_hosts if number else hosts:
+            is_secure = host in certified or secured & {"", host, f"*.{host.partition('.')[2]}"}
+            yield service, _address("https" if is_secure else "http", host)
 
 
 def of_service(service: AnyObject, node_address: str) -> Iterator[Address]:

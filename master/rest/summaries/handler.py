@@ -90,11 +90,13 @@ class SummaryHandler:
         nodes = await reader.visible(resources.NODES, Node) if has_node_ports else []
         certified = await self._certified_hosts()
         settings, now = self._settings.current.volume_backup, self._clock.now()
+        is_drill = self._settings.current.drill
 
         def summarize() -> Mapping[str, object]:
             # A CronJob stands for its Jobs.
             workloads = [each for each in listed if each.kind != JOBS.kind or each.controller is None]
-            data = [*volumes.of_claims(claims, stored, workloads, state, settings, now), *volumes.of_folders(workloads)]
+            data = list(volumes.of_claims(claims, stored, workloads, state, settings, now, is_drill=is_drill))
+            data += volumes.of_folders(workloads)
             node_address = next((cluster.address_of(node) for node in nodes if node.ready), "")
             sites = applications.sites_of(network, certified, node_address)
             return {

@@ -77,6 +77,8 @@ def of_claims(
     state: Mapping[str, str],
     settings: VolumeBackup,
     now: datetime,
+    *,
+    is_drill: bool = False,
 ) -> Iterator[Volume]:
     """An entry for each claim. `state` is the data of the backups' ConfigMap, if the user may read that."""
     findings = {
@@ -91,10 +93,11 @@ def of_claims(
         volume = by_name.get(claim.spec.get("volumeName", ""))
         stem = Key(claim.namespace, claim.name.rstrip("0123456789"))
         of_template = users[stem] if stem.name.endswith("-") else set()
+        backup = _protection(claim, volume, findings.get(claim.key), settings)
         yield Volume(
             claim.namespace,
             claim.name,
-            _protection(claim, volume, findings.get(claim.key), settings),
+            replace(backup, possible=False) if is_drill else backup,
             tuple(sorted(users[claim.key] | of_template)),
             _copies(volume) if volume is not None else (),
             is_claim=True,
@@ -157,7 +160,10 @@ def _protection(
     record = volume_backups.last_backup(claim.metadata.annotations)
     last = record.succeeded if record is not None and record.destination == settings.destination else None
     on_request = claim.metadata.annotations.get(volume_backups.SCHEDULE, settings.schedule) == NEVER
-    possible = reason is None or volume_backups.SCHEDULE in reason
+    # A request overrides the claim's schedule, but no other reason to leave the claim out.
+    annotations = {key: value for key, value in claim.metadata.annotations.items() if key != volume_backups.SCHEDULE}
+    requested = replace(kept, metadata=replace(kept.metadata, annotations=annotations, owner_references=()))
+    possible = not omission(requested, volume, ())
     if finding is not None:
         state = Safety.FAILED if finding.severity is Severity.CRITICAL else Safety.OVERDUE if last else Safety.MISSING
         return Protection(state, finding.cause, last, possible)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from kybern.api.syntax import names
 from kybern.api.types import Object
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.struct import Frozen
@@ -49,6 +50,7 @@ class Workload(Object):
         """Its Compose project or Helm release, or else the workload itself."""
         if project := self.metadata.labels.get(LABEL_COMPOSE_PROJECT):
             return ApplicationName(self.namespace, project, "Compose")
-        if release := self.metadata.annotations.get(_HELM_RELEASE):
+        # An annotation can be any text, and a summary repeats this name for each volume.
+        if (release := self.metadata.annotations.get(_HELM_RELEASE)) and not names.subdomain(release):
             return ApplicationName(self.namespace, release, "Helm")
         return ApplicationName(self.namespace, self.name, self.kind)

@@ -35,11 +35,12 @@ def ingress(host, path="/", **spec):
     return make("Ingress", "site", {"rules": [{"host": host, "http": {"paths": paths}}], **spec})
 
 
-def volume(of_claim, of_volume=OURS, destination="/mnt/a"):
+def volume(of_claim, of_volume=OURS, destination="/mnt/a", **options):
     spec = {"volumeName": "v", "resources": {"requests": {"storage": "1Gi"}}}
     claim = make("PersistentVolumeClaim", "data-db-0", spec, annotations=of_claim)
     stored = [] if of_volume is None else [make("PersistentVolume", "v", {}, annotations=of_volume)]
-    return next(volumes.of_claims([claim], stored, [workload("db")], {}, VolumeBackup(destination=destination), NOW))
+    settings = VolumeBackup(destination=destination)
+    return next(volumes.of_claims([claim], stored, [workload("db")], {}, settings, NOW, **options))
 
 
 def test_workloads_are_grouped_by_project_and_release_within_a_namespace():
@@ -63,6 +64,7 @@ def test_workloads_are_grouped_by_project_and_release_within_a_namespace():
     [
         (ingress("a.test", "/wiki/"), "http://a.test/wiki"),
         (ingress("a.test", "/api(/|$)"), "http://a.test"),
+        (ingress("a.test", "/a" * 1000), "http://a.test"),
         (ingress("certified.test"), "https://certified.test"),
         (ingress("a.b.test", tls=[{"hosts": ["*.b.test"]}]), "https://a.b.test"),
         (ingress("*.a.test"), ""),
@@ -97,6 +99,7 @@ def test_only_ports_that_may_speak_http_are_links():
         ((SAVED, OURS, ""), "Missing", False),
         (({SCHEDULE: "never"},), "Missing", True),
         (({}, {}), "Missing", False),
+        (({SCHEDULE: "never"}, {}), "Missing", False),
         (({}, {PROVISIONED_BY: PROVISIONER}), "Empty", False),
         (({LAST_BACKUP: encode(LastBackup(NOW, "the disk is full"))},), "Failed", True),
     ],
@@ -106,8 +109,29 @@ def test_the_backup_state_of_a_claim(arguments, state, possible):
     assert (backup.state, backup.possible) == (state, possible)
 
 
+def test_a_drill_offers_no_backup():
+    assert not volume(SAVED, is_drill=True).backup.possible
+
+
 def test_a_writable_folder_of_a_node_is_in_no_backup():
     paths = ("/srv/photos", "/etc/fonts", "/run/lock")
     mounts = [{"name": path, "readOnly": path == "/etc/fonts"} for path in paths]
     pod = {"containers": [{"volumeMounts": mounts}], "volumes": [{"name": p, "hostPath": {"path": p}} for p in paths]}
     assert [(v.name, v.backup.state) for v in volumes.of_folders([workload("web", pod)])] == [(paths[0], "Missing")]
+
+
+def test_a_long_release_name_is_not_repeated_for_each_volume():
+    mounts = [{"name": f"v{number}"} for number in range(100)]
+    folders = [mount | {"hostPath": {"path": f"/srv/{mount['name']}"}} for mount in mounts]
+    pod = {"containers": [{"volumeMounts": mounts}], "volumes": folders}
+    subject = workload("web", pod, annotations={"meta.helm.sh/release-name": "a" * 100_000})
+    size = len(msgspec.json.encode(list(volumes.of_folders([subject]))))
+    assert size < 100_000
+
+
+def test_the_sites_of_a_route_do_not_grow_with_hosts_times_services():
+    rules = [{"backendRefs": [{"name": f"s{rule}-{number}"} for number in range(16)]} for rule in range(16)]
+    route = make("HTTPRoute", "r", {"hostnames": [f"h{number}.test" for number in range(16)], "rules": rules})
+    services, hosts = zip(*addresses.of_route(route, {}, ()), strict=True)
+    assert (len(set(services)), len(set(hosts))) == (256, 16)
+    assert len(services) <= 2 * (256 + 16)

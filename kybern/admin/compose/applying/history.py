@@ -125,5 +125,6 @@ def _is_of_a_project(document: Document) -> bool:
     """Whether an apply can have sent it. A tenant can write the history, and an administrator may roll back."""
     match document:
         case {"kind": kind, "metadata": {"name": str(name)}}:
-            return kind in KINDS and not names.path_segment(name)
+            # A revision only names its claims. With a claim, an administrator would write its protected annotations.
+            return kind in KINDS and kind != CLAIM and not names.subdomain(name)
     return False

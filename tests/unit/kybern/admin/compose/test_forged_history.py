@@ -14,7 +14,17 @@ from kybern.admin.compose.mounted import Record
 
 @pytest.mark.parametrize(
     ("kind", "name", "is_read"),
-    [("Secret", "a", True), ("Namespace", "a", True), ("ClusterRoleBinding", "a", False), ("Secret", "../a", False)],
+    [
+        ("Secret", "a", True),
+        ("Namespace", "a", True),
+        ("ClusterRoleBinding", "a", False),
+        ("Secret", "../a", False),
+        # In a URL, these name the namespace and all of its Secrets.
+        ("Secret", "..#", False),
+        ("Secret", "", False),
+        # Only an administrator may write a claim's last backup.
+        ("PersistentVolumeClaim", "a", False),
+    ],
 )
 def test_a_revision_with_a_foreign_object_is_not_returned_to(kind, name, is_read):
     revision = Revision([{"kind": kind, "metadata": {"name": name}}], [], Record(), [])

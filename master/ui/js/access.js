@@ -2,15 +2,19 @@
 import { useEffect, useState } from "../vendor/preact.js";
 import { call } from "./api.js";
 
+const RETRY = 5_000;
 const answers = new Map();
 
 /** Whether the user may do `verb` with objects of a kind; `about`: {namespace, name, subresource}. */
 export function allowed(verb, kind, { namespace = "", name = "", subresource = "" } = {}) {
-  const resourceAttributes = { verb, group: kind.group, resource: kind.plural, subresource, namespace, name };
-  const key = JSON.stringify(resourceAttributes);
+  return review({ resourceAttributes: { verb, group: kind.group, resource: kind.plural, subresource, namespace, name } });
+}
+
+function review(spec) {
+  const key = JSON.stringify(spec);
   if (!answers.has(key)) {
-    const review = { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectAccessReview", spec: { resourceAttributes } };
-    const answer = call("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", { method: "POST", body: review, safe: true });
+    const body = { apiVersion: "authorization.k8s.io/v1", kind: "SelfSubjectAccessReview", spec };
+    const answer = call("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", { method: "POST", body, safe: true });
     answers.set(key, answer.then((told) => Boolean(told.status?.allowed)));
     answer.catch(() => answers.delete(key));
   }
@@ -23,12 +27,21 @@ export function forgetAnswers() {
 
 /** The same in a component: undefined until the server has answered. */
 export function useAllowed(verb, kind, about = {}) {
-  const [may, setMay] = useState(undefined);
+  return useReview(kind && (() => allowed(verb, kind, about)), [verb, kind?.id, about.namespace, about.name, about.subresource].join(" "));
+}
+
+/** Whether the user may get a path that is no object's. */
+export function useAllowedPath(path) {
+  return useReview(path && (() => review({ nonResourceAttributes: { verb: "get", path } })), path);
+}
+
+function useReview(ask, key) {
+  const [answer, setAnswer] = useState({});
   useEffect(() => {
     let asked = true;
-    setMay(undefined);
-    if (kind) allowed(verb, kind, about).then((answer) => asked && setMay(answer), () => {});
+    const update = () => asked && ask().then((may) => asked && setAnswer({ key, may }), () => setTimeout(update, RETRY));
+    if (ask) update();
     return () => void (asked = false);
-  }, [verb, kind?.id, about.namespace, about.name, about.subresource]);
-  return may;
+  }, [key]);
+  return answer.key === key ? answer.may : undefined;
 }

@@ -23,15 +23,31 @@ const PAUSE = 250;
  * Ask for a path; returns the decoded answer. `body` is sent as JSON unless it is text already. `safe`: asking twice does no
  * harm, so a lost connection is tried again.
  */
-export async function call(path, { method = "GET", query, body, type = "application/json", accept, abort, safe = method === "GET" } = {}) {
+export async function call(path, options) {
+  const answer = await send(path, options);
+  return decode(await answer.text(), answer);
+}
+
+/** POST a body, and yield each line of JSON in the answer as it comes. */
+export async function* postForRecords(path, body) {
+  const reader = (await send(path, { method: "POST", body })).body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
+    const lines = (rest + piece.value).split("\n");
+    rest = lines.pop();
+    yield* lines.map((line) => JSON.parse(line));
+  }
+}
+
+async function send(path, { method = "GET", query, body, type = "application/json", accept, abort, safe = method === "GET" } = {}) {
   const headers = { Accept: accept ?? ACCEPT.object };
   if (token()) headers.Authorization = `Bearer ${token()}`;
   if (body !== undefined) headers["Content-Type"] = type;
   const sent = body === undefined || typeof body === "string" ? body : JSON.stringify(body);
   const answer = await reach(address(path, query), { method, headers, body: sent, signal: abort }, safe ? TRIES : 1);
+  if (answer.ok) return answer;
   const text = await answer.text();
   const told = decode(text, answer);
-  if (answer.ok) return told;
   if (answer.status === 401 && user.value) logOut("Your session has ended: log in again.");
   throw new ApiError(answer.status, typeof told === "object" ? told : { message: text });
 }

@@ -52,3 +52,11 @@ export function cores(number) {
 export function plural(count, one, many = `${one}s`) {
   return `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 }
+
+export function day(time) {
+  return new Date(time).toLocaleDateString([], { dateStyle: "medium" });
+}
+
+export function moment(time) {
+  return new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+}

@@ -24,14 +24,26 @@ export function byVerdict(judged, { state, unknown }) {
   return { tone: TONES[state], word: judged.tone === TONES[state] ? judged.word : state };
 }
 
+/** The worst of the server's verdicts on some objects. */
+export function worstOf(objects, verdicts) {
+  const results = objects.map(({ uid }) => verdicts?.get(uid));
+  if (results.some((result) => result?.answer?.state === "Broken")) return { tone: "bad", word: "Unhealthy" };
+  if (results.includes(undefined)) return { tone: "idle", word: "Checking…" };
+  if (results.some(({ answer }) => !answer || answer.unknown)) return { tone: "busy", word: "Not checked" };
+  return results.every(({ answer }) => answer.state === "Fine") ? { tone: "good", word: "Healthy" } : { tone: "busy", word: "In progress" };
+}
+
 export function condition(object, type) {
   return object.status?.conditions?.find((one) => one.type === type);
 }
 
+// Other conditions, such as IngressProxyReady, are true when all is well.
+const NODE_FAULTS = /Pressure$|^NetworkUnavailable$/;
+
 export function judgeNode(node) {
   const ready = condition(node, "Ready");
   if (ready?.status !== "True") return { tone: "bad", word: "Not ready", why: ready?.message ?? "it has not reported" };
-  const pressed = node.status.conditions.find((one) => one.type !== "Ready" && one.status === "True");
+  const pressed = node.status.conditions.find((one) => NODE_FAULTS.test(one.type) && one.status === "True");
   if (pressed) return { tone: "bad", word: pressed.type, why: pressed.message };
   return node.spec?.unschedulable ? { tone: "idle", word: "Cordoned" } : { tone: "good", word: "Ready" };
 }
@@ -87,7 +99,7 @@ function judgeJob(job) {
   return job.spec.suspend ? { tone: "idle", word: "Suspended" } : { tone: "busy", word: "Running", working: job.status?.ready > 0 };
 }
 
-const fits = (wanted, labels) => Object.entries(wanted).every(([key, value]) => labels[key] === value);
+export const fits = (wanted, labels) => Object.entries(wanted).every(([key, value]) => labels[key] === value);
 
 /** Whether a workload speaks for a pod's row: it made it, as far as labels tell. */
 export function speaksFor({ namespace, object }, pod) {

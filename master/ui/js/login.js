@@ -1,7 +1,9 @@
 // Logging in: the server says whose token (or certificate) it is, and what it serves.
+import { allowed, forgetAnswers } from "./access.js";
 import { call } from "./api.js";
 import { discover } from "./kinds.js";
-import { forget, notice, remember, remembered, user } from "./session.js";
+import { setHome } from "./route.js";
+import { forget, notice, ownNamespaces, remember, remembered, user } from "./session.js";
 
 const REVIEW = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
 
@@ -29,7 +31,16 @@ export async function resume() {
 
 async function enter() {
   const told = await call("/apis/authentication.k8s.io/v1/selfsubjectreviews", { method: "POST", body: REVIEW, safe: true });
-  await discover();
+  forgetAnswers();
+  await Promise.all([discover(), findNamespaces()]);
   notice.value = "";
   user.value = told.status.userInfo;
+}
+
+async function findNamespaces() {
+  const mayList = (plural) => allowed("list", { group: "", plural });
+  const seesAll = (await mayList("namespaces")) || (await mayList("pods"));
+  // A master of an earlier version lacks the route. The user then types the namespace.
+  ownNamespaces.value = seesAll ? [] : await call("/kybern/v1/summaries/namespaces").then(({ items }) => items, () => []);
+  setHome(ownNamespaces.value[0] ?? "");
 }

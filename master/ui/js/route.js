@@ -1,12 +1,20 @@
 // Where the user is: the part of the address after "#", so that links can be shared. `#/list/pods?ns=default&q=web`
 import { signal } from "../vendor/preact.js";
 
+// The namespace of addresses that name none, for a user who may not see all namespaces.
+let home = "";
+
 export const route = signal(read());
 addEventListener("hashchange", () => (route.value = read()));
 
 function read() {
   const [path, query = ""] = location.hash.replace(/^#\/?/, "").split("?");
-  return { path: path.split("/").filter(Boolean).map(decode), query: Object.fromEntries(new URLSearchParams(query)) };
+  return { path: path.split("/").filter(Boolean).map(decode), query: { ns: home, ...Object.fromEntries(new URLSearchParams(query)) } };
+}
+
+export function setHome(namespace) {
+  home = namespace;
+  route.value = read();
 }
 
 function decode(part) {

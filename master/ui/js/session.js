@@ -6,6 +6,8 @@ const CERTIFICATE = "kybern.certificate";
 
 /** The user as the server reports it ({username, groups}), or null while nobody is logged in. */
 export const user = signal(null);
+/** The namespaces in which a user who may not list namespaces has a role. */
+export const ownNamespaces = signal([]);
 /** Why the login page is shown, when it is not the first time. */
 export const notice = signal("");
 

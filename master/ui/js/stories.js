@@ -9,20 +9,24 @@ const MAX_CONCURRENT = 3;
 // An object that changes quickly is asked about once it rests.
 const REST = 700;
 
-let busy = 0;
-const line = [];
-
-async function inTurn(act) {
-  if (busy < MAX_CONCURRENT) busy += 1;
-  else await new Promise((go) => line.push(go));
-  try {
-    return await act();
-  } finally {
-    const next = line.shift();
-    if (next) next();
-    else busy -= 1;
-  }
+/** A function that runs requests, at most `most` of them at a time. */
+export function queue(most) {
+  let busy = 0;
+  const line = [];
+  return async (act) => {
+    if (busy < most) busy += 1;
+    else await new Promise((go) => line.push(go));
+    try {
+      return await act();
+    } finally {
+      const next = line.shift();
+      if (next) next();
+      else busy -= 1;
+    }
+  };
 }
+
+const inTurn = queue(MAX_CONCURRENT);
 
 /** The answer of a path about an object, when it is this question's turn. */
 export function ask(path, { kind, namespace = "", name }, abort) {

@@ -2,10 +2,13 @@
 import { useEffect, useState } from "../vendor/preact.js";
 import { useAllowed } from "./access.js";
 import { call } from "./api.js";
-import { quantity } from "./format.js";
+import { bytes, cores, quantity } from "./format.js";
+import { fits } from "./health.js";
 import { byId, pathOf } from "./kinds.js";
 
 const EVERY = 15_000;
+// Polling the metrics of more pods than this costs more than it is worth.
+export const MAX_MEASURED = 2000;
 
 /** "NAMESPACE/NAME" to {cpu, memory}; null where there are no figures for this user. `plural`: "nodes" or "pods". */
 export function useUse(plural, namespace = "", wanted = true) {
@@ -26,5 +29,13 @@ export function useUse(plural, namespace = "", wanted = true) {
 function figures({ metadata, usage, containers = [] }) {
   const parts = usage ? [usage] : containers.map((one) => one.usage);
   const sum = (name) => parts.reduce((total, part) => total + quantity(part[name]), 0);
-  return [`${metadata.namespace ?? ""}/${metadata.name}`, { cpu: sum("cpu"), memory: sum("memory") }];
+  return [`${metadata.namespace ?? ""}/${metadata.name}`, { namespace: metadata.namespace, labels: metadata.labels ?? {}, cpu: sum("cpu"), memory: sum("memory") }];
+}
+
+/** What the pods of an application's members use together, in words; "" without figures. */
+export function usageOf(use, namespace, members) {
+  const templates = members.map(({ podLabels }) => podLabels ?? {}).filter((labels) => Object.keys(labels).length);
+  const pods = [...(use?.values() ?? [])].filter((pod) => pod.namespace === namespace && templates.some((labels) => fits(labels, pod.labels)));
+  const sum = (name) => pods.reduce((total, pod) => total + pod[name], 0);
+  return pods.length ? `${cores(sum("cpu"))} CPU · ${bytes(sum("memory"))}` : "";
 }

@@ -12,7 +12,7 @@ const IDLE = 250;
 // Repeated questions take at most about a tenth of the master's time.
 const REST_FACTOR = 20;
 
-const versionOf = (row) => row.object?.metadata.resourceVersion ?? row.judged.word;
+const versionOf = (row) => row.version ?? row.object?.metadata.resourceVersion ?? row.judged.word;
 
 /** Lower is sooner; Infinity when the row is not due. */
 function urgency(row, known, now) {

@@ -167,7 +167,8 @@ WIDGETS: Document = {
 
 async def _play() -> None:
     # Read anew after each change, which shows after a reload.
-    read = lru_cache(maxsize=1)(lambda pages, _: Dashboard.__dict__["_read"](pages))
+    read_files = Dashboard.__dict__["_files"].func
+    read = lru_cache(maxsize=1)(lambda pages, _: read_files(pages))
     latest = lambda: max(path.stat().st_mtime for path in FOLDER.rglob("*"))  # noqa: E731
     Dashboard._files = property(lambda pages: read(pages, latest()))  # type: ignore[assignment]
     async with shown() as cluster:

@@ -18,6 +18,15 @@ from tests.integration.ui.faults import break_things
 # The machine may be busy; what is waited for comes much sooner.
 TIMEOUT_MS = 60_000
 
+_FLAGS = [
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-sync",
+    "--no-first-run",
+    "--no-proxy-server",
+]
 _AXE = Axe().axe_script
 
 # Chromium drops its connections whenever a network interface comes or goes, as those of labs do; the page tries again.
@@ -36,11 +45,17 @@ async def cluster() -> AsyncIterator[Shown]:
 @pytest_asyncio.fixture(scope="session", loop_scope="session")
 async def chromium() -> AsyncIterator[Browser]:
     """The browser."""
-    program = shutil.which("chromium")
-    assert program is not None, "no chromium: python3 lab/system.py slow"
+    async with launched() as browser:
+        yield browser
+
+
+@contextlib.asynccontextmanager
+async def launched(program: str = "chromium") -> AsyncIterator[Browser]:
+    """A running Chromium, which asks no server by itself."""
+    path = shutil.which(program)
+    assert path is not None, "no chromium: python3 lab/system.py slow"
     async with async_playwright() as playwright:
-        # Root has no sandbox; the only site that is opened is our own.
-        browser = await playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
+        browser = await playwright.chromium.launch(executable_path=path, args=_FLAGS)
         yield browser
         await browser.close()
 
@@ -92,17 +107,24 @@ Opened = Callable[..., Any]
 
 @pytest_asyncio.fixture(loop_scope="session")
 async def browse(cluster: Shown, chromium: Browser) -> AsyncIterator[Opened]:
+    """Opens windows on the shared cluster."""
+    async with windows_of(chromium, cluster.url, cluster.token) as open_window:
+        yield open_window
+
+
+@contextlib.asynccontextmanager
+async def windows_of(chromium: Browser, url: str, default_token: str) -> AsyncIterator[Opened]:
     """Opens windows; at the end nothing may have gone wrong in any of them."""
     contexts: list[BrowserContext] = []
     windows: list[Window] = []
 
-    async def open_window(token: str | None = cluster.token, **options: Any) -> Window:
+    async def open_window(token: str | None = default_token, **options: Any) -> Window:
         context = await chromium.new_context(ignore_https_errors=True, **options)
         context.set_default_timeout(TIMEOUT_MS)
         contexts.append(context)
         if token:
             await context.add_init_script(f"sessionStorage.setItem('kybern.token', '{token}')")
-        window = Window(await context.new_page(), cluster.url)
+        window = Window(await context.new_page(), url)
         window.page.on("console", window.take)
         window.page.on("pageerror", lambda error: window.faults.append(str(error)))
         windows.append(window)

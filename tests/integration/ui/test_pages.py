@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
-from playwright.async_api import expect
+from playwright.async_api import Route, expect
 
 from kybern.api import resources
 from kybern.api.kinds.rbac import CLUSTER_ROLES
@@ -18,6 +20,8 @@ PHONE = {"viewport": {"width": 390, "height": 780}, "color_scheme": "dark", "has
 # What is to be seen where.
 PAGES = {
     "/": ["attention", "Latest warnings", EVIL],
+    "/application/Deployment/shop/api": ["Unhealthy", "does not exist in its registry", "First rolled out"],
+    "/checklist": ["points done"],
     "/workloads": ["web", "broken", "nightly"],
     "/events": [EVIL],
     "/kinds": ["Deployment"],
@@ -117,6 +121,22 @@ async def test_timeline_is_offered_only_to_authorized_users(browse: Opened, clus
         await expect(page.locator("main")).to_contain_text("3 of 3 ready")
         await page.wait_for_load_state("networkidle")
         await expect(page.get_by_role("link", name="Timeline")).to_have_count(links)
+
+
+async def test_loading_empty_forbidden_and_failed_look_different(browse: Opened) -> None:
+    window = await browse()
+    window.refusals |= {403, 500}
+    requests: asyncio.Queue[Route] = asyncio.Queue()
+    await window.page.route("**/summaries/applications?*", requests.put_nowait)
+    notes = window.page.get_by_role("region", name="Applications").locator(".note")
+    nothing = {"applications": [], "volumes": [], "unseen": [], "message": EVIL}
+    for status, look in ((403, "forbidden"), (200, "empty"), (500, "bad")):
+        await window.open(f"/?ns={look}")
+        await expect(notes).to_have_class("note loading")
+        while not (route := await requests.get()).request.url.endswith(look):
+            pass
+        await route.fulfill(status=status, json=nothing)
+        await expect(notes).to_have_class(f"note {look}")
 
 
 async def test_pages_update_live(browse: Opened, cluster: Shown) -> None:

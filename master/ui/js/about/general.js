@@ -26,8 +26,11 @@ function Owner({ owner, namespace }) {
   return kind ? html`<a href=${linkTo(kind, kind.namespaced ? namespace : "", owner.name)}>${text}</a>` : text;
 }
 
+// These hold JSON for programs. The tab YAML has them.
+const RECORDS = /\/last-applied-configuration$|^backup\.kybern\.io\/(last-backup|request|result|unfinished)$/;
+
 export function Pairs({ title, of = {} }) {
-  const pairs = Object.entries(of).filter(([name]) => name !== "kubectl.kubernetes.io/last-applied-configuration");
+  const pairs = Object.entries(of).filter(([name]) => !RECORDS.test(name));
   if (!pairs.length) return null;
   return html`<h3>${title}</h3><ul class="pairs">${pairs.map(([name, value]) => html`<li key=${name}><span class="key">${name}</span><span class="value">${value}</span></li>`)}</ul>`;
 }

@@ -4,6 +4,7 @@ import { General } from "./general.js";
 import { NodeSummary } from "./nodes.js";
 import { judgeObject, PodSummary } from "./pods.js";
 import { ServiceSummary } from "./services.js";
+import { SiteSummary } from "./sites.js";
 import { ClaimSummary, VolumeSummary } from "./storage.js";
 import { Values } from "./values.js";
 import { CronJobSummary, WorkloadSummary } from "./workloads.js";
@@ -15,6 +16,8 @@ const KINDS = {
   services: { Summary: ServiceSummary },
   persistentvolumeclaims: { judge: (claim) => judgeClaim(claim), Summary: ClaimSummary },
   persistentvolumes: { judge: ({ status }) => judgeVolume(status), Summary: VolumeSummary },
+  "ingresses.networking.k8s.io": { Summary: SiteSummary },
+  "httproutes.gateway.networking.k8s.io": { Summary: SiteSummary },
   configmaps: { Summary: Values },
   secrets: { Summary: Values },
   "deployments.apps": WORKLOAD,

@@ -1,5 +1,7 @@
 // A node: how much of it is promised to pods, what it says of itself, and its pods.
 import { html } from "../../vendor/preact.js";
+import { useAllowed } from "../access.js";
+import { useNodeStats } from "../answers.js";
 import { bytes, cores, quantity } from "../format.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
@@ -12,12 +14,14 @@ export function NodeSummary({ object }) {
   const { metadata, spec = {}, status = {} } = object;
   const fields = `spec.nodeName=${metadata.name}`;
   const pods = useList(byId.value.get("pods"), { fields, whole: true }).all.value.map((row) => row.object);
+  const disk = useNodeStats(metadata.name, useAllowed("get", byId.value.get("nodes"), { subresource: "proxy" })).value?.node?.fs;
   const info = status.nodeInfo ?? {};
   return html`
     <${Card} title="Requested by pods"><${Promised} pods=${pods} allocatable=${status.allocatable ?? {}} /><//>
     <${Usage} kind="nodes" namespace="" name=${metadata.name} />
     <${Card} title="Host"><${Facts} of=${[
       ["Addresses", (status.addresses ?? []).map((one) => one.address).join(", ")],
+      ["Disk", disk && html`<${Meter} share=${disk.usedBytes / disk.capacityBytes} label="Disk" text="${bytes(disk.availableBytes)} free of ${bytes(disk.capacityBytes)}" />`],
       ["Pod CIDR", spec.podCIDR],
       ["System", info.osImage],
       ["Kernel", info.kernelVersion],

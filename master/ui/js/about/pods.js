@@ -97,6 +97,6 @@ export function Pods({ which, owner, title = "Pods" }) {
   const all = list.all.value;
   const rows = useMemo(() => (owner ? all.filter((row) => row.owner === owner) : all), [all, owner]);
   const columns = useMemo(() => columnsOf(kind, definitions, { everywhere: !which?.namespace }), [definitions, which?.namespace]);
-  return html`<${Card} title="${title} (${rows.length})" wide><${ListNote} list=${list} />
-    <${Grid} label=${title} columns=${columns} rows=${rows} link=${(row) => linkTo(kind, row.namespace, row.name)} empty="No pods." /><//>`;
+  return html`<${Card} title=${rows.length ? `${title} (${rows.length})` : title} wide><${ListNote} list=${list} />
+    <${Grid} label=${title} columns=${columns} rows=${rows} link=${(row) => linkTo(kind, row.namespace, row.name)} list=${list} empty="No pods." /><//>`;
 }

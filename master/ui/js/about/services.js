@@ -3,7 +3,7 @@ import { html } from "../../vendor/preact.js";
 import { selectorOf } from "../actions.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
-import { Badge, Card, Facts, Note } from "../parts/basics.js";
+import { Badge, Card, Facts, ListNote, Note } from "../parts/basics.js";
 import { linkTo } from "../route.js";
 import { Metadata } from "./general.js";
 
@@ -34,8 +34,9 @@ function Answering({ service: { metadata, spec } }) {
   const all = slices.all.value.flatMap(({ object }) => (object.endpoints ?? []).map((one) => ({ ...one, ports: object.ports ?? [] })));
   const ready = all.filter((one) => one.conditions?.ready !== false).length;
   const nobody = spec.selector ? "No pod matches its selector." : "It has no selector and no manual endpoints.";
-  return html`<${Card} title="Ready endpoints (${ready} of ${all.length})" wide>
-    ${!all.length ? html`<${Note} tone="busy">${slices.state.value === "loading" ? "Loading…" : nobody}<//>` : html`<table class="plain">
+  return html`<${Card} title=${all.length ? `Ready endpoints (${ready} of ${all.length})` : "Ready endpoints"} wide>
+    <${ListNote} list=${slices} />
+    ${!all.length ? slices.state.value === "live" && html`<${Note} tone="busy">${nobody}<//>` : html`<table class="plain">
       <thead><tr><th scope="col">Address</th><th scope="col">State</th><th scope="col">Pod</th><th scope="col">Node</th></tr></thead>
       <tbody>${all.map((one) => html`<tr key=${one.addresses[0]}>
         <th scope="row">${one.addresses.join(", ")}${one.ports.map((port) => `:${port.port}`).join("")}</th><td><${State} of=${one.conditions ?? {}} /></td>

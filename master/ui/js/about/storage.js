@@ -1,10 +1,12 @@
 // Volumes and claims: who belongs to whom, and which pods use them.
 import { html } from "../../vendor/preact.js";
+import { useSummary } from "../answers.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
-import { Card, Facts } from "../parts/basics.js";
+import { Answered, Card, Facts } from "../parts/basics.js";
 import { linkTo } from "../route.js";
 import { Conditions, Metadata } from "./general.js";
+import { Volumes } from "./volumes.js";
 
 function classOf({ storageClassName }) {
   return storageClassName && html`<a href=${linkTo("storageclasses.storage.k8s.io", "", storageClassName)}>${storageClassName}</a>`;
@@ -14,7 +16,10 @@ export function ClaimSummary({ object }) {
   const { metadata, spec, status = {} } = object;
   const pods = useList(byId.value.get("pods"), { namespace: metadata.namespace, whole: true }).all.value;
   const users = pods.filter((row) => row.object.spec.volumes?.some((one) => one.persistentVolumeClaim?.claimName === metadata.name));
+  const answer = useSummary("applications", metadata.namespace, { version: metadata.resourceVersion });
   return html`
+    <${Card} title="Data and backups" wide><${Answered} answer=${answer}>${(summary) => html`
+      <${Volumes} namespace=${metadata.namespace} summary=${summary} volumes=${summary.volumes.filter((one) => one.name === metadata.name)} />`}<//><//>
     <${Card} title="Volume"><${Facts} of=${[
       ["Volume", spec.volumeName && html`<a href=${linkTo("persistentvolumes", "", spec.volumeName)}>${spec.volumeName}</a>`],
       ["Size", status.capacity?.storage ?? `${spec.resources?.requests?.storage} requested`],

@@ -4,7 +4,7 @@ import { selectorOf } from "../actions.js";
 import { judgeWorkload, progress } from "../health.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
-import { Age, Badge, Bar, Card, Facts } from "../parts/basics.js";
+import { Age, Badge, Bar, Card, Facts, ListNote } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
 import { linkTo } from "../route.js";
 import { Conditions, Metadata } from "./general.js";
@@ -39,7 +39,8 @@ const COLUMNS = [
 
 export function CronJobSummary({ object }) {
   const { metadata, spec, status = {} } = object;
-  const all = useList(byId.value.get("jobs.batch"), { namespace: metadata.namespace, whole: true }).all.value;
+  const list = useList(byId.value.get("jobs.batch"), { namespace: metadata.namespace, whole: true });
+  const all = list.all.value;
   const rows = useMemo(() => all.filter((row) => row.owner === metadata.uid).map((row) => ({ ...row, judged: judgeWorkload(row.object) })), [all, metadata.uid]);
   return html`
     <${Card} title="Schedule"><${Facts} of=${[
@@ -50,7 +51,7 @@ export function CronJobSummary({ object }) {
       ["Concurrency policy", spec.concurrencyPolicy],
     ]} /><//>
     <${Metadata} object=${object} />
-    <${Card} title="Jobs (${rows.length})" wide>
-      <${Grid} label="Jobs" columns=${COLUMNS} rows=${rows} order=${{ by: "Age", down: true }} link=${(row) => linkTo("jobs.batch", row.namespace, row.name)} empty="It has not run yet." />
+    <${Card} title="Jobs (${rows.length})" wide><${ListNote} list=${list} />
+      <${Grid} label="Jobs" columns=${COLUMNS} rows=${rows} order=${{ by: "Age", down: true }} link=${(row) => linkTo("jobs.batch", row.namespace, row.name)} list=${list} empty="It has not run yet." />
     <//>`;
 }

@@ -2,30 +2,56 @@
 import { html, useEffect, useState } from "../../vendor/preact.js";
 import { useAllowed } from "../access.js";
 import * as act from "../actions.js";
-import { Age, Badge, Note, attempt } from "../parts/basics.js";
+import { byId } from "../kinds.js";
+import { Age, Badge, Loading, Note, attempt } from "../parts/basics.js";
+import { Confirm, runCommand } from "../parts/command.js";
 import { ask } from "../parts/dialog.js";
 import { remove } from "./delete.js";
 
-const ROLLED = new Set(["Deployment", "StatefulSet", "DaemonSet"]);
+const PROJECT = "compose.kybern.io/project";
+const HELM_RELEASE = "meta.helm.sh/release-name";
+export const ROLLED = new Set(["Deployment", "StatefulSet", "DaemonSet"]);
 
 export function Actions({ kind, object }) {
   const { namespace = "", name } = object.metadata;
   const mayPatch = useAllowed("patch", kind, { namespace, name });
   const mayDelete = useAllowed("delete", kind, { namespace, name });
-  const scales = kind.subresources.includes("scale");
-  const mayScale = useAllowed("patch", scales ? kind : null, { namespace, name, subresource: "scale" });
-  const rolled = mayPatch && ROLLED.has(object.kind) && kind.group === "apps";
+  const mayRun = useAllowed("create", kind.id === "cronjobs.batch" ? byId.value.get("jobs.batch") : null, { namespace });
   const done = (text, what) => () => attempt(text, what);
   return html`<div class="actions">
-    ${mayScale && html`<button onClick=${() => ask(`Scale ${name}`, ({ close }) => html`<${Scale} kind=${kind} object=${object} close=${close} />`)}>Scale</button>`}
-    ${rolled && html`<button onClick=${done(`${name} is restarting, pod by pod.`, () => act.restart(kind, object))}>Restart</button>`}
-    ${rolled && html`<button onClick=${() => ask(`Roll back ${name}`, ({ close }) => html`<${RollBack} kind=${kind} object=${object} close=${close} />`)}>Roll back</button>`}
+    <${RolloutActions} kind=${kind} object=${object} />
     ${mayPatch && kind.id === "nodes" && html`<${Cordon} kind=${kind} node=${object} done=${done} />`}
+    ${mayRun && html`<button onClick=${done(`A job of ${name} has started.`, () => act.runNow(kind, object))}>Run once</button>`}
     ${mayPatch && kind.id === "cronjobs.batch" && html`
-      <button onClick=${done(`A job of ${name} has started.`, () => act.runNow(kind, object))}>Run once</button>
       <button onClick=${done("", () => act.suspend(kind, object, !object.spec.suspend))}>${object.spec.suspend ? "Resume" : "Suspend"}</button>`}
     ${mayDelete && html`<button class="danger" onClick=${() => remove(kind, object)}>Delete</button>`}
   </div>`;
+}
+
+/** Scale, restart and roll back. A Compose service goes back with its project, which has its files and variables. */
+export function RolloutActions({ kind, object, withRollBack = true }) {
+  const { namespace = "", name, labels = {} } = object.metadata;
+  const mayPatch = useAllowed("patch", kind, { namespace, name });
+  const scales = kind.subresources.includes("scale");
+  const mayScale = useAllowed("patch", scales ? kind : null, { namespace, name, subresource: "scale" });
+  const rolled = mayPatch && ROLLED.has(object.kind) && kind.group === "apps";
+  const opening = (title, Form) => () => ask(`${title} ${name}`, ({ close }) => html`<${Form} kind=${kind} object=${object} close=${close} />`);
+  return html`
+    ${mayScale && html`<button onClick=${opening("Scale", Scale)}>Scale</button>`}
+    ${rolled && html`<button onClick=${() => attempt(`${name} is restarting, pod by pod.`, () => act.restart(kind, object))}>Restart</button>`}
+    ${rolled && withRollBack && (labels[PROJECT]
+      ? html`<${ProjectRollBack} namespace=${namespace} project=${labels[PROJECT]} />`
+      : html`<button onClick=${opening("Roll back", RollBack)}>Roll back</button>`)}`;
+}
+
+export function ProjectRollBack({ namespace, project }) {
+  const may = useAllowed("patch", byId.value.get("secrets"), { namespace });
+  const start = () => runCommand(`Rolling back ${project}`, { action: "rollback", namespace, project });
+  const content = ({ close }) => html`<${Confirm} verb="Roll back" act=${start} close=${close}>
+    <p>All services of <strong>${project}</strong> in ${namespace} return to the previous apply, with its images, variables and files.</p>
+    <p>Services that the last apply has added are removed. The data in volumes stays as it is.</p>
+  <//>`;
+  return may && html`<button onClick=${() => ask(`Roll back ${project}?`, content)}>Roll back</button>`;
 }
 
 function Cordon({ kind, node, done }) {
@@ -44,6 +70,7 @@ function Scale({ kind, object, close }) {
   return html`<form onSubmit=${submit}>
     <label for="replicas">Replicas</label>
     <input id="replicas" name="replicas" type="number" min="0" required autofocus value=${object.spec?.replicas ?? 1} />
+    ${object.metadata.labels?.[PROJECT] && html`<${Note}>Put the same number into the Compose file, or the next apply stops at a conflict.<//>`}
     <footer><button type="button" onClick=${close}>Cancel</button><button class="primary">Scale</button></footer>
   </form>`;
 }
@@ -55,7 +82,7 @@ function RollBack({ kind, object, close }) {
     act.revisions(kind, object).then(setKept, (error) => setFailed(error.message));
   }, []);
   if (failed) return html`<${Note} tone="bad">${failed}<//>`;
-  if (!kept) return html`<${Note}>Loading…<//>`;
+  if (!kept) return html`<${Loading} />`;
   const back = async (one) => {
     close();
     await attempt(`${object.metadata.name} is rolling back to revision ${one.revision}.`, one.back);
@@ -66,5 +93,6 @@ function RollBack({ kind, object, close }) {
       <th scope="row">${one.revision}</th><td>${one.images.join(", ")}</td><td><${Age} time=${one.created} /></td>
       <td>${one.current ? html`<${Badge} tone="good" word="Current" />` : html`<button onClick=${() => back(one)}>Roll back to ${one.revision}</button>`}</td>
     </tr>`)}</tbody>
-  </table>`;
+  </table>
+  ${object.metadata.annotations?.[HELM_RELEASE] && html`<${Note}>This changes only the pods of this workload. <code>helm rollback</code> returns the whole release.<//>`}`;
 }

@@ -1,6 +1,6 @@
-// The page of one object and the manifest editor are half of the modules, and no list needs them to appear.
+// These pages and the manifest editor are more than half of the modules, and neither the overview nor a list needs them to appear.
 import { html, signal } from "../../vendor/preact.js";
-import { Note, say } from "../parts/basics.js";
+import { Loading, Note, say } from "../parts/basics.js";
 
 // They are fetched soon in any case: later the master may be down, or upgraded and serving modules that do not fit.
 const PREFETCH_AFTER = 2000;
@@ -12,7 +12,17 @@ const loaded = signal(undefined);
 let loading;
 
 function load() {
-  loading ??= Promise.all([import("./show.js"), import("./create.js")]).then(
+  loading ??= Promise.all([
+    import("./alerts.js"),
+    import("./application.js"),
+    import("./checklist.js"),
+    import("./cluster.js"),
+    import("./create.js"),
+    import("./data.js"),
+    import("./ingresses.js"),
+    import("./nodes.js"),
+    import("./show.js"),
+  ]).then(
     (modules) => (loaded.value = Object.assign({}, ...modules)),
     () => (loaded.value = null),
   );
@@ -20,10 +30,11 @@ function load() {
 }
 setTimeout(load, PREFETCH_AFTER);
 
-export function Show(properties) {
+/** `page` is the name of the component that gets the other properties. */
+export function Deferred({ page, ...properties }) {
   load();
   if (loaded.value === null) return html`<${Note} tone="bad">${FAILED}<//>`;
-  return loaded.value ? html`<${loaded.value.Show} ...${properties} />` : html`<${Note}>Loading…<//>`;
+  return loaded.value ? html`<${loaded.value[page]} ...${properties} />` : html`<${Loading} />`;
 }
 
 export async function create(kind, namespace) {

@@ -51,7 +51,7 @@ function Remark({ kind, object }) {
     return html`<p>Its volume claims ${goes ? "and their data will be deleted too" : "and their data will be kept"}.</p>`;
   }
   if (kind.id === "persistentvolumeclaims" && object.spec.volumeName) {
-    return html`<p>Its volume’s reclaim policy decides whether the data is deleted too.</p>`;
+    return html`<p>This gives up the files of <strong>${object.metadata.namespace}/${object.metadata.name}</strong> (${object.spec.resources.requests.storage}), unless its volume’s reclaim policy is Retain.</p>`;
   }
   const owner = object.metadata.ownerReferences?.find((one) => one.controller);
   return owner ? html`<p>${owner.kind} ${owner.name} may create a replacement.</p>` : null;

@@ -60,8 +60,8 @@ export function Edit({ kind, object }) {
   return html`<div class="edit">
     <div class="list-bar"><span class="space"></span>
       ${changed && html`<button onClick=${restore}>Load the latest version</button>`}
-      <button disabled=${!changed || busy || !may} onClick=${() => send(true)}>Check</button>
-      <button class="primary" disabled=${!changed || busy || !may} onClick=${() => send(false)}>Save</button>
+      ${may && html`<button disabled=${!changed || busy} onClick=${() => send(true)}>Check</button>
+        <button class="primary" disabled=${!changed || busy} onClick=${() => send(false)}>Save</button>`}
     </div>
     ${refused && html`<${Note} tone="bad">${refused}<//>`}
     <${Editor} label="YAML of ${name}" text=${text} marks=${faults} onInput=${change} />

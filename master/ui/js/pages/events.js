@@ -48,9 +48,10 @@ function Subject({ of, text }) {
   return kind ? html`<a href=${linkTo(kind, of.namespace === "default" && !kind.namespaced ? "" : of.namespace, of.name)}>${text}</a>` : text;
 }
 
-export function EventTable({ rows, fill, about, empty }) {
+export function EventTable({ rows, fill, about, empty, list }) {
   const columns = about ? COLUMNS.filter((one) => one.title !== "Object") : COLUMNS;
-  return html`<${Grid} fill=${fill} label="Events" columns=${columns} rows=${rows} order=${{ by: "Last seen", down: false }} empty=${empty} />`;
+  return html`<${ListNote} list=${list} />
+    <${Grid} list=${list} fill=${fill} label="Events" columns=${columns} rows=${rows} order=${{ by: "Last seen", down: false }} empty=${empty} />`;
 }
 
 export function Events() {
@@ -58,6 +59,5 @@ export function Events() {
   const { rows, list } = useEvents(namespace);
   const found = useMemo(() => filter(rows, q), [rows, q]);
   return html`<${ListBar} title="Events" count=${found.length} total=${rows.length} />
-    <${ListNote} list=${list} />
-    <${EventTable} fill rows=${found} empty="No recent events." />`;
+    <${EventTable} list=${list} fill rows=${found} empty="No recent events." />`;
 }

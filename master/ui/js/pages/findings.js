@@ -1,13 +1,12 @@
 // The findings of `kybern status`, as far as the user may see them.
-import { html, useEffect, useState } from "../../vendor/preact.js";
-import { call } from "../api.js";
+import { html } from "../../vendor/preact.js";
+import { useAnswer } from "../answers.js";
 import { plural } from "../format.js";
 import { paths } from "../kinds.js";
 import { Badge, Card } from "../parts/basics.js";
 import { Finding, ObjectLink } from "./why.js";
 
 const PATH = "/kybern/v1/health";
-const INTERVAL = 10_000;
 const TONES = { Critical: "bad", Warning: "busy", Unknown: "busy" };
 // More are counted, not listed.
 const MAX_SHOWN = 30;
@@ -22,14 +21,8 @@ function notChecked(error) {
 /** Those of a namespace and those of the cluster itself; all without a namespace. Null until the server has answered. */
 export function useFindings(namespace) {
   const served = paths.value.has(PATH);
-  const [findings, setFindings] = useState(null);
-  useEffect(() => {
-    if (!served) return undefined;
-    const update = () => call(PATH).then((report) => report.findings, notChecked).then(setFindings);
-    update();
-    const timer = setInterval(() => document.hidden || update(), INTERVAL);
-    return () => clearInterval(timer);
-  }, [served]);
+  const { value, error } = useAnswer(PATH, {}, { may: served });
+  const findings = error ? notChecked(error) : value?.findings ?? null;
   if (!served) return [];
   return findings && findings.filter(({ object }) => !namespace || !object.namespace || object.namespace === namespace);
 }

@@ -4,7 +4,7 @@ import { kinds } from "../kinds.js";
 import { ask } from "../parts/dialog.js";
 import { go, link, linkToList } from "../route.js";
 
-const PAGES = [["overview", []], ["workloads", ["workloads"]], ["events", ["events"]], ["kinds", ["kinds"]]];
+const PAGES = [["overview", []], ...["data", "cluster", "alerts", "checklist", "workloads", "events", "kinds"].map((name) => [name, [name]])];
 const HELP = [
   ["/", "filter the list"],
   [":", "go to a kind: pods, deploy, svc"],

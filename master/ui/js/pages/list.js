@@ -9,12 +9,9 @@ import { useList } from "../lists.js";
 import { ListBar } from "../parts/bar.js";
 import { ListNote, Note } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
-import { linkTo, route } from "../route.js";
-import { useUse } from "../use.js";
+import { linkTo, linkToList, route } from "../route.js";
+import { MAX_MEASURED, useUse } from "../use.js";
 import { create } from "./deferred.js";
-
-// Polling the metrics of more pods than this costs more than it is worth.
-const MAX_MEASURED = 2000;
 
 function usedColumns(use) {
   const of = (row, field) => use.get(`${row.namespace}/${row.name}`)?.[field];
@@ -72,5 +69,5 @@ export function Kinds() {
   ];
   const found = filter(rows, q);
   return html`<${ListBar} title="All kinds" count=${found.length} total=${rows.length} />
-    <${Grid} fill label="Kinds" columns=${columns} rows=${found} link=${(row) => `#/list/${row.name}`} />`;
+    <${Grid} fill label="Kinds" columns=${columns} rows=${found} link=${(row) => linkToList(row.kind)} />`;
 }

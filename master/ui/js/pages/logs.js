@@ -53,16 +53,23 @@ export function hasPods(kind) {
 
 const PERIODS = [["", "Current containers"], ["3600", "Last hour, with deleted pods"], ["86400", "Last day, with deleted pods"], ["604800", "Last week, with deleted pods"]];
 
-/** All pods of a workload, or a deleted pod. */
-export function WorkloadLogs({ kind, namespace, name, period = "" }) {
+/** All pods of a workload, or a deleted pod; or all pods of several `sources`, [{kind, name}], merged by time. */
+export function WorkloadLogs({ kind, namespace, name, period = "", sources = [{ kind: kind.id, name }] }) {
   const [since, setSince] = useState(period);
   const [times, setTimes] = useState(false);
   const [typed, setTyped] = useState("");
   const [{ records, notices, error, ended }, setState] = useState(NOTHING);
   useEffect(() => {
     setState(NOTHING);
-    return followAll({ kind: kind.id, namespace, name, sinceSeconds: since, tailLines: TAIL }, setState);
-  }, [kind.id, namespace, name, since]);
+    const states = sources.map(() => NOTHING);
+    const stops = sources.map((source, index) =>
+      followAll({ ...source, namespace, sinceSeconds: since, tailLines: TAIL }, (change) => {
+        states[index] = { ...states[index], ...change };
+        setState(merged(states));
+      }),
+    );
+    return () => stops.forEach((stop) => stop());
+  }, [JSON.stringify(sources), namespace, since]);
   const lines = useMemo(() => records.map((one) => `${times ? `${one.at} ` : ""}${one.pod} ${one.container} | ${one.text}`), [records, times]);
   const found = useMemo(() => search(lines, typed), [lines, typed]);
   return html`<div class="logs">
@@ -81,6 +88,16 @@ export function WorkloadLogs({ kind, namespace, name, period = "" }) {
   </div>`;
 }
 
+function merged(states) {
+  if (states.length === 1) return states[0];
+  return {
+    records: states.flatMap(({ records }) => records).sort((a, b) => a.time - b.time).slice(-MAX_LINES),
+    notices: [...new Map(states.flatMap(({ notices }) => notices).map((notice) => [notice.text, notice])).values()],
+    error: states.find(({ error }) => error)?.error,
+    ended: states.every(({ ended }) => ended),
+  };
+}
+
 function followAll(query, setState) {
   let connection;
   let timer;
@@ -97,7 +114,7 @@ function followAll(query, setState) {
     connection.onmessage = ({ data }) => {
       for (const record of data.trimEnd().split("\n").map((line) => JSON.parse(line))) {
         if (record.type === "line") {
-          state.records.push({ ...record, text: record.text.replace(ESCAPES, "").replace(CONTROLS, "\ufffd") });
+          state.records.push({ ...record, time: Date.parse(record.at), text: record.text.replace(ESCAPES, "").replace(CONTROLS, "\ufffd") });
           state.notices = state.notices.filter((notice) => notice.incomplete);
         } else if (record.type === "notice") state.notices = [...state.notices.filter((notice) => notice.text !== record.text), record];
         else if (record.type === "end") state.ended = true;
@@ -111,7 +128,7 @@ function followAll(query, setState) {
       // A WebSocket does not say why it was refused; the ordinary request does.
       call(ALL_PODS, { query: { ...query, tailLines: 0 }, abort: abort.signal }).then(again, (error) => {
         if (abort.signal.aborted) return;
-        setState((before) => ({ ...before, error: error.message }));
+        setState({ error: error.message });
         if (error.code < 400 || error.code >= 500) again();
       });
     };

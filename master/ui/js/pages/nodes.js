@@ -56,7 +56,7 @@ export function Nodes() {
   const found = filter(rows, q);
   const columns = useMemo(() => COLUMNS.filter((one) => use || !["CPU", "Memory"].includes(one.title)), [Boolean(use)]);
   return html`<${ListBar} title="Nodes" count=${found.length} total=${rows.length} /><${ListNote} list=${list} />
-    <${Grid} fill label="Nodes" columns=${columns} rows=${found} link=${(row) => linkTo(kind, "", row.name)} />`;
+    <${Grid} fill label="Nodes" list=${list} columns=${columns} rows=${found} link=${(row) => linkTo(kind, "", row.name)} />`;
 }
 
 /** How many pods each node has. */

@@ -2,14 +2,17 @@
 // with the findings of `kybern status` about everything else.
 import { html, useMemo } from "../../vendor/preact.js";
 import { useAllowed } from "../access.js";
+import { useSummary } from "../answers.js";
 import { plural } from "../format.js";
 import { byVerdict, judgeClaim, judgeNode, judgePod, judgeServices, speaksFor } from "../health.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { Age, Badge, Card, ListNote, Note } from "../parts/basics.js";
 import { link, linkTo, linkToList, route } from "../route.js";
+import { MAX_MEASURED, useUse } from "../use.js";
 import { useVerdicts } from "../verdicts.js";
-import { ControlPlane, useControlPlane, volumeBackups } from "./control_plane.js";
+import { Applications } from "./applications.js";
+import { ControlPlane, useControlPlane } from "./control_plane.js";
 import { EventTable, useEvents } from "./events.js";
 import { Findings, notAmong, useFindings } from "./findings.js";
 import { kindIdOf, useWorkloads } from "./workloads.js";
@@ -33,6 +36,8 @@ export function Overview() {
   const routes = ROUTES.map((id) => useListIfAllowed(id, namespace));
   const components = useControlPlane();
   const findings = useFindings(namespace);
+  const summary = useSummary("applications", namespace);
+  const use = useUse("pods", namespace, pods.state.value === "live" && pods.all.value.length <= MAX_MEASURED);
   const guessed = {
     nodes: nodes.all.value.map((row) => ({ ...row, kind: "nodes", judged: judgeNode(row.object) })),
     workloads: workloads.map((row) => ({ ...row, kind: kindIdOf(row.object) })),
@@ -52,27 +57,30 @@ export function Overview() {
   const unchecked = verdicts ? asked.filter((row) => !verdicts.has(row.uid)).length : 0;
   const partial = unchecked > 0 || !components || !findings || all.some((list) => list.state.value === "filling");
   const failed = unreadable(all);
-  const cluster = [...(components ?? []), ...volumeBackups(found.claims), ...failed];
+  const cluster = [...(components ?? []), ...failed];
   const problems = listed(found, "bad");
   const pending = listed(found, "busy").filter((row) => !row.judged.working);
   const further = notAmong(findings ?? [], problems);
   const bad = problems.length + further.length + failed.length;
+  const onlyWarnings = further.filter(({ severity }) => severity === "Warning").length === bad;
   const warnings = events.rows.filter((row) => row.type === "Warning");
   return html`
-    <${Verdict} waiting=${waiting || (partial && !bad)} bad=${bad} busy=${pending.length} unchecked=${unchecked} />
+    <${Verdict} waiting=${waiting || (partial && !bad)} bad=${bad} onlyWarnings=${onlyWarnings} busy=${pending.length} unchecked=${unchecked} />
     <div class="tiles">
-      ${mayNodes && html`<${Tile} name="Nodes" rows=${found.nodes} to=${linkToList("nodes")} />`}
-      <${Tile} name="Workloads" rows=${found.workloads} to=${link(["workloads"])} />
-      <${Tile} name="Pods" rows=${found.pods} to=${linkToList("pods")} />
-      <${Tile} name="Services" rows=${found.services} to=${linkToList("services")} />
-      <${Tile} name="Volume claims" rows=${found.claims} to=${linkToList("persistentvolumeclaims")} />
+      ${mayNodes && html`<${Tile} name="Nodes" rows=${found.nodes} lists=${[nodes]} to=${linkToList("nodes")} />`}
+      <${Tile} name="Workloads" rows=${found.workloads} lists=${lists} to=${link(["workloads"])} />
+      <${Tile} name="Pods" rows=${found.pods} lists=${[pods]} to=${linkToList("pods")} />
+      <${Tile} name="Services" rows=${found.services} lists=${[services, pods]} to=${linkToList("services")} />
+      <${Tile} name="Volume claims" rows=${found.claims} lists=${[claims]} to=${linkToList("persistentvolumeclaims")} />
+      <${BackupTile} summary=${summary} />
     </div>
     ${!waiting && html`<${Findings} of=${further} />`}
     ${!waiting && problems.length > 0 && html`<${Card} title="Needs attention" wide><${Problems} of=${problems} /><//>`}
     ${!waiting && pending.length > 0 && html`<${Card} title="In progress" wide><${Problems} of=${pending} /><//>`}
+    <${Applications} summary=${summary} verdicts=${verdicts} use=${use} />
     <${ControlPlane} components=${cluster} />
     <${Card} title="Latest warnings" wide more=${html`<a href=${link(["events"])}>All events</a>`}>
-      <${EventTable} rows=${latest(warnings)} empty="No warnings." />
+      <${EventTable} list=${events.list} rows=${latest(warnings)} empty="No warnings." />
     <//>`;
 }
 
@@ -142,15 +150,33 @@ function listed({ nodes, workloads, pods, services, routes, claims }, tone) {
   return [...[...nodes, ...workloads, ...services, ...routes, ...claims].filter(matches), ...alone];
 }
 
-function Verdict({ waiting, bad, busy, unchecked }) {
+function Verdict({ waiting, bad, onlyWarnings, busy, unchecked }) {
   const left = unchecked > 0 && html`<p>${plural(unchecked, "object")} still to check.</p>`;
   if (waiting) return html`<div class="verdict"><h1>Looking…</h1>${left}</div>`;
-  if (bad) return html`<div class="verdict bad"><h1>${plural(bad, "thing needs", "things need")} attention</h1>${left}</div>`;
+  if (bad) return html`<div class="verdict ${onlyWarnings ? "busy" : "bad"}"><h1>${plural(bad, "thing needs", "things need")} attention</h1>${left}</div>`;
   if (busy) return html`<div class="verdict busy"><h1>${plural(busy, "thing is", "things are")} in progress</h1></div>`;
   return html`<div class="verdict good"><h1>All is well</h1><p>Everything is running as it should.</p></div>`;
 }
 
-function Tile({ name, rows, to }) {
+function TileWithoutFigure({ name, error }) {
+  return html`<div class="tile"><span class="name">${name}</span><span class="figure">–</span>
+    <span class="small">${!error ? "loading…" : error.code === 403 ? "no access" : "cannot be read"}</span></div>`;
+}
+
+function BackupTile({ summary: { value, error } }) {
+  if (!value || value.unseen.includes("persistentvolumeclaims")) return html`<${TileWithoutFigure} name="Backed up" error=${value ? { code: 403 } : error} />`;
+  const states = value.volumes.map(({ backup }) => backup.state).filter((state) => state !== "Empty");
+  const saved = states.filter((state) => state === "Saved").length;
+  return html`<a class="tile" href=${link(["data"])}>
+    <span class="name">Backed up</span>
+    <span class="figure">${saved}<span class="of"> of ${states.length}</span></span>
+    <span class="small">${saved < states.length ? html`<${Badge} tone="exposed" word="${states.length - saved} at risk" />` : "volumes with data"}</span>
+  </a>`;
+}
+
+function Tile({ name, rows, lists, to }) {
+  const waiting = !rows.length && lists.find((list) => list.state.value !== "live");
+  if (waiting) return html`<${TileWithoutFigure} name=${name} error=${waiting.error.value} />`;
   const count = (tone) => rows.filter((row) => row.judged.tone === tone).length;
   const [bad, busy, good] = [count("bad"), count("busy"), count("good")];
   return html`<a class="tile" href=${to}>

@@ -7,24 +7,35 @@ import { Note, Sayings } from "../parts/basics.js";
 import { Dialogs } from "../parts/dialog.js";
 import { nextColours } from "../parts/screen.js";
 import { link, refine, route } from "../route.js";
-import { logOut, user } from "../session.js";
-import { useAllowed } from "../access.js";
-import { Show } from "./deferred.js";
+import { logOut, ownNamespaces, user } from "../session.js";
+import { useAllowed, useAllowedPath } from "../access.js";
+import { Deferred } from "./deferred.js";
 import { Events } from "./events.js";
 import { useKeys } from "./keys.js";
 import { Kinds, List } from "./list.js";
-import { Nodes } from "./nodes.js";
 import { Overview } from "./overview.js";
 import { Workloads } from "./workloads.js";
 
 const MENU = [
-  ["", ["nodes", "namespaces"]],
-  ["Workloads", ["pods", "deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch", "cronjobs.batch"]],
+  ["Compute", ["pods", "deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch", "cronjobs.batch"]],
   ["Network", ["services", "ingresses.networking.k8s.io", "networkpolicies.networking.k8s.io"]],
   ["Storage", ["persistentvolumeclaims", "persistentvolumes", "storageclasses.storage.k8s.io"]],
   ["Configuration", ["configmaps", "secrets"]],
+  ["Infrastructure", ["nodes", "namespaces"]],
 ];
 const NAMES = { persistentvolumeclaims: "Volume claims", persistentvolumes: "Volumes" };
+const EVERY_KIND = { id: "*", group: "*", plural: "*" };
+const PAGES = { data: "Data", cluster: "Cluster", alerts: "Alerts", checklist: "Checklist" };
+// Outlines on a square of 16 units, by page.
+const ICONS = {
+  "": "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z",
+  data: "M3 4a5 2 0 0 0 10 0a5 2 0 0 0-10 0v8a5 2 0 0 0 10 0V4M3 8a5 2 0 0 0 10 0",
+  cluster: "M2 2.5h12V7H2zM2 9h12v4.5H2zM4.5 4.75h1M4.5 11.25h1",
+  alerts: "M2.5 11.5h11L12 9V6a4 4 0 0 0-8 0v3zM6.5 14h3",
+  checklist: "M8 1.5l5.5 2V8q0 4.5-5.5 6.5Q2.5 12.5 2.5 8V3.5zM5.5 8l2 2l3-4",
+  workloads: "M8 1.5l6 3v7l-6 3l-6-3v-7zM2 4.5l6 3l6-3M8 7.5v7",
+  events: "M1.5 8h3l2-5l3 10l2-5h3",
+};
 const menuOpen = signal(false);
 
 export function Shell() {
@@ -64,9 +75,12 @@ function skip(event) {
 }
 
 function Place({ path: [page = "", id, namespace, name] }) {
+  if (Object.hasOwn(PAGES, page)) return html`<${Deferred} page=${PAGES[page]} />`;
   switch (page) {
     case "":
       return html`<${Overview} />`;
+    case "application":
+      return html`<${Deferred} page="Application" key=${`${id}/${namespace}/${name}`} kind=${id} namespace=${namespace} name=${name} />`;
     case "workloads":
       return html`<${Workloads} />`;
     case "events":
@@ -75,27 +89,46 @@ function Place({ path: [page = "", id, namespace, name] }) {
       return html`<${Kinds} />`;
     case "list":
       if (id === "events") return html`<${Events} />`;
-      return id === "nodes" ? html`<${Nodes} />` : html`<${List} id=${id} />`;
+      if (id === "ingresses.networking.k8s.io") return html`<${Deferred} page="Ingresses" />`;
+      return id === "nodes" ? html`<${Deferred} page="Nodes" />` : html`<${List} id=${id} />`;
     case "show":
-      return html`<${Show} key=${`${id}/${namespace}/${name}`} id=${id} namespace=${namespace === "-" ? "" : namespace} name=${name} />`;
+      return html`<${Deferred} page="Show" key=${`${id}/${namespace}/${name}`} id=${id} namespace=${namespace === "-" ? "" : namespace} name=${name} />`;
     default:
       return html`<${Note} tone="bad">There is no such page.<//>`;
   }
 }
 
 function Menu({ place }) {
-  const item = (path, name) =>
-    html`<li key=${name}><a href=${link(path)} aria-current=${place === path.join("/") || place.startsWith(`show/${path[1]}/`) ? "page" : undefined}>${name}</a></li>`;
-  const kindItem = (kind) => item(["list", kind.id], NAMES[kind.id] ?? spaced(title(kind)));
+  // One question spares an administrator a question for each entry.
+  const seesAll = useAllowed("*", EVERY_KIND);
+  const item = (path, name, needs) => html`<${Entry} key=${path.join()} place=${place} path=${path} name=${name} needs=${needs} seesAll=${seesAll} />`;
+  const kindItem = (kind) => item(["list", kind.id], NAMES[kind.id] ?? spaced(title(kind)), kind.id);
   return html`<nav id="menu" class=${menuOpen.value ? "open" : ""} aria-label="Pages">
-    <ul>${item([], "Overview")}${item(["workloads"], "Workloads")}${item(["events"], "Events")}</ul>
+    <ul class="first">
+      ${item([], "Overview")}${item(["data"], "Data", "persistentvolumeclaims")}${item(["cluster"], "Cluster", "nodes")}
+      ${item(["alerts"], "Alerts", "/kybern/v1/alerts")}${item(["checklist"], "Checklist", "nodes")}
+      ${item(["workloads"], "Workloads", "deployments.apps")}${item(["events"], "Events", "events")}
+    </ul>
     ${MENU.map(([heading, ids]) => html`<div key=${heading}>
-      ${heading && html`<h2>${heading}</h2>`}
+      <h2>${heading}</h2>
       <ul>${ids.map((id) => byId.value.get(id)).filter(Boolean).map(kindItem)}</ul>
     </div>`)}
     <${Custom} kindItem=${kindItem} />
     <ul>${item(["kinds"], "All kinds")}</ul>
   </nav>`;
+}
+
+/** `needs` is the id of a kind that the user must be allowed to list, or a path that the user must be allowed to get. */
+function Entry({ place, path, name, needs, seesAll }) {
+  const asked = seesAll === false && needs;
+  const kind = byId.value.get(asked);
+  const mayList = useAllowed("list", kind, { namespace: kind?.namespaced ? route.value.query.ns : "" });
+  const mayGet = useAllowedPath(!kind && asked);
+  if (needs && !(seesAll || mayList || mayGet)) return null;
+  const own = path.join("/");
+  const isCurrent = place === own || place.startsWith(own ? `show/${path[1]}/` : "application/");
+  return html`<li><a href=${link(path)} aria-current=${isCurrent ? "page" : undefined}>
+    ${ICONS[own] && html`<svg viewBox="0 0 16 16" aria-hidden="true"><path d=${ICONS[own]} /></svg>`}${name}</a></li>`;
 }
 
 const OWN = /(^|\.)k8s\.io$/;
@@ -117,12 +150,13 @@ function Namespace() {
   const may = useAllowed("list", kind);
   const list = useList(may ? kind : null);
   const chosen = route.value.query.ns ?? "";
-  const names = list.all.value.map((row) => row.name).sort();
+  const own = ownNamespaces.value;
+  const names = [...own, ...list.all.value.map((row) => row.name)].sort();
   if (chosen && !names.includes(chosen)) names.unshift(chosen);
   const choose = (event) => refine({ ns: event.currentTarget.value });
-  // Users who may not list namespaces type the name of their own.
-  if (may === false) return html`<input class="namespace" aria-label="Namespace" placeholder="Namespace" value=${chosen} onChange=${choose} />`;
+  // A user whose namespaces are not known types a name.
+  if (may === false && !own.length) return html`<input class="namespace" aria-label="Namespace" placeholder="Namespace" value=${chosen} onChange=${choose} />`;
   return html`<select class="namespace" aria-label="Namespace" value=${chosen} onChange=${choose}>
-    <option value="">All namespaces</option>${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
+    ${!own.length && html`<option value="">All namespaces</option>`}${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
   </select>`;
 }

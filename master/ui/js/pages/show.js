@@ -1,10 +1,11 @@
 // One object: what matters of its kind, and tabs for its text, events, logs and shell.
 import { html } from "../../vendor/preact.js";
 import { aboutOf } from "../about/kinds.js";
+import { useAllowed } from "../access.js";
 import { byId, title } from "../kinds.js";
 import { useObject } from "../lists.js";
-import { Age, Badge, Note } from "../parts/basics.js";
-import { link, linkToList, route } from "../route.js";
+import { Age, Badge, Empty, Failure, Loading, Note, Tabs } from "../parts/basics.js";
+import { linkToList, route } from "../route.js";
 import { Actions } from "./actions.js";
 import { Edit } from "./edit.js";
 import { EventTable, useEvents } from "./events.js";
@@ -22,15 +23,18 @@ export function Show({ id, namespace, name }) {
 function Known({ kind, namespace, name }) {
   const { object, state, error } = useObject(kind, namespace, name);
   const timed = useTimed(kind, namespace);
-  if (error) return html`<${Note} tone="bad">${error.message}<//>`;
+  const pod = { namespace, name: kind.id === "pods" ? name : "" };
+  const mayLogs = useAllowed("get", pod.name || hasPods(kind) ? byId.value.get("pods") : null, { ...pod, subresource: "log" });
+  const mayShell = useAllowed("create", pod.name ? kind : null, { ...pod, subresource: "exec" });
+  if (error) return html`<h1>${name}</h1><${Failure} error=${error} />`;
   if (!object && state === "live" && route.value.query.tab === "logs" && (kind.id === "pods" || hasPods(kind))) {
     return html`<h1>${name}</h1><${Note}>There is no ${kind.kind} ${name} (any more). These are the logs that the nodes have kept.<//>
       <${WorkloadLogs} kind=${kind} namespace=${namespace} name=${name} period="86400" />`;
   }
-  if (!object) return html`<h1>${name}</h1><${Note}>${state === "live" ? `There is no ${kind.kind} ${name} (any more).` : "Loading…"}<//>`;
+  if (!object) return html`<h1>${name}</h1>${state === "live" ? html`<${Empty}>There is no ${kind.kind} ${name} (any more).<//>` : html`<${Loading} />`}`;
   const about = aboutOf(kind);
   const judged = about.judge?.(object);
-  const tabs = [["", "Summary"], ...(kind.id === "pods" ? [["logs", "Logs"], ["shell", "Terminal"]] : hasPods(kind) ? [["logs", "Logs"]] : []), ["yaml", "YAML"], ["events", "Events"], ...(timed ? [["timeline", "Timeline"]] : [])];
+  const tabs = [["", "Summary"], mayLogs && ["logs", "Logs"], mayShell && ["shell", "Terminal"], ["yaml", "YAML"], ["events", "Events"], timed && ["timeline", "Timeline"]];
   const open = route.value.query.tab ?? "";
   return html`
     <div class="object-bar">
@@ -40,9 +44,7 @@ function Known({ kind, namespace, name }) {
       <span class="space"></span>
       <${Actions} kind=${kind} object=${object} />
     </div>
-    <nav class="tabs" aria-label="Parts">${tabs.map(
-      ([tab, text]) => html`<a key=${tab} href=${link(route.value.path, { tab })} aria-current=${tab === open ? "page" : undefined}>${text}</a>`,
-    )}</nav>
+    <${Tabs} of=${tabs} />
     <${Tab} open=${open} kind=${kind} object=${object} about=${about} judged=${judged} />`;
 }
 
@@ -67,6 +69,6 @@ function Tab({ open, kind, object, about, judged }) {
 }
 
 function OwnEvents({ object }) {
-  const { rows } = useEvents(object.metadata.namespace ?? "", object);
-  return html`<${EventTable} fill about rows=${rows} empty="No recent events." />`;
+  const { rows, list } = useEvents(object.metadata.namespace ?? "", object);
+  return html`<${EventTable} fill about list=${list} rows=${rows} empty="No recent events." />`;
 }

@@ -28,7 +28,7 @@ export function useWorkloads(namespace) {
   return { rows, lists, loading };
 }
 
-function images({ spec }) {
+export function images({ spec }) {
   const template = spec.jobTemplate?.spec.template ?? spec.template;
   return (template?.spec?.containers ?? []).map((one) => one.image).join(", ");
 }
@@ -45,7 +45,7 @@ const COLUMNS = [
   { title: "State", get: (row) => row.judged.word, show: (row) => html`<${Badge} ...${row.judged} title=${row.judged.why} />` },
   {
     title: "Ready",
-    get: (row) => `${count(row)}00000000`,
+    get: (row) => `${count(row)}000000000000`,
     order: count,
     show: (row) => {
       const told = progress(row.object);
@@ -58,14 +58,14 @@ const COLUMNS = [
 
 export function Workloads() {
   const { ns: namespace = "", q = "" } = route.value.query;
-  const { rows, lists, loading } = useWorkloads(namespace);
+  const { rows, lists } = useWorkloads(namespace);
   const found = useMemo(() => filter(rows, q), [rows, q]);
   const columns = namespace ? COLUMNS.slice(1) : COLUMNS;
-  const broken = lists.find((list) => list.error.value);
+  const waiting = lists.find((list) => list.state.value !== "live");
   return html`<${ListBar} title="Workloads" count=${found.length} total=${rows.length} />
-    ${broken && html`<${ListNote} list=${broken} />`}
+    ${waiting && html`<${ListNote} list=${waiting} />`}
     <${Grid} fill label="Workloads" columns=${columns} rows=${found} link=${(row) => linkTo(kindIdOf(row.object), row.namespace, row.name)}
-      empty=${loading ? "Loading…" : "Nothing runs here yet."} />`;
+      list=${waiting} empty=${q ? "Nothing matches the filter." : "Nothing runs here yet."} />`;
 }
 
 const IDS = { Deployment: 0, StatefulSet: 1, DaemonSet: 2, CronJob: 3, Job: 4 };

@@ -1,6 +1,7 @@
 // The small pieces that every page is made of.
 import { html, signal } from "../../vendor/preact.js";
 import { age } from "../format.js";
+import { link, route } from "../route.js";
 
 /** A state in a word and a colour. */
 export function Badge({ tone, word, title }) {
@@ -20,9 +21,9 @@ export function Bar({ wanted, ready, updated = ready, label }) {
   </span>`;
 }
 
-/** A share of a capacity, as a bar that turns warm towards its end. */
+/** A share of a capacity, as a bar that turns warm towards its end. Whether that is a fault is for the findings to say. */
 export function Meter({ share, label, text }) {
-  const tone = share > 0.95 ? "bad" : share > 0.8 ? "busy" : "good";
+  const tone = share > 0.8 ? "busy" : "good";
   const now = Math.round(Math.min(1, share) * 100);
   return html`<span class="meter"><span class="progress ${tone}" role="meter" aria-label=${label} aria-valuemin="0" aria-valuemax="100"
     aria-valuenow=${now} aria-valuetext=${text}><span class="over" style=${{ width: `${now}%` }}></span></span>
@@ -41,7 +42,7 @@ export function Facts({ of }) {
   return html`<dl class="facts">${told.map(([name, value]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 
-/** What stands where nothing else does: loading, refused, empty. */
+/** A remark; with a tone, on a coloured ground. */
 export function Note({ children, tone = "" }) {
   return html`<p class="note ${tone}" role=${tone === "bad" ? "alert" : undefined}>${children}</p>`;
 }
@@ -49,8 +50,45 @@ export function Note({ children, tone = "" }) {
 /** The state of a list that is not there yet or cannot be; nothing otherwise. */
 export function ListNote({ list }) {
   const error = list.error.value;
-  if (error) return html`<${Note} tone="bad">${error.message}<//>`;
-  return list.state.value === "loading" ? html`<${Note}>Loading…<//>` : null;
+  if (error) return html`<${Failure} error=${error} />`;
+  return list.state.value === "loading" ? html`<${Loading} />` : null;
+}
+
+export function Loading({ children = "Loading…" }) {
+  return html`<p class="note loading">${children}</p>`;
+}
+
+export function Empty({ children }) {
+  return html`<p class="note empty">${children}</p>`;
+}
+
+/** An ApiError. A refusal is no fault, so it is not red. */
+export function Failure({ error }) {
+  if (error.code === 403) return html`<p class="note forbidden" role="alert"><strong>No access.</strong> ${error.message}</p>`;
+  return html`<${Note} tone="bad"><strong>This could not be loaded:</strong> ${error.message}<//>`;
+}
+
+/** Calls its child with the value of an answer, {value, error}, once there is a value. */
+export function Answered({ answer: { value, error }, children }) {
+  return error ? html`<${Failure} error=${error} />` : value ? children(value) : html`<${Loading} />`;
+}
+
+/** A short table, whose `rows` are lists of cells. A column without a title holds buttons. */
+export function Table({ columns, rows, empty }) {
+  if (!rows.length) return empty && html`<${Empty}>${empty}<//>`;
+  return html`<table class="plain roomy">
+    <thead><tr>${columns.map((title) => html`<th scope="col">${title || html`<span class="hidden">Actions</span>`}</th>`)}</tr></thead>
+    <tbody>${rows.map(([first, ...cells]) => html`<tr>
+      <th scope="row">${first}</th>${cells.map((cell, index) => html`<td data-label=${columns[index + 1] || undefined}>${cell}</td>`)}
+    </tr>`)}</tbody></table>`;
+}
+
+/** `of` has pairs of a tab's name in the address and its title. Entries that are false are left out. */
+export function Tabs({ of }) {
+  const { path, query } = route.value;
+  return html`<nav class="tabs" aria-label="Parts">${of.filter(Boolean).map(
+    ([tab, text]) => html`<a key=${tab} href=${link(path, { tab })} aria-current=${tab === (query.tab ?? "") ? "page" : undefined}>${text}</a>`,
+  )}</nav>`;
 }
 
 const said = signal(null);

@@ -8,6 +8,10 @@ export function ask(title, content, { wide = false } = {}) {
   shown.value = { title, content, wide };
 }
 
+export function isShown(content) {
+  return shown.value?.content === content;
+}
+
 export function Dialogs() {
   const element = useRef(null);
   const one = shown.value;

@@ -1,5 +1,6 @@
 // A table of any length: only the rows on the screen are in the document. Arrow keys (or j and k) move, Enter opens.
 import { html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../../vendor/preact.js";
+import { Empty } from "./basics.js";
 import { phone } from "./screen.js";
 
 const ROW = 33;
@@ -12,8 +13,9 @@ const WIDEST = 46;
 /**
  * `columns`: [{title, get(row), show?(row, value), order?(row), minor?, grow?}]; `get` gives the text, `show` what is drawn.
  * `link(row)` gives the address that the first growing column links to. `fill` lets the table scroll in the rest of the page.
+ * `empty` is shown only once the live `list` behind the rows is complete.
  */
-export function Grid({ label, columns, rows, link, fill = false, order: first = null, empty = "Nothing here." }) {
+export function Grid({ label, columns, rows, link, fill = false, order: first = null, empty = "Nothing here.", list }) {
   const [order, setOrder] = useState(first);
   const [view, setView] = useState({ top: 0, height: 900 });
   const [cursor, setCursor] = useState(0);
@@ -74,7 +76,7 @@ export function Grid({ label, columns, rows, link, fill = false, order: first = 
         ${end < sorted.length && html`<tr key="below" aria-hidden="true" style=${{ height: `${(sorted.length - end) * height}px` }}></tr>`}
       </tbody>
     </table>
-    ${!sorted.length && html`<p class="note">${empty}</p>`}
+    ${!sorted.length && (!list || list.state.value === "live") && html`<${Empty}>${empty}<//>`}
   </div>`;
 }
 

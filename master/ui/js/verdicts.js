@@ -1,5 +1,5 @@
 // The server's verdict (`kybern why`) on each of many rows. A page's own guess only decides which rows are asked about first.
-import { useEffect, useRef, useState } from "../vendor/preact.js";
+import { useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { paths } from "./kinds.js";
 import { WHY, ask } from "./stories.js";
 
@@ -27,7 +27,7 @@ export function useVerdicts(rows) {
   const latest = useRef(rows);
   latest.current = rows;
   const verdicts = useRef(new Map()).current;
-  const [, redraw] = useState(0);
+  const [round, redraw] = useState(0);
   const served = paths.value.has(WHY);
   useEffect(() => {
     if (!served) return undefined;
@@ -68,7 +68,8 @@ export function useVerdicts(rows) {
       clearTimeout(timer);
     };
   }, [served]);
-  return served ? verdicts : null;
+  // A copy, because a component is not drawn again while its properties stay the same objects.
+  return useMemo(() => (served ? new Map(verdicts) : null), [served, round]);
 }
 
 function forgetGone(verdicts, rows) {

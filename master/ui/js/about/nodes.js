@@ -21,7 +21,7 @@ export function NodeSummary({ object }) {
     <${Usage} kind="nodes" namespace="" name=${metadata.name} />
     <${Card} title="Host"><${Facts} of=${[
       ["Addresses", (status.addresses ?? []).map((one) => one.address).join(", ")],
-      ["Disk", disk && html`<${Meter} share=${disk.usedBytes / disk.capacityBytes} label="Disk" text="${bytes(disk.availableBytes)} free of ${bytes(disk.capacityBytes)}" />`],
+      ["Disk", disk && html`<${Meter} share=${1 - disk.availableBytes / disk.capacityBytes} label="Disk" text="${bytes(disk.availableBytes)} free of ${bytes(disk.capacityBytes)}" />`],
       ["Pod CIDR", spec.podCIDR],
       ["System", info.osImage],
       ["Kernel", info.kernelVersion],

@@ -75,7 +75,7 @@ function Services({ application: { kind, namespace, members }, workloads, verdic
   const cells = ({ uid, name, object, judged }) => {
     const count = progress(object);
     return [
-      html`<a href=${linkTo(kindIdOf(object), namespace, name)}>${name}</a> <span class="small">${object.kind}</span>`,
+      html`<a href=${linkTo(kindIdOf(object), namespace, name)}>${name}</a><span class="why">${object.kind}</span>`,
       html`<${Badge} ...${judged.tone === "idle" ? judged : worstOf([{ uid }], verdicts)} />`,
       count ? html`<span class="rollout"><${Bar} ...${count} label="rollout of ${name}" />${count.ready}/${count.wanted}</span>` : object.spec.schedule,
       shortened(images(object)),

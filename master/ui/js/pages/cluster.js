@@ -54,7 +54,7 @@ function Certificates() {
   const answer = useSummary("certificates", namespace, { every, may: useAllowed("list", byId.value.get("secrets"), { namespace }) });
   const cells = ({ names, object, expires, automatic }) => [
     names.join(", ") || "No name",
-    html`<${ObjectLink} of=${object} /> <span class="small">${object.namespace}</span>`,
+    html`<${ObjectLink} of=${object} /><span class="why">${object.namespace}</span>`,
     html`${day(expires)} ${Date.parse(expires) > now.value ? html`<span class="small">in ${age(now.value, Date.parse(expires))}</span>` : html`<${Badge} tone="bad" word="Expired" />`}`,
     automatic ? "Yes" : "No",
   ];

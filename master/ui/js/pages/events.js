@@ -37,7 +37,7 @@ const WHEN = { title: "Last seen", get: () => "10d10h", order: (row) => 1e14 - D
 const COLUMNS = [
   WHEN,
   { title: "Type", get: (row) => row.type, show: (row) => html`<${Badge} tone=${row.type === "Warning" ? "busy" : "plain"} word=${row.type} />`, minor: true },
-  { title: "Reason", get: (row) => row.reason },
+  { title: "Reason", get: (row) => row.reason, minor: true },
   { title: "Object", get: (row) => `${row.of.kind}/${row.of.name}`, show: (row, text) => html`<${Subject} of=${row.of} text=${text} />`, minor: true },
   { title: "Message", get: (row) => row.message, grow: true },
   { title: "Count", get: times, minor: true },

@@ -25,7 +25,7 @@ function used(title, field, show) {
 const COLUMNS = [
   { title: "Name", get: (row) => row.name, grow: true },
   { title: "State", get: (row) => row.judged.word, show: (row) => html`<${Badge} ...${row.judged} title=${row.judged.why} />` },
-  used("CPU", "cpu", cores),
+  { ...used("CPU", "cpu", cores), minor: true },
   { ...used("Memory", "memory", bytes), minor: true },
   { title: "Pods", get: (row) => row.pods, minor: true },
   { title: "Roles", get: (row) => row.roles, minor: true },

@@ -47,6 +47,7 @@ const COLUMNS = [
     title: "Ready",
     get: (row) => `${count(row)}000000000000`,
     order: count,
+    minor: true,
     show: (row) => {
       const told = progress(row.object);
       return html`<span class="rollout">${told && html`<${Bar} ...${told} label="rollout of ${row.name}" />`}${count(row)}</span>`;

@@ -51,7 +51,10 @@ async def test_scale_restart_and_roll_back(browse: Opened, cluster: Shown) -> No
 
 
 async def test_cordon_a_node(browse: Opened, cluster: Shown) -> None:
-    page = await (await browse()).open("/show/nodes/-/n2")
+    window = await browse()
+    # No agent tells about the disk of this node.
+    window.refusals.add(502)
+    page = await window.open("/show/nodes/-/n2")
     await press(page, "Cordon")
     await expect(page.locator("main h1")).to_contain_text("Cordoned")
     assert read(cluster, resources.NODES, "n2")["spec"]["unschedulable"]

@@ -88,6 +88,8 @@ function TimeLine({ backups }) {
     <div class="ends small"><span>${age(now.value - span)} ago</span><span>${plural(backups.length, "backup")}</span><span>now</span></div>`;
 }
 
+const ownFirst = (a, b) => Boolean(b.own) - Boolean(a.own);
+
 function restore(namespace, claim, exists) {
   ask(`Restore ${claim}?`, ({ close }) => {
     const act = ({ backup }) => runCommand(`Restoring ${claim}`, { action: "restore", namespace, claim, backup, overwrite: exists });
@@ -95,7 +97,7 @@ function restore(namespace, claim, exists) {
       <${Confirm} verb=${exists ? "Replace the files" : "Create the claim"} danger=${exists} act=${act} close=${close}>
         <label for="backup">Backup</label>
         <select id="backup" name="backup" required>
-          ${backups.filter((one) => one.claim === claim).reverse().map((one) => html`<option key=${one.id} value=${one.id.slice(0, 8)}>${describe(one)}</option>`)}
+          ${backups.filter((one) => one.claim === claim).reverse().sort(ownFirst).map((one) => html`<option key=${one.id} value=${one.id.slice(0, 8)}>${describe(one)}</option>`)}
         </select>
         ${exists && html`<${Note} tone="busy">This replaces all files of the volume <strong>${namespace}/${claim}</strong>, so the volume loses what was written since that backup. Its pods restart.<//>`}
       <//>`}<//>`;

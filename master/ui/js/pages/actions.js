@@ -50,6 +50,7 @@ export function ProjectRollBack({ namespace, project }) {
   const content = ({ close }) => html`<${Confirm} verb="Roll back" act=${start} close=${close}>
     <p>All services of <strong>${project}</strong> in ${namespace} return to the previous apply, with its images, variables and files.</p>
     <p>Services that the last apply has added are removed. The data in volumes stays as it is.</p>
+    <p>A second rollback can bring back the apply that the first has undone.</p>
   <//>`;
   return may && html`<button onClick=${() => ask(`Roll back ${project}?`, content)}>Roll back</button>`;
 }

@@ -3,20 +3,20 @@ import { html } from "../../vendor/preact.js";
 import { useAllowed, useAllowedPath } from "../access.js";
 import { useAnswer, useSummary } from "../answers.js";
 import { moment } from "../format.js";
-import { byId } from "../kinds.js";
 import { Age, Answered, Badge, Card, Note, Table } from "../parts/basics.js";
 import { Confirm, runCommand } from "../parts/command.js";
 import { ask } from "../parts/dialog.js";
 import { ObjectLink } from "./why.js";
 
 const PATH = "/kybern/v1/alerts";
+const SETTINGS = { id: "settings", group: "kybern.io", plural: "settings" };
 const TONES = { Firing: "busy", Flapping: "busy", Pending: "busy", Resolved: "good" };
 const DURATIONS = { "2h": "2 hours", "1d": "1 day", "7d": "7 days", forever: "Until the silence is ended" };
 
 export function Alerts() {
   const alerts = useAnswer(PATH, {}, { may: useAllowedPath(PATH) });
   const silences = useSummary("silences", "", { may: useAllowedPath("/configz") });
-  const may = useAllowed("update", byId.value.get("configmaps"), { namespace: "kube-system" });
+  const may = useAllowed("update", SETTINGS);
   const button = (text, act) => may && html`<div class="actions"><button onClick=${act}>${text}</button></div>`;
   const alertCells = ({ finding, state, since, undelivered }) => [
     html`${finding.object && html`<${ObjectLink} of=${finding.object} />`}<span class="why">${finding.object?.namespace}</span>`,

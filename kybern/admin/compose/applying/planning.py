@@ -136,7 +136,9 @@ async def _step(client: ProjectClient, document: Document, state: State, *, forc
     return step if is_own else Step(Action.CHANGE)
 
 
-async def _try(client: ProjectClient, document: Document, present: Document | None, *, force: bool) -> Step | str:
+async def _try(
+    client: ProjectClient, document: Document, present: Document | None, *, force: bool, retries: int = 3
+) -> Step | str:
     try:
         result = await client.apply(document, force=force, dry_run=True)
     except StatusError as error:
@@ -151,9 +153,11 @@ async def _try(client: ProjectClient, document: Document, present: Document | No
     # An earlier apply was interrupted while it replaced the workload.
     if present["metadata"].get("deletionTimestamp"):
         return Step(Action.REPLACE)
-    if result["metadata"].get("resourceVersion") != present["metadata"]["resourceVersion"]:
-        # A controller has written to the object since it was read, which is no change by this apply.
+    if retries and result["metadata"].get("resourceVersion") != present["metadata"]["resourceVersion"]:
+        # A controller has written to the object since it was read, which is no change by this apply. It may write
+        # again, so the dry run is repeated too.
         present = await client.find(name_of(document)) or present
+        return await _try(client, document, present, force=force, retries=retries - 1)
     details = differences(present, result)
     return Step(Action.CHANGE if details else Action.KEEP, details)
 

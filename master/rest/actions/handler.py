@@ -123,7 +123,7 @@ async def _start(command: Command, kubeconfig: bytes) -> asyncio.subprocess.Proc
         file.write(kubeconfig)
         file.seek(0)
         return await asyncio.create_subprocess_exec(
-            *(*limits, Path(sys.executable).with_name("kybern"), *command.words, "--kubeconfig=/dev/stdin"),
+            *(*limits, str(Path(sys.executable).with_name("kybern")), *command.words, "--kubeconfig=/dev/stdin"),
             stdin=file,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,

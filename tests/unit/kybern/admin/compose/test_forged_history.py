@@ -2,7 +2,7 @@
 
 import base64
 import zlib
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -30,4 +30,4 @@ def test_a_revision_with_a_foreign_object_is_not_returned_to(kind, name, is_read
     revision = Revision([{"kind": kind, "metadata": {"name": name}}], [], Record(), [])
     secret = {"data": {"revision": base64.b64encode(zlib.compress(msgspec.json.encode(revision)))}}
     state = State("shop", {("Secret", "compose.shop.previous"): secret}, {})
-    assert (History(SimpleNamespace(project="shop"), state).previous is not None) == is_read
+    assert (History(Mock(project="shop"), state).previous is not None) == is_read

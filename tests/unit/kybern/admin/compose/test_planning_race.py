@@ -1,7 +1,6 @@
 """What an apply would change, while controllers write to the same objects."""
 
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 from kybern.admin.compose.applying import planning
 
@@ -10,6 +9,6 @@ async def test_writes_of_a_controller_during_the_dry_run_are_no_change():
     def at(version):
         return {"kind": "Service", "metadata": {"name": "a", "resourceVersion": version, "labels": {"seen": version}}}
 
-    client = SimpleNamespace(apply=AsyncMock(side_effect=[at("2"), at("3")]), find=AsyncMock(return_value=at("3")))
+    client = Mock(apply=AsyncMock(side_effect=[at("2"), at("3")]), find=AsyncMock(return_value=at("3")))
     step = await planning._try(client, at("1"), at("1"), force=False)
-    assert step.action is planning.Action.KEEP
+    assert step == planning.Step(planning.Action.KEEP, [])

@@ -29,6 +29,7 @@ LABEL_BOOTSTRAPPING: Final = "kubernetes.io/bootstrapping"
 # Annotations.
 ANNOTATION_LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 ANNOTATION_DEPLOYMENT_REVISION: Final = "deployment.kubernetes.io/revision"
+ANNOTATION_HELM_RELEASE: Final = "meta.helm.sh/release-name"
 ANNOTATION_INGRESS_CLASS: Final = "kubernetes.io/ingress.class"
 ANNOTATION_DEFAULT_INGRESS_CLASS: Final = "ingressclass.kubernetes.io/is-default-class"
 ANNOTATION_STORAGE_CLASS_BETA: Final = "volume.beta.kubernetes.io/storage-class"

@@ -11,12 +11,11 @@ from kybern import reasons
 from kybern.api.types.base import Object
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.explain.model import Diagnosis
+from kybern.explain.owners import workload_changed_by
 from kybern.findings import Finding, Next
 from kybern.formatting import argument, command_line
 from kybern.struct import replace
 
-_CHANGING_VERBS = ("edit", "set", "scale", "delete", "replace", "undo")
-_WORKLOADS = ("deployment/", "statefulset/", "daemonset/", "job/")
 _IMAGE = "Correct `image`"
 _COMMAND = "Correct `command` or `entrypoint`"
 _HEALTH = "Fix what the health check reports, or change `healthcheck`"
@@ -53,9 +52,7 @@ def in_terms_of_the_file(subject: Object, verdict: Diagnosis) -> Diagnosis:
 
 
 def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
-    words = finding.next.command.split()
-    service = next((word.partition("/")[2] for word in words if word.startswith(_WORKLOADS)), "")
-    if words[:3] != ["kubectl", "-n", namespace] or not service or not any(w in _CHANGING_VERBS for w in words[3:]):
+    if not (service := workload_changed_by(finding.next, namespace).partition("/")[2]):
         return finding
     apply = command_line("kybern", "apply", "-p", argument(project), "-n", argument(namespace))
     if finding.reason == reasons.ROLLOUT_STUCK:

@@ -24,6 +24,7 @@ from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.compose import in_terms_of_the_file
+from kybern.explain.helm import in_terms_of_the_release
 from kybern.explain.kinds import extensions
 from kybern.explain.kinds.finalizers import explain_blocked, explain_terminating
 from kybern.explain.kinds.generic import explain_any, explain_autoscaler, explain_budget, explain_namespace
@@ -120,7 +121,8 @@ def _diagnose(world: ClusterState, resource: Resource, subject: Object) -> Diagn
         return blocked
     if subject.deleting and resource.qualified not in _KNOW_DELETION:
         return explain_terminating(world, subject)
-    return in_terms_of_the_file(subject, _BY_KIND.get(resource.qualified, _ANY).explain(world, subject))
+    verdict = _BY_KIND.get(resource.qualified, _ANY).explain(world, subject)
+    return in_terms_of_the_release(world, subject, in_terms_of_the_file(subject, verdict))
 
 
 def with_events(world: ClusterState, subject: Object, verdict: Diagnosis) -> Diagnosis:

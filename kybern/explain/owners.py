@@ -14,6 +14,8 @@ _MAX_DEPTH = 6
 _TEMPLATED = frozenset({
     "Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "CronJob",
 })  # fmt: skip
+_CHANGING_VERBS = ("edit", "set", "scale", "delete", "replace", "undo")
+_WORKLOADS = ("deployment/", "statefulset/", "daemonset/", "job/", "cronjob/")
 
 
 def owners(world: ClusterState, about: Object) -> tuple[Object, ...]:
@@ -67,3 +69,11 @@ def set_in(where: Ref, text: str, what: str, *arguments: str) -> Next:
     if where.kind in _TEMPLATED or (where.kind == "Pod" and what == "image"):
         return Next(text, kubectl(where.namespace, "set", what, str(where), *arguments))
     return edit(where, text)
+
+
+def workload_changed_by(step: Next, namespace: str) -> str:
+    """The workload, as `KIND/NAME`, that a step changes with kubectl in this namespace; empty if it changes none."""
+    words = step.command.split()
+    if words[:3] != ["kubectl", "-n", namespace] or not any(word in _CHANGING_VERBS for word in words[3:]):
+        return ""
+    return next((word for word in words if word.startswith(_WORKLOADS)), "")

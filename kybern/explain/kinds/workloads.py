@@ -55,9 +55,8 @@ def explain_deployment(world: ClusterState, deployment: AnyObject) -> Diagnosis:
     old = [s for s in sets if s is not newest and int(s.found.get("replicas") or 0)]
     if old and below.state is not State.FINE:
         kept = sum(int(s.found.get("readyReplicas") or 0) for s in old)
-        says = (
-            f"{says}: the rollout of revision {_revision(newest)} is stuck, and {count(kept, 'older pod')} still serve"
-        )
+        serving = "1 older pod still serves" if kept == 1 else f"{kept} older pods still serve"
+        says = f"{says}: the rollout of revision {_revision(newest)} is stuck, and {serving}"
         verdict = (broken if below.state is State.BROKEN else waiting)(about, says, below)
         return _with_rollback(verdict, about)
     if below.state is State.BROKEN:

@@ -7,10 +7,8 @@ from typing import Any
 
 from kybern.api.syntax import names
 from kybern.api.types import Object
-from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.struct import Frozen
-
-_HELM_RELEASE = "meta.helm.sh/release-name"
 
 
 class ApplicationName(Frozen, order=True):
@@ -51,6 +49,6 @@ class Workload(Object):
         if project := self.metadata.labels.get(LABEL_COMPOSE_PROJECT):
             return ApplicationName(self.namespace, project, "Compose")
         # An annotation can be any text, and a summary repeats this name for each volume.
-        if (release := self.metadata.annotations.get(_HELM_RELEASE)) and not names.subdomain(release):
+        if (release := self.metadata.annotations.get(ANNOTATION_HELM_RELEASE)) and not names.subdomain(release):
             return ApplicationName(self.namespace, release, "Helm")
         return ApplicationName(self.namespace, self.name, self.kind)

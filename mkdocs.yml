@@ -51,6 +51,8 @@ nav:
   - Applications:
       - Deploy an app: workloads.md
       - Images and registries: images.md
+      - Helm charts: helm.md
+      - Deploy from CI: ci.md
       - Secrets and ConfigMaps: secrets.md
       - Health checks: probes.md
       - Volumes: storage.md

@@ -151,8 +151,8 @@ SUITES = (
     ),
     Suite(
         "helm",
-        "a chart with a CRD, hooks and a test",
-        full="python -m tests.clients tests/clients/helm.sh",
+        "a chart with a CRD, hooks and a test, and the guide on Helm",
+        full="python -m tests.clients tests/clients/helm.sh && pytest tests/lab/guides/helm.py",
         purposes=_LAB,
         programs=("helm",),
     ),

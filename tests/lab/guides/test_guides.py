@@ -25,7 +25,8 @@ def lab():
         command("down")
 
 
-@pytest.mark.parametrize("page", GUIDES)
+# Debian has no package of Helm, so the long suite `helm` types that guide.
+@pytest.mark.parametrize("page", [page for page in GUIDES if page != "docs/helm.md"])
 def test_a_guide_shows_what_its_commands_print(lab, page, tmp_path):
     different = Reader(lab, tmp_path).follow((ROOT / page).read_text())
     assert not different, "".join(f"$ {command.line}\n{printed}" for command, printed in different.items())

@@ -147,7 +147,10 @@ def format_notes(notes: Sequence[Note], *, complete: bool = True) -> str:
     """
     services: dict[tuple[Weight, str, str], list[str]] = {}
     for note in sorted(notes, key=lambda note: (note.weight, note.service)):
-        services.setdefault((note.weight, note.field, note.text), []).append(note.service)
+        # The project's own notes share a line too: a file may have a hundred variables that are not set.
+        by_field = not note.service and note.weight is not Weight.BLOCKS
+        field, subject = ("", note.field) if by_field else (note.field, note.service)
+        services.setdefault((note.weight, field, note.text), []).append(subject)
     lines: list[str] = []
     for shown, ((weight, field, text), named) in enumerate(services.items()):
         rows = sum(len(line) // _SCREEN_COLUMNS + 1 for line in lines)

@@ -43,6 +43,13 @@ def test_notes_fit_a_screen_with_the_most_serious_first() -> None:
     assert lines[20:] == ["--all-notes shows 83 more notes."]
 
 
+def test_many_unset_variables_do_not_push_other_notes_off_the_screen() -> None:
+    notes = [*(Note("", f"${{V{number}}}", "is not set") for number in range(100)), Note("db", "volumes", "empty")]
+    lines = format_notes(notes, complete=False).splitlines()
+    assert lines[1:] == ["  ${V0}, ${V1}, ${V2}, ${V3} and 96 more: is not set", "  db: volumes: empty"]
+    assert "${V99}" in format_notes(notes)
+
+
 def test_dry_run_gives_a_script_the_manifests_and_a_terminal_the_difference(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -79,6 +79,9 @@ def read(pod: PodBuilder) -> Build | None:
     if not present:
         return None
     if building.settings.build and builder == pod.service:
+        # A name with a slash is probably published, and the checkout may hold another version than that.
+        if "/" in image and pod.definition.get("pull_policy") not in ("build", "never"):
+            pod.remark("build", f"it is built, where Compose would first try to pull it; --no-build runs {image}")
         return _build(pod, build, image)
     why = "its context is not on this host" if building.settings.build else "nothing is built"
     if builder is None:

@@ -36,6 +36,13 @@ def test_built_images_belong_to_their_namespace(tmp_path: Path) -> None:
     assert (images(project), project.builds) == (["shop", "shop:latest", tool, "published"], [])
 
 
+def test_building_a_published_image_is_said(tmp_path: Path) -> None:
+    file = "services: {web: {build: ., image: 'ghcr.io/shop/web:2', pull_policy: %s}}"
+    (note,) = converted(tmp_path, file % "missing", BUILD).notes
+    assert (note.harmless, "--no-build runs ghcr.io/shop/web:2" in note.text) == (True, True)
+    assert not [note for note in converted(tmp_path, file % "build", BUILD).notes if note.field == "build"]
+
+
 def test_options_of_a_build(tmp_path: Path) -> None:
     text = """
     services:

@@ -169,10 +169,10 @@ def _dependencies(building: ProjectBuilder, name: str) -> dict[str, str]:
         if condition not in (STARTED, HEALTHY, COMPLETED):
             raise ComposeError(f"{entry.path}.condition must be {STARTED}, {HEALTHY} or {COMPLETED}, not {condition!r}")
         required = "required" not in entry or entry.flag("required")
-        if entry.flag("restart"):
+        if entry.flag("restart") and dependency in services:
             text = f"it is not restarted when {dependency} is updated"
             building.notes.add(name, "depends_on.restart", notes.Remark(text))
-        if not required and condition != STARTED:
+        if not required and condition != STARTED and dependency in services:
             text = f"apply waits for {dependency} all the same, and stops if it fails"
             building.notes.add(name, "depends_on.required", notes.Remark(text))
         building.notes.leftovers(name, entry, {"required": ""}, "depends_on.")

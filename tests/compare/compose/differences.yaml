@@ -10,7 +10,7 @@
 
 - subject: No `restart:`
   compose: A container that exits stays down.
-  kybern: It is restarted.
+  kybern: It is restarted. A [setup task](compose-containers.md#servers-and-tasks) is restarted until it exits with 0.
   line: '^crash\.\w+\.starts: 1 != 0'
   service: '^(?!.*"restart(": "|_policy))'
   diverges: true
@@ -47,7 +47,7 @@
   line: 'sees\.seeded\.runs:'
   service: '^(?!.*/seeded)'
 
-- subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
+- subject: '`restart: "no"` or `on-failure` for a service that [serves others](compose-containers.md#servers-and-tasks)'
   compose: As written.
   kybern: It is restarted whenever it exits. The apply says so.
   line: '^(up|return)\.\w+\.starts: ([2-9] != 1|[3-9] != 2)'
@@ -55,14 +55,14 @@
   diverges: true
   endless: true
 
-- subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
+- subject: '`restart: "no"` or `on-failure` for a service that [serves others](compose-containers.md#servers-and-tasks)'
   compose: As written.
   kybern: It is restarted whenever it exits. The apply says so.
   line: '^crash\.\w+\.starts: 1 != 0'
   service: '^(?=.*"restart": "no").*("ports"|"expose"|service:)'
   diverges: true
 
-- subject: '`restart: "no"` or `on-failure` for a service with ports, dependents or a shared network'
+- subject: '`restart: "no"` or `on-failure` for a service that [serves others](compose-containers.md#servers-and-tasks)'
   compose: As written.
   kybern: It is restarted whenever it exits. The apply says so.
   line: '^crash\.alpha\.starts: 1 != 0'

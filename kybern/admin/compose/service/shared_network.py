@@ -89,7 +89,6 @@ def _move(guest: PodBuilder, host: PodBuilder) -> None:
     host.binds += guest.binds
     host.keeps |= guest.keeps
     host.writes_to_host |= guest.writes_to_host
-    host.awaited = True
     host.depend(guest.digest())
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
-from kybern.admin.compose.service import anonymous, placement
+from kybern.admin.compose.service import anonymous, placement, serving
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.api.helpers.pods import like_docker
 from kybern.document import Document
@@ -36,6 +36,7 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     scale = fields.whole("scale")
     count = next((n for n in (replicas, scale) if n is not None), 1)
     restart, attempts = _restart(pod, deploy)
+    restart = restart or _default_restart(pod)
     selector = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label}
     placement.place(pod, deploy, selector)
     strategy = placement.strategy(pod, deploy, count)
@@ -44,7 +45,7 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
         pod.spec.setdefault("affinity", {})["podAntiAffinity"] = placement.one_per_node(selector)
     _outer_labels(pod, deploy)
     pod.building.notes.leftovers(pod.service, deploy, placement.FIELD_NOTES, "deploy.")
-    once = awaited_end or mode.endswith("-job") or (restart in ("no", "on-failure") and not _serves(pod))
+    once = awaited_end or mode.endswith("-job") or (restart in ("no", "on-failure") and not serving.serves(pod))
     claim_templates = _anonymous_volumes(pod, count, has_names=count <= 1 if once else mode != "global")
     _note_strategy(pod, strategy, replicated=not once and mode != "global")
     if once:
@@ -53,7 +54,8 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
         return _job(pod, restart or "no", attempts, count)
     if restart in ("no", "on-failure"):
         limit = f", also after {attempts} failures" if attempts else ""
-        pod.note("restart", f"{restart}: it serves others, so it is restarted whenever it exits{limit}")
+        advice = ". If it is meant to end, wait for it with `service_completed_successfully`" if pod.awaited else ""
+        pod.note("restart", f"{restart}: it serves others, so it is restarted whenever it exits{limit}{advice}")
     if mode == "global":
         return _object("apps/v1", "DaemonSet", pod, {"selector": {"matchLabels": selector}, "template": _template(pod)})
     if mode != "replicated":
@@ -154,9 +156,11 @@ def _restart(pod: PodBuilder, deploy: Fields) -> tuple[str, int | None]:
     return kind, attempts
 
 
-def _serves(pod: PodBuilder) -> bool:
-    """Whether other services connect to it, so that it is not a one-off job."""
-    return bool(pod.container.get("ports") or pod.container.get("readinessProbe")) or pod.awaited
+def _default_restart(pod: PodBuilder) -> str:
+    if not serving.is_setup(pod):
+        return ""
+    pod.remark("restart", "it has none, unlike its dependencies, so it runs until it exits with 0")
+    return "on-failure"
 
 
 def _outer_labels(pod: PodBuilder, deploy: Fields) -> None:

@@ -90,6 +90,61 @@ def test_workload_kind_of_a_service(tmp_path: Path, text: str, kind: str) -> Non
 
 
 @pytest.mark.parametrize(
+    ("own", "other", "applied", "kind"),
+    [
+        ("image: app, command: seed", "depends_on: [first]", "", "Job"),
+        ("image: app, entrypoint: seed", "depends_on: [first], environment: {A: first-b}", "", "Job"),
+        ("build: ., command: seed", "build: ., depends_on: [first]", "", "Job"),
+        ("image: app, command: seed", "depends_on: [first]", "Deployment", "Deployment"),
+        ("image: app, command: serve", "depends_on: [first], environment: {HOST: first}", "", "Deployment"),
+        ("image: app, command: serve", "links: [first]", "", "Deployment"),
+        ("image: app, command: serve", "depends_on: {first: {condition: service_healthy}}", "", "Deployment"),
+        ("image: app", "depends_on: [first]", "", "Deployment"),
+        ("image: db, command: serve", "depends_on: [first]", "", "Deployment"),
+        ("image: db", "environment: {URL: 'redis://first:6379/0'}", "", "Deployment"),
+        ("image: db", "command: [connect, 'first:6379']", "", "Deployment"),
+        ("image: db", "command: [connect, 'first:6379']", "Job", "Job"),
+        ("image: db", "environment: {MODE: first, URL: 'not-first:6379', IMAGE: 'first:10.2'}", "", "Job"),
+    ],
+)
+def test_on_failure_makes_a_job_unless_the_service_serves_others(
+    tmp_path: Path, own: str, other: str, applied: str, kind: str
+) -> None:
+    other = other if "build" in other else f"image: app, {other}"
+    text = f"services: {{first: {{restart: on-failure, {own}}}, web: {{{other}}}}}"
+    result = converted(tmp_path, text, ConvertOptions(applied={(applied, "first"): {}}))
+    assert {w.document["metadata"]["name"]: w.document["kind"] for w in result.workloads}["first"] == kind
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "applied", "kind"),
+    [
+        ("depends_on: [db]", "restart: always", "", "Job"),
+        ("depends_on: [db]", "restart: always", "Deployment", "Deployment"),
+        ("depends_on: [db]", "", "", "Deployment"),
+        ("depends_on: [db]", "restart: 'no'", "", "Deployment"),
+        ("depends_on: [db], expose: [80]", "restart: always", "", "Deployment"),
+        ("depends_on: [db], deploy: {replicas: 2}", "restart: always", "", "Deployment"),
+        ("command: serve", "restart: always", "", "Deployment"),
+    ],
+)
+def test_a_setup_task_is_known_by_lacking_the_restart_of_its_dependency(
+    tmp_path: Path, own: str, other: str, applied: str, kind: str
+) -> None:
+    text = f"services: {{setup: {{image: tool, {own}}}, db: {{image: db, {other}}}}}"
+    result = converted(tmp_path, text, ConvertOptions(applied={(applied, "setup"): {}}))
+    (setup,) = (w.document for w in result.workloads if w.document["metadata"]["name"] == "setup")
+    policy = setup["spec"]["template"]["spec"].get("restartPolicy")
+    assert (setup["kind"], policy) == (kind, "OnFailure" if kind == "Job" else None)
+
+
+def test_an_optional_dependency_that_is_left_out_is_not_said_to_be_waited_for(tmp_path: Path) -> None:
+    web = "{image: a, depends_on: {sync: {condition: service_healthy, required: false, restart: true}}}"
+    result = converted(tmp_path, f"services: {{web: {web}, sync: {{image: a, profiles: [more]}}}}")
+    assert notes(result)[1:] == ["web.depends_on: sync is left out, so it is not waited for"]
+
+
+@pytest.mark.parametrize(
     ("text", "field", "value"),
     [
         # YAML 1.2: neither a number to the base 60, nor a truth.

@@ -30,10 +30,13 @@ class Source(IntEnum):
     LINK = auto()
     WORK = auto()
     FILE_SYSTEM = auto()
+    MOUNT_OPTIONS = auto()
 
 
 # A fault counts once it has lasted so many seconds. Many end with the next change of the device's state.
-_DELAYS = {Source.STEP: 5.0, Source.WORK: 5.0, Source.LINK: CONNECT_TIMEOUT, Source.HANG: 30.0}
+_DELAYS = {
+    Source.STEP: 5.0, Source.WORK: 5.0, Source.MOUNT_OPTIONS: 15.0, Source.LINK: CONNECT_TIMEOUT, Source.HANG: 30.0,
+}  # fmt: skip
 
 
 def fault_of(error: OSError, *, of_copy: bool) -> Fault:

@@ -49,6 +49,8 @@ log = logging.getLogger(__name__)
 POLL_INTERVAL, _INSPECTION_INTERVAL = 0.5, 10.0
 _API_TIMEOUT = 5.0
 _PROBE_TIMEOUT = 5.0
+# Seconds that an agent's first step waits for a remount.
+_REMOUNT_TIMEOUT = 2.0
 _GONE = Fault("the files of its copy are deleted, or their disk is not mounted")
 _SLOW_START = Fault("its copy takes long to start, although the disk answers", of_copy=True)
 _DAMAGED = Fault("its file system has errors, so its containers are killed for a check")
@@ -109,8 +111,6 @@ class Replica:
         # A stop takes several attempts while containers end. In between, the device must not be used again.
         self._stopping = False
         self._mounted, self._inspect_at = False, -math.inf
-        # Whether the file system is mounted with options that let it send flushes.
-        self._needs_remount = False
         # Whatever uses the file system, and so hangs while the device is frozen. The loop must go on to thaw it.
         self._work: asyncio.Task[None] | None = None
         self._probe: asyncio.Task[bool] | None = None
@@ -146,7 +146,13 @@ class Replica:
     async def run(self) -> None:
         """Until cancelled; the device stays as it is then."""
         watchdog = spawn(self._watch_steps(), name=f"volume-{self.volume.name}-watchdog")
+        checked = asyncio.Event()
+        guard = spawn(self._keep_mount_options(checked), name=f"volume-{self.volume.name}-options")
         try:
+            # A step may break the connection, and a volume that was mounted before an upgrade could then hang.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_REMOUNT_TIMEOUT):
+                    await checked.wait()
             while True:
                 self._changed.clear()
                 self._synced_at = self._node.clock.monotonic()
@@ -161,8 +167,26 @@ class Replica:
                     async with asyncio.timeout(_INSPECTION_INTERVAL if self._at_rest else POLL_INTERVAL):
                         await self._changed.wait()
         finally:
-            for task in filter(None, (watchdog, self._work, self._probe)):
+            for task in filter(None, (watchdog, guard, self._work, self._probe)):
                 task.cancel()
+
+    async def _keep_mount_options(self, checked: asyncio.Event) -> None:
+        """Remount a file system that sends flushes. This waits for no step, and needs neither the API nor drbdsetup."""
+        device = self._device
+        while True:
+            pause, fault = _INSPECTION_INTERVAL, None
+            try:
+                if await device.flushes.mount_sends_flushes() and await device.is_mounted():
+                    if (status := await device.status()) is not None and status.copy.frozen:
+                        pause = POLL_INTERVAL
+                    else:
+                        await device.flushes.remount(self._files.mount_point)
+                        log.info("volume %s is remounted, and sends no more flushes", self.volume.name)
+            except OSError as error:
+                fault = fault_of(error, of_copy=False)
+            self._faults.note(Source.MOUNT_OPTIONS, fault)
+            checked.set()
+            await asyncio.sleep(pause)
 
     async def _watch_steps(self) -> None:
         """Speak for a step that waits for the disk or the device, or the copy would never be replaced."""
@@ -257,9 +281,7 @@ class Replica:
         if status is not None and self._is_due(Action.MOUNT):
             if (updated := self._upkeep.news(record, name, status)) is not None:
                 return lambda: self._write(volume, updated)
-            if self._mounted and self._needs_remount and not status.copy.frozen:
-                self._begin(self._device.flushes.remount(self._files.mount_point))
-            elif (chore := self._upkeep.chore(record, name, status, mounted=self._mounted)) is not None:
+            if (chore := self._upkeep.chore(record, name, status, mounted=self._mounted)) is not None:
                 self._begin(chore)
             else:
                 self._faults.note(Source.WORK, None)
@@ -316,7 +338,6 @@ class Replica:
     async def _inspect(self, record: Replication, copy: Copy) -> None:
         """Look for what DRBD does not notice."""
         self._mounted = copy.primary and await self._device.is_mounted()
-        self._needs_remount = self._mounted and await self._device.flushes.mount_sends_flushes()
         if self._mounted or self._node.name != record.primary:
             damaged = self._mounted and await self._device.has_errors()
             self._faults.note(Source.FILE_SYSTEM, _DAMAGED if damaged else None)

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from kybern.api.helpers.replication import DEVICE_HANGS, DISK_HANGS, Fault, Policy, Replication, Standing
 from kybern.explain.kinds.replication import findings
@@ -41,6 +42,59 @@ async def test_a_volume_that_is_mounted_with_barriers_is_remounted_and_reported_
         await site.until(lambda: not site.record.faults, within=60)
         assert not await copies.write_caches(replicator)
         assert not any(line.startswith("umount") for line in machine.commands)
+
+
+@virtual
+async def test_a_new_agent_remounts_a_volume_before_it_breaks_the_connection():
+    async with Site(nodes=2, failover="false").working() as site:
+        machine = site.machines[site.record.primary]
+        site.kill_agent(machine.name)
+        machine.devices[site.record.minor].barriers = True
+        await site.store(replace(site.record, waiting=True))
+        machine.commands.clear()
+        site.power_on(machine.name)
+        await site.until(lambda: any("disconnect" in line for line in machine.commands))
+        order = [word for line in machine.commands for word in ("remount", "disconnect") if word in line]
+        assert order[0] == "remount"
+
+
+@pytest.mark.parametrize("obstacle", ["a disputed record", "a blocked drbdsetup"])
+@virtual
+async def test_a_volume_is_remounted_while_its_agent_can_take_no_step(obstacle, monkeypatch):
+    async with Site(nodes=2, failover="false").working() as site:
+        machine = site.machines[site.record.primary]
+        device, run = machine.devices[site.record.minor], machine.run
+        site.kill_agent(machine.name)
+        device.barriers = True
+        if obstacle == "a disputed record":
+            await site.store(replace(site.record, disputed=site.record.peer))
+        else:
+            monkeypatch.setattr(
+                machine, "run", lambda *w, **options: asyncio.Event().wait() if "drbdsetup" in w else run(*w, **options)
+            )
+        site.power_on(machine.name)
+        await site.until(lambda: not device.barriers, within=30)
+
+
+@virtual
+async def test_a_remount_that_hangs_does_not_keep_the_volume_frozen(monkeypatch):
+    async with Site(nodes=2).working() as site:
+        machine = site.machines[site.record.primary]
+        run, hangs = machine.run, asyncio.Event()
+
+        async def hanging(*words, **options):
+            if words[0] == "mount":
+                hangs.set()
+                await asyncio.Event().wait()
+            return await run(*words, **options)
+
+        site.kill_agent(machine.name)
+        machine.devices[site.record.minor].barriers = True
+        monkeypatch.setattr(machine, "run", hanging)
+        site.power_on(machine.name)
+        await site.until(hangs.is_set)
+        site.power_off(site.record.peer)
+        await site.until(lambda: not site.record.whole and not machine.side(site.record.minor).frozen)
 
 
 @pytest.mark.parametrize("fault", [DEVICE_HANGS, DISK_HANGS], ids=["device", "idle disk"])

@@ -163,12 +163,17 @@ class Replication(Record, frozen=True):
 
     def needs(self, node: str) -> bool:
         """Whether a node may have writes that no other has."""
-        lost = self.is_broken(node) and self.faults[node] != DEVICE_HANGS
+        lost = self.is_broken(node) and not self.hangs(node)
         if self.blank or lost or node not in (self.primary, self.peer):
             return False
         if self.disputed or self.is_broken(self.other(node)) or self.is_incomplete(self.other(node)):
             return True
         return node == self.primary and not self.whole
+
+    def hangs(self, node: str) -> bool:
+        """Whether a node has said that its copy does not answer. Such a copy may still have all of its data."""
+        # An agent that is not upgraded yet may say of a hung device that the disk does not answer.
+        return self.faults.get(node) in (DEVICE_HANGS, DISK_HANGS)
 
     def is_incomplete(self, node: str) -> bool:
         """Whether a node's copy is a mix of old and new blocks."""

@@ -9,7 +9,6 @@ from pathlib import PurePosixPath
 from kybern import reasons
 from kybern.api.helpers.replication import (
     DEVICE_HANGS,
-    DISK_HANGS,
     FAILOVER,
     FILES_FAULT_PREFIX,
     FIRST_PORT,
@@ -25,6 +24,7 @@ from kybern.findings import Finding, Next, Ref, Severity
 from kybern.formatting import kubectl, sentence, size
 
 _SPARE = "It takes a node that is ready, not cordoned, among the class's allowedTopologies, and has DRBD"
+_LAST_RESORT = "Only a copy that is gone for good calls for `kybern volume promote` or a backup"
 
 
 def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator[Finding]:
@@ -32,7 +32,10 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
     yield from _left(record, claim, ready)
     for node in (node for node, fault in record.faults.items() if fault.of_disk and node in ready):
         cause = f"The disk of {PurePosixPath(record.folder).parent} on node {node} has failed, or does not answer."
-        step = Next("Repair or replace it. On the node, see what the kernel says", "sudo dmesg --level=err,warn")
+        text = "Repair or replace it"
+        if record.needs(node):
+            text = "It may have writes that no other copy has, so reboot the machine before you replace it"
+        step = Next(f"{text}. On the node, see what the kernel says", "sudo dmesg --level=err,warn")
         yield Finding(reasons.VOLUME_DISK_FAILING, cause, step, Ref("Node", node), severity=Severity.WARNING)
     if not record.primary:
         return
@@ -99,19 +102,23 @@ def _repair(record: Replication, node: str) -> Next:
 
 
 def _lossless_step(record: Replication, node: str, ready: Container[str]) -> Next | None:
-    """How a ready node's copy may come back; None unless there is such a step to try before a loss is accepted."""
+    """How a node's copy may come back; None unless there is such a step to try before a loss is accepted."""
+    if node not in ready and record.hangs(node):
+        text = (
+            f"The copy on node {node} was hanging, and may have all its data. Reboot that machine, and reset it if its "
+            f"shutdown hangs. {_LAST_RESORT}"
+        )
+        return Next(text)
     if node not in ready or not record.is_broken(node):
         return None
     fault = record.faults[node]
     if fault == DEVICE_HANGS:
         return _repair(record, node)
-    if fault == OTHER_FILES or fault.message.startswith(FILES_FAULT_PREFIX) or (fault.of_disk and fault != DISK_HANGS):
+    has_failed = fault.of_disk and not record.hangs(node)
+    if fault == OTHER_FILES or fault.message.startswith(FILES_FAULT_PREFIX) or has_failed:
         return None
-    text = (
-        f"Put that right on node {node}, or reboot it; the volume then recovers by itself. Only a copy that is gone "
-        "for good calls for `kybern volume promote` or a backup. On the node, read the agent's log"
-    )
-    return Next(text, _look(node).command)
+    text = f"Put that right on node {node}, or reboot it; the volume then recovers by itself. {_LAST_RESORT}"
+    return Next(f"{text}. On the node, read the agent's log", _look(node).command)
 
 
 def _promote(claim: Ref, node: str) -> str:

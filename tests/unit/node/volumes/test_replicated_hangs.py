@@ -145,3 +145,18 @@ async def test_a_hung_device_is_not_blamed_on_its_disk_and_no_loss_is_advised(mo
 def test_a_loss_is_not_advised_while_a_ready_node_may_have_the_data(fault, advised):
     record = Replication("/v", 1, "", Policy(), "n1", "n2", standing=Standing.SYNCING, faults={"n1": fault})
     assert any("--accept-data-loss" in f.next.command for f in findings(record, CLAIM, {"n1", "n2"})) is advised
+
+
+# An agent of 603144f2 says of a hung device that its disk does not answer.
+@pytest.mark.parametrize("fault", [DEVICE_HANGS, DISK_HANGS], ids=["device", "disk"])
+@pytest.mark.parametrize("standing", [Standing.STALE, Standing.SYNCING])
+@pytest.mark.parametrize("ready", [{"n1", "n2"}, {"n2"}], ids=["ready", "its shutdown hangs"])
+def test_nothing_gives_up_a_hung_copy_that_has_the_last_writes(fault, standing, ready):
+    record = Replication("/v", 1, "", Policy(), "n1", "n2", standing=standing, faults={"n1": fault})
+    steps = [finding.next for finding in findings(record, CLAIM, ready)]
+    assert steps
+    for step in steps:
+        assert "--accept-data-loss" not in step.command
+        assert "reboot" in step.text.lower()
+    # So `kybern reset` and `kybern cluster remove` refuse the machine.
+    assert record.needs("n1")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from typing import Any
 
 from kybern.admin.compose.https.definitions import fields_of, variables_of
 from kybern.admin.compose.service.pod_builder import PodBuilder
-from kybern.document import Document
 
 _KINDS = ("Job", "Deployment", "StatefulSet", "DaemonSet")
 
@@ -50,7 +51,7 @@ def _is_task_of_its_dependents(pod: PodBuilder) -> bool:
     return any(_image_of(each) == _image_of(own) for each in dependents)
 
 
-def _needs_it_running(service: Document, name: str) -> bool:
+def _needs_it_running(service: Mapping[str, Any], name: str) -> bool:
     dependency = (service.get("depends_on") or {}).get(name) or {}
     return (
         dependency.get("condition") == "service_healthy"
@@ -59,7 +60,7 @@ def _needs_it_running(service: Document, name: str) -> bool:
     )
 
 
-def _image_of(service: Document) -> object:
+def _image_of(service: Mapping[str, Any]) -> object:
     return service.get("image") or service.get("build")
 
 

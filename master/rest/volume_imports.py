@@ -66,9 +66,9 @@ class ImportHandler:
         if route.expiry is not None:
             route.expiry.cancel()
         step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=route.directory)
-        step.piece.offset, step.piece.data, step.piece.last = int(offset), data, last == "true"
+        step.piece.offset, step.piece.last = int(offset), last == "true"
         try:
-            await agents.ask_over(route.connection, step)
+            await agents.ask_over(route.connection, step, data)
         except BaseException:
             await route.connection.close()
             raise

@@ -9,6 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections.abc import Callable
+from functools import partial
+from typing import cast
 
 from kybern.daemon import StartupError
 from kybern.rpc.server import HANDSHAKE_TIMEOUT, check_address
@@ -19,8 +22,8 @@ MAX_CONNECTIONS = 4096
 # linux/in.h
 _IP_FREEBIND = 15
 _HANDSHAKE_RECORD = 22
+_HEADER_BYTES = 5
 _MAX_RECORD_BYTES = 16 * 1024
-_CHUNK_SIZE = 256 * 1024
 
 
 def _bind_freely(host: str, port: int) -> socket.socket:
@@ -35,6 +38,74 @@ def _bind_freely(host: str, port: int) -> socket.socket:
     return listening
 
 
+class _Side(asyncio.Protocol):
+    """One of a relay's two connections. Streams would copy each byte three more times, which slows imports down."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, on_connect: Callable[[_Side], None] = lambda _: None) -> None:
+        self._on_connect = on_connect
+        self._other: asyncio.Transport | None = None
+        # What has arrived before the other side is known.
+        self._early = bytearray()
+        self._has_ended = False
+        self._changed = asyncio.Event()
+
+    async def peek(self, size: int) -> bytes:
+        """The first bytes, which are still forwarded later. Raises EOFError if the connection ends before them."""
+        while len(self._early) < size:
+            if self._has_ended:
+                raise EOFError
+            self._changed.clear()
+            self.transport.resume_reading()
+            await self._changed.wait()
+        return bytes(self._early[:size])
+
+    def forward_to(self, other: asyncio.Transport) -> None:
+        """Pass everything on from now on, also the end of the connection."""
+        self._other = other
+        self.transport.resume_reading()
+        self.data_received(bytes(self._early))
+        self._early.clear()
+        if self._has_ended:
+            other.close()
+
+    async def wait_for_end(self) -> None:
+        while not self._has_ended:
+            self._changed.clear()
+            await self._changed.wait()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self._on_connect(self)
+
+    def data_received(self, data: bytes) -> None:
+        if self._other is None:
+            self._early += data
+            self.transport.pause_reading()
+            self._changed.set()
+        elif not self._other.is_closing():
+            self._other.write(data)
+
+    def pause_writing(self) -> None:
+        if self._other is not None:
+            self._other.pause_reading()
+
+    def resume_writing(self) -> None:
+        if self._other is not None:
+            self._other.resume_reading()
+
+    def eof_received(self) -> None:
+        # The transport reports the loss only when its peer has taken all that is buffered, which may be never.
+        self.connection_lost(None)
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        self._has_ended = True
+        self._changed.set()
+        if self._other is not None:
+            self._other.close()
+
+
 class Multiplexer:
     """Listens at `address`; `grpc` and `https` are the Unix sockets of the two servers."""
 
@@ -45,7 +116,7 @@ class Multiplexer:
         self._grpc = grpc
         self._https = https
         self._listener: asyncio.Server | None = None
-        self._connections: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
+        self._connections: dict[asyncio.Task[None], asyncio.Transport] = {}
 
     async def start(self) -> None:
         """Listen and serve.
@@ -58,12 +129,13 @@ class Multiplexer:
         host, _, port = self._address.rpartition(":")
         # To gRPC, either wildcard means both families.
         where = None if host in ("0.0.0.0", "[::]") else host.strip("[]")
+        loop, protocol = asyncio.get_running_loop(), partial(_Side, self._accept)
         try:
             if self._freebind and where is not None and ":" not in where:
                 listening = _bind_freely(where, int(port))
-                self._listener = await asyncio.start_server(self._accept, sock=listening, limit=_CHUNK_SIZE)
+                self._listener = await loop.create_server(protocol, sock=listening)
             else:
-                self._listener = await asyncio.start_server(self._accept, where, int(port), limit=_CHUNK_SIZE)
+                self._listener = await loop.create_server(protocol, where, int(port))
         except OSError as error:
             # It has clearer words for the usual reasons.
             check_address(self._address)
@@ -81,33 +153,30 @@ class Multiplexer:
         for task in self._connections:
             task.cancel()
 
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _accept(self, client: _Side) -> None:
         if len(self._connections) >= MAX_CONNECTIONS:
-            writer.close()
+            client.transport.close()
             return
-        task = spawn(self._relay(reader, writer), name="agent-connection")
-        self._connections[task] = writer
+        task = spawn(self._relay(client), name="agent-connection")
+        self._connections[task] = client.transport
         task.add_done_callback(lambda done: self._connections.pop(done).close())
 
-    async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _relay(self, client: _Side) -> None:
         with contextlib.suppress(OSError, EOFError):
-            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            client.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-                head = await reader.readexactly(5)
+                head = await client.peek(_HEADER_BYTES)
                 length = int.from_bytes(head[3:])
                 if head[0] != _HANDSHAKE_RECORD or length > _MAX_RECORD_BYTES:
-                    writer.write(b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: use https.\n")
+                    client.transport.write(b"HTTP/1.0 400 Bad Request\r\n\r\nThis port speaks TLS: use https.\n")
                     return
-                hello = await reader.readexactly(length)
-            protocols = offered(hello)
+                protocols = offered((await client.peek(_HEADER_BYTES + length))[_HEADER_BYTES:])
             path = self._grpc if b"h2" in protocols and b"http/1.1" not in protocols else self._https
-            answers, server = await asyncio.open_unix_connection(sock=connected(path), limit=_CHUNK_SIZE)
-            with contextlib.closing(server):
-                server.write(head + hello)
-                async with asyncio.TaskGroup() as tasks:
-                    requests = tasks.create_task(_copy(reader, server))
-                    await _copy(answers, writer)
-                    requests.cancel()
+            _, server = await asyncio.get_running_loop().create_unix_connection(_Side, sock=connected(path))
+            with contextlib.closing(server.transport):
+                server.forward_to(client.transport)
+                client.forward_to(server.transport)
+                await server.wait_for_end()
 
 
 def connected(path: str) -> socket.socket:
@@ -116,10 +185,3 @@ def connected(path: str) -> socket.socket:
         connection.setblocking(False)
         connection.connect(path)
         return connection.dup()
-
-
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.suppress(OSError), contextlib.closing(writer):
-        while (data := await reader.read(_CHUNK_SIZE)) and not writer.is_closing():
-            writer.write(data)
-            await writer.drain()

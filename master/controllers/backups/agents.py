@@ -12,7 +12,6 @@ from kybern.api.types import Node
 from kybern.backups.errors import BackupError, NoRepositoryError, from_status
 from kybern.backups.steps import UNKNOWN_STEP, Step
 from kybern.pb.v1 import node_agent_pb2 as pb
-from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.agents import AgentAddress, AgentDialer
 from kybern.rpc.connections import PATIENT_OPTIONS, Connection
 from kybern.rpc.errors import from_rpc
@@ -20,6 +19,8 @@ from kybern.rpc.errors import from_rpc
 # A function that runs a step on a node, and raises StatusError on failure.
 AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
+_METHOD = f"/{pb.DESCRIPTOR.services_by_name['NodeAgent'].full_name}/Volume"
+_LENGTH_DELIMITED = 2
 _DEFAULT_PORT = 10250
 _SHORT_TIMEOUT = 60.0
 _DATA_TIMEOUT = 24 * 3600.0
@@ -65,12 +66,15 @@ async def connect_to(dialer: AgentDialer, node: Node) -> Connection:
         raise StatusError(502, Reason.INTERNAL, f"its agent does not answer: {error.message}") from error
 
 
-async def ask_over(connection: Connection, request: pb.VolumeRequest) -> pb.VolumeResponse:
-    """Run a step on a node's agent over an open connection, and return the response. Raises StatusError."""
+async def ask_over(connection: Connection, request: pb.VolumeRequest, data: bytes = b"") -> pb.VolumeResponse:
+    """Run a step on a node's agent over an open connection, and return the response. Raises StatusError.
+
+    `data` becomes the data of the request's piece.
+    """
     timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
-    stub = node_agent_pb2_grpc.NodeAgentStub(connection.channel)
+    call = connection.channel.unary_unary(_METHOD, None, pb.VolumeResponse.FromString)
     try:
-        response: pb.VolumeResponse = await stub.Volume(request, timeout=timeout)
+        response: pb.VolumeResponse = await call(_serialized(request, data), timeout=timeout)
     except grpc.aio.AioRpcError as error:
         texts = {
             # Legacy (0.1.0): its agents make no backups.
@@ -82,6 +86,30 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest) -> pb.Volu
             raise StatusError(502, Reason.INTERNAL, texts[error.code()]) from error
         raise from_rpc(error) from error
     return response
+
+
+def _serialized(request: pb.VolumeRequest, data: bytes) -> bytes:
+    """A request with `data` in its piece. The library would copy those megabytes four times, and this does it once.
+
+    A parser merges a second occurrence of the field `piece` into the first.
+    """
+    if not data:
+        return request.SerializeToString()
+    inner = _field_header(pb.ArchivePiece.DATA_FIELD_NUMBER, len(data))
+    outer = _field_header(pb.VolumeRequest.PIECE_FIELD_NUMBER, len(inner) + len(data))
+    return b"".join((request.SerializeToString(), outer, inner, data))
+
+
+def _field_header(number: int, length: int) -> bytes:
+    """The tag and the length of a field, as two varints."""
+    header = bytearray()
+    for value in (number << 3 | _LENGTH_DELIMITED, length):
+        rest = value
+        while rest > 0x7F:
+            header.append(rest & 0x7F | 0x80)
+            rest >>= 7
+        header.append(rest)
+    return bytes(header)
 
 
 async def ask_node(ask: AskNode, node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:

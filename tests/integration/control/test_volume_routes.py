@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_transfers import Request, new_claim
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import agents
 from master.interface import User
@@ -44,14 +46,15 @@ async def test_the_files_of_a_volume_need_rights_and_a_bound_claim(world: Served
 async def test_overlapping_pieces_reach_a_node_that_refuses_early_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     received, connections = bytearray(), []
 
-    async def agent(_: object, step: pb.VolumeRequest) -> None:
+    async def agent(message: bytes, **_: object) -> None:
+        step = pb.VolumeRequest.FromString(message)
         await asyncio.sleep(0.05 if step.piece.offset % 2 else 0)
         if step.piece.offset != len(received):
             raise errors.bad_request("the beginning of the archive is gone")
         received.extend(step.piece.data)
 
     async def connect(*_: object) -> object:
-        connections.append(AsyncMock())
+        connections.append(AsyncMock(channel=Mock(unary_unary=lambda *_: agent)))
         return volume_imports._Route(connections[-1], pb.VolumeDirectory())
 
     async def ask(_method: str, _path: str, query: Any, data: bytes, _type: str) -> None:
@@ -59,7 +62,6 @@ async def test_overlapping_pieces_reach_a_node_that_refuses_early_ones(monkeypat
 
     handler = volume_imports.ImportHandler(AsyncMock(), AsyncMock(), AsyncMock())
     monkeypatch.setattr(handler, "_open", connect)
-    monkeypatch.setattr(agents, "ask_over", agent)
     monkeypatch.setattr(volume_imports, "_IDLE_TIMEOUT", 0.1)
     pieces = (bytes([number]) for number in range(10))
     await VolumeRequests(AsyncMock(ask=ask), "default", print)._upload(
@@ -69,3 +71,13 @@ async def test_overlapping_pieces_reach_a_node_that_refuses_early_ones(monkeypat
     async with asyncio.timeout(60):
         while not all(connection.close.await_count for connection in connections):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("size", [0, 1, 125, 126, 127, 128, 16383, 16384, PIECE_BYTES])
+async def test_a_piece_of_any_size_reaches_the_node_with_the_rest_of_its_request(size: int) -> None:
+    data, call = random.randbytes(size), AsyncMock()
+    directory = pb.VolumeDirectory(path="/volumes/data", identity="1")
+    step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=directory, piece={"offset": 7, "last": True})
+    await agents.ask_over(Mock(channel=Mock(unary_unary=lambda *_: call)), step, data)
+    step.piece.data = data
+    assert pb.VolumeRequest.FromString(call.call_args.args[0]) == step

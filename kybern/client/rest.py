@@ -71,7 +71,9 @@ class Api:
     have had an effect is never sent twice.
     """
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: Access, *, max_requests: int | None = None) -> None:
+        """With `max_requests`, further calls of `ask` wait for their turn, and then reuse a connection."""
+        self._turns = contextlib.nullcontext() if max_requests is None else asyncio.Semaphore(max_requests)
         self._access = access
         self._servers = deque(dict.fromkeys([access.server, *(url for _, url in access.masters)]))
         self._context = context_of(access)
@@ -117,7 +119,8 @@ class Api:
         deadline = loop.time() + min(seconds, _NOT_SYNCED_TIMEOUT)
         while True:
             try:
-                return await self._request(method, path, query, body, media_type, seconds)
+                async with self._turns:
+                    return await self._request(method, path, query, body, media_type, seconds)
             except errors.StatusError as error:
                 wait = error.retry_after or 1
                 if not error.not_synced or loop.time() + wait > deadline:

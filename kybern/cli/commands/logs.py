@@ -31,6 +31,7 @@ from kybern.cli.util.kubeconfig import (
     load_access,
 )
 from kybern.cli.util.options import ReadOnlyFolderOption
+from kybern.cli.util.quick_import import import_aiohttp
 from kybern.cli.util.tables import OutputOption
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.duration import parse_duration
@@ -90,6 +91,7 @@ def logs(
 
     kybern logs deploy/web · kybern logs cronjob/nightly --since 12h · kybern logs pod/web-1 -n shop
     """
+    import_aiohttp()
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which `kybern --help` can do without
 
     if not (project := compose_services.chosen_project(compose, project_name)) and not words:

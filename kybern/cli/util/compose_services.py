@@ -10,6 +10,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from kybern.cli.util.quick_import import import_aiohttp
 from kybern.cli.util.tables import Output, render
 from kybern.client.kubeconfig import Access
 from kybern.explain.model import State
@@ -30,6 +31,7 @@ def chosen_project(compose: Sequence[Path] | None, name: str) -> str:
     """The project that the two options select; empty without them. Raises UserError."""
     if not compose and not name:
         return ""
+    import_aiohttp()
     from kybern.cli.util import compose_project  # noqa: PLC0415 - half a second, which other uses can do without
 
     return compose_project.project_name(compose, name)

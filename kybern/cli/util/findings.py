@@ -10,6 +10,7 @@ import msgspec
 from kybern.admin.host.status_report import MASTERS_TOO_OLD, ClusterStatus
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
+from kybern.cli.util.quick_import import import_aiohttp
 from kybern.cli.util.tables import render
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.errors import UserError
@@ -36,6 +37,7 @@ def report_for(access: Access) -> HealthReport:
     Raises:
         UserError: the kubeconfig cannot be used, or the API refuses its user.
     """
+    import_aiohttp()
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which a host can do without
 
     step = Next("Run `sudo kybern status` on a master, or ask the machines over SSH", "kybern cluster status")

@@ -15,6 +15,7 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api.errors import StatusError
 from kybern.cli.util.console import run_with_spinner
+from kybern.cli.util.quick_import import import_aiohttp
 from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
 from kybern.errors import UserError
 
@@ -46,8 +47,9 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
         access = read_access(files, context)
     except KubeconfigError as error:
         raise UserError(str(error)) from error
-    # A host of the cluster reaches its masters directly, as its daemons do.
-    if os.path.isdir(folder) and _is_own_master(access.server, folder):  # noqa: PTH112 - also False without permission
+    # A host of the cluster reaches its masters directly, as its daemons do. Finding that out takes long.
+    has_proxy = any(name.lower().endswith("_proxy") for name in os.environ)
+    if has_proxy and os.path.isdir(folder) and _is_own_master(access.server, folder):  # noqa: PTH112 - never raises
         return dataclasses.replace(access, direct=True)
     return access
 
@@ -83,6 +85,7 @@ def rest_client(access: Access) -> ObjectsClient:
     Raises:
         UserError: its certificates cannot be used.
     """
+    import_aiohttp()
     from kybern.client.objects import ObjectsClient  # noqa: PLC0415 - half a second, which most commands can do without
 
     try:

@@ -86,3 +86,17 @@ def test_a_drill_or_a_tunnel_is_no_other_master(tmp_path):
     (file := tmp_path / "config").write_text(yaml.safe_dump(document))
     assert dict(read_access([file], "shop").masters) == {"m1": "https://shop/m1", "m2": "https://shop/m2"}
     assert read_access([file], "shop/m1").masters == ()
+
+
+async def test_requests_beyond_the_limit_wait_and_reuse_connections():
+    peers = []
+
+    async def handle(request):
+        peers.append(request.transport.get_extra_info("peername"))
+        return web.json_response({})
+
+    async with RawTestServer(handle) as server:
+        access = Access(f"http://127.0.0.1:{server.port}", direct=True)
+        async with Api(access, max_requests=2) as api:
+            await asyncio.gather(*(api.get("/", {}) for _ in range(10)))
+    assert (len(peers), len(set(peers))) == (10, 2)

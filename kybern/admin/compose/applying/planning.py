@@ -35,7 +35,6 @@ from kybern.admin.compose.ownership import Document, is_applied, is_labelled, ro
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path
 
-_MAX_PARALLEL_REQUESTS = 8
 _IMMUTABLE = re.compile("immutable|updates to statefulset spec|may not change once set")
 # Refusals that may end when this apply has removed or changed another object.
 _IN_USE = re.compile("already allocated|exceeded quota")
@@ -87,22 +86,20 @@ async def make_plan(client: ProjectClient, converted: ConvertedProject, state: S
     if not force:
         plan.notes += _abandoned_data(converted, state.mounted())
     plan.notes += await _unknown_classes(client, converted, state)
-    turns = asyncio.Semaphore(_MAX_PARALLEL_REQUESTS)
 
     async def examine(document: Document) -> Step | str:
-        async with turns:
-            try:
-                return await _step(client, document, state, force=force)
-            except StatusError as error:
-                if error.code >= 500 or error.code in (401, 429):
-                    raise
-                if error.reason == Reason.CONFLICT:
-                    return f"it was changed by others, and --force-conflicts overwrites that: {error.message}"
-                if _IN_USE.search(error.message) and (plan.outdated or plan.orphans):
-                    return Step(Action.CHANGE if name_of(document) in state.owned else Action.CREATE)
-                if document["kind"] == CLAIM and _NO_EXPANSION in error.message:
-                    return _cannot_grow(state.claims[document["metadata"]["name"]])
-                return error.message
+        try:
+            return await _step(client, document, state, force=force)
+        except StatusError as error:
+            if error.code >= 500 or error.code in (401, 429):
+                raise
+            if error.reason == Reason.CONFLICT:
+                return f"it was changed by others, and --force-conflicts overwrites that: {error.message}"
+            if _IN_USE.search(error.message) and (plan.outdated or plan.orphans):
+                return Step(Action.CHANGE if name_of(document) in state.owned else Action.CREATE)
+            if document["kind"] == CLAIM and _NO_EXPANSION in error.message:
+                return _cannot_grow(state.claims[document["metadata"]["name"]])
+            return error.message
 
     manifests, files = converted.manifests(), _changed_files(converted, state)
     for document, outcome in zip(manifests, await asyncio.gather(*map(examine, manifests)), strict=True):

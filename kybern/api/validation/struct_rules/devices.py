@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from kybern.api import cel
 from kybern.api.field_errors import Causes, forbidden, invalid, too_long
 from kybern.api.syntax import names
 from kybern.api.validation.checks import (
@@ -35,6 +34,8 @@ def _selector_expression(text: str, path: str, out: Causes) -> None:
     if len(text.encode()) > _MAX_EXPRESSION_BYTES:
         out.append(too_long(path, _MAX_EXPRESSION_BYTES))
         return
+    from kybern.api import cel  # noqa: PLC0415 - slow, and a command that validates Compose objects does without it
+
     try:
         cel.compile_expression(text, {"device": None}, "bool")
     except cel.CompileError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from kybern import atomic_file
 from kybern.admin.host.masters import current_cluster, grpc_addresses
 from kybern.bootstrap.bundles import read_cluster
 from kybern.cli.main import run
+from kybern.cli.util.kubeconfig import load_access
 from kybern.config.agent_files import MASTERS_FILE
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
@@ -167,3 +169,13 @@ def test_set_address_refuses_what_it_cannot_do(
         assert run(["master", "set-address", address, "--dir", str(folder)]) == 1
         assert says in capsys.readouterr().err
         assert contents(folder) == before
+
+
+@pytest.mark.parametrize(("host", "direct"), [("192.168.1.11", True), ("192.168.7.7", False)])
+def test_a_host_bypasses_the_proxy_only_for_its_own_masters(
+    first: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host: str, direct: bool
+) -> None:
+    monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example")
+    kubeconfig = tmp_path / "kubeconfig"
+    kubeconfig.write_text(re.sub(r"https://[\d.]+", f"https://{host}", (first / "admin.kubeconfig").read_text()))
+    assert load_access(kubeconfig, "", first).direct is direct

@@ -2,6 +2,7 @@
 
 The data is random, in files of 20 MB. Both copies end with a sync. Kybern's time is that of the whole first apply, with
 the start of the command and the inspection of the image. The command, the master and the node share this machine.
+The two copies take turns for three rounds, so the disk needs room for five times the data.
 
     python -m bench.compose [--megabytes 2000] [--program DOCKER_COMPOSE]
 """
@@ -9,6 +10,7 @@ the start of the command and the inspection of the image. The command, the maste
 from __future__ import annotations
 
 import argparse
+import compileall
 import json
 import os
 import random
@@ -32,10 +34,12 @@ from lab.environment import environment
 from lab.host.names import Names
 from lab.progress import Progress
 from tests.compare.compose.__main__ import install_compose
+from tests.compare.control_planes import ROOT
 
 _FILE_MEGABYTES = 20
 _BUFFER_BYTES = 256 << 10
-_ROUNDS = 5
+_MOVE_ROUNDS = 3
+_UNCHANGED_ROUNDS = 5
 _DAEMONS = (("m1", "master"), ("n1", "node"))
 _APPLY = (str(Path(sys.executable).with_name("kybern")), "apply", "--compose", ".")
 _SERVICE = {"image": "kybern/busybox:1", "command": "sleep 900", "restart": "always", "stop_grace_period": "1s"}
@@ -106,8 +110,21 @@ def _peak_mebibytes(lab: Lab, host: str, daemon: str) -> float:
     return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
 
 
+def _move_once(lab: Lab, data: Path, project: str) -> tuple[float, Cost, list[float]]:
+    """The seconds of tar, the cost of a new project's apply, and the CPU seconds of each daemon during that apply."""
+    os.sync()
+    alone = through_pipe(data, data.parents[1])
+    os.sync()
+    before = [cpu_seconds(lab, *daemon) for daemon in _DAEMONS]
+    ours = run(lab, data.parent, *_APPLY, f"--project-name={project}")
+    spent = [cpu_seconds(lab, *daemon) - cpu for daemon, cpu in zip(_DAEMONS, before, strict=True)]
+    # The start of the service must not slow the next round's tar down.
+    run(lab, data.parent, *_APPLY, f"--project-name={project}", "--wait")
+    return alone, ours, spent
+
+
 def measure_move(lab: Lab, scratch: Path, megabytes: int) -> None:
-    """Print both times, and the CPU time and memory of each of Kybern's processes, with its tar."""
+    """Print the medians of both times and of each process's CPU time, with its tar, and the memory of all rounds."""
     data = scratch / "move" / "data"
     data.mkdir(parents=True)
     project = {"services": {"db": {**_SERVICE, "volumes": ["./data:/data"]}}}
@@ -115,17 +132,17 @@ def measure_move(lab: Lab, scratch: Path, megabytes: int) -> None:
     content = random.Random(0).randbytes(_FILE_MEGABYTES * 1_000_000)
     for number in range(megabytes // _FILE_MEGABYTES):
         (data / str(number)).write_bytes(content)
-    os.sync()
-    alone = through_pipe(data, scratch)
-    os.sync()
-    before = [(cpu_seconds(lab, *daemon), _peak_mebibytes(lab, *daemon)) for daemon in _DAEMONS]
-    ours = run(lab, data.parent, *_APPLY)
+    peaks = [_peak_mebibytes(lab, *daemon) for daemon in _DAEMONS]
+    tars, costs, spent = zip(*(_move_once(lab, data, f"move-{number}") for number in range(_MOVE_ROUNDS)), strict=True)
+    for number, (tar, cost) in enumerate(zip(tars, costs, strict=True), start=1):
+        report(f"move/round-{number}/kybern", cost.seconds, "s", cost.seconds / tar)
+    alone, ours = statistics.median(tars), statistics.median(cost.seconds for cost in costs)
     report("move/tar", alone, "s")
-    report("move/kybern", ours.seconds, "s", ours.seconds / alone)
-    report("move/command/cpu", ours.cpu_seconds, "s")
-    report("move/command/peak-memory", ours.peak_mebibytes, "MiB")
-    for (host, daemon), (cpu, peak) in zip(_DAEMONS, before, strict=True):
-        report(f"move/{daemon}/cpu", cpu_seconds(lab, host, daemon) - cpu, "s")
+    report("move/kybern", ours, "s", ours / alone)
+    report("move/command/cpu", statistics.median(cost.cpu_seconds for cost in costs), "s")
+    report("move/command/peak-memory", max(cost.peak_mebibytes for cost in costs), "MiB")
+    for (host, daemon), peak, cpu in zip(_DAEMONS, peaks, zip(*spent, strict=True), strict=True):
+        report(f"move/{daemon}/cpu", statistics.median(cpu), "s")
         report(f"move/{daemon}/peak-memory-growth", _peak_mebibytes(lab, host, daemon) - peak, "MiB")
 
 
@@ -143,7 +160,7 @@ def measure_unchanged(lab: Lab, scratch: Path, compose: Path) -> None:
     up = (str(compose), "up", "--detach", "--pull=never")
     run(lab, folder, *_APPLY, "--wait")
     run(lab, folder, *up)
-    rounds = [(run(lab, folder, *up), run(lab, folder, *_APPLY)) for _ in range(_ROUNDS)]
+    rounds = [(run(lab, folder, *up), run(lab, folder, *_APPLY)) for _ in range(_UNCHANGED_ROUNDS)]
     alone, ours = (statistics.median(cost.seconds for cost in side) for side in zip(*rounds, strict=True))
     report("unchanged/compose", alone, "s")
     report("unchanged/kybern", ours, "s", ours / alone)
@@ -160,6 +177,9 @@ def main() -> None:
     if shutil.which("time") is None:
         parser.error("install GNU time, which is Debian's package `time`")
     compose = (options.program or install_compose()).resolve()
+    # As pip does. With PYTHONDONTWRITEBYTECODE, each start of the command would compile the source.
+    for package in ("kybern", "master", "node"):
+        compileall.compile_dir(ROOT / package, quiet=1)
     names, progress = Names(f"mov{os.getpid()}"), Progress()
     with tempfile.TemporaryDirectory() as scratch:
         try:

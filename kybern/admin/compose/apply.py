@@ -127,19 +127,25 @@ class Applier:
     async def roll_back(self) -> None:
         """Return to the last apply that succeeded before the current one. The data in volumes stays as it is."""
         client = self._client
-        state = await read_state(client)
+        # The plan must not use this inspector, because its further checks are about new services.
+        nodes = Inspector(client, self._options.timeout, self._output.progress)
+        state, _ = await asyncio.gather(read_state(client), nodes.read_nodes())
         history = History(client, state)
         if (revision := history.previous) is None:
             raise UserError(
                 f"nothing was changed: the namespace {client.namespace} has no earlier apply of {client.project}"
             )
         converted = revision.as_project(client.project, client.namespace)
-        plan, _ = await self._plan(replace(converted, notes=await self._lost_parts(revision, state)), state)
+        converted = replace(converted, notes=await self._lost_parts(revision, state))
+        # A rollback inspects no image, so it cannot tell whether a container's data would be lost.
+        weight = Weight.DATA if nodes.weight_of_failure is Weight.DATA else Weight.BLOCKS
+        converted = container_data.protect(converted, state, force=self._options.force, uninspected=weight)
+        plan, _ = await self._plan(converted, state)
         if (current := history.current) is not None:
             added = set(map(name_of, current.as_project(client.project, client.namespace).manifests()))
             plan.outdated += [name for name in plan.orphans if name in added]
             plan.orphans = [name for name in plan.orphans if name not in added]
-        self._output.notes(await pinning.moved_tags(client, converted))
+        self._output.notes([*converted.notes, *await pinning.moved_tags(client, converted)])
         if self._options.dry_run:
             self._describe(converted, plan, (), ())
             return

@@ -32,6 +32,12 @@ def recorded(objects: Iterable[Mapping[str, Any]]) -> dict[str, InspectedImage]:
     return images
 
 
+def is_inspected(workload: Mapping[str, Any], container: Mapping[str, Any]) -> bool:
+    """Whether a workload has the facts about a container's present image, and not only about an earlier one."""
+    record = recorded([workload]).get(container["name"])
+    return record is not None and record.reference == container["image"]
+
+
 def annotations_of(images: Mapping[str, InspectedImage], services: Iterable[str]) -> dict[str, str]:
     """The annotation for a workload that runs these services; empty if nothing is known of their images."""
     records = {label: images[label] for label in services if label in images}

@@ -99,6 +99,8 @@ class Mounted:
     record: Record = field(default_factory=Record)
     # Whether no apply has recorded anything for the project.
     is_unrecorded: bool = True
+    # The claims that exist, and still wait for their first import.
+    unfilled: frozenset[str] = frozenset()
 
 
 def spellings(path: Path, folder: Path) -> tuple[str, ...]:

@@ -213,7 +213,7 @@ class VolumeRequests:
     async def _create(self, document: Document, request: Request) -> None:
         """With its hold and its request in one write, so that no pod gets it empty, whenever this command dies."""
         meta = document["metadata"]
-        hold = f"it waits for its {request.action}"
+        hold = volume_transfers.hold_for(request.action)
         values = {REQUEST: volume_backups.encode(request), PROVISIONAL: "true", VOLUME_HOLD: hold}
         body = {**document, "metadata": {**meta, "annotations": {**meta.get("annotations", {}), **values}}}
         query = {"fieldManager": self._manager} if self._manager else {}

@@ -10,6 +10,7 @@ import pytest
 from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES
+from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.service import anonymous
 from kybern.api import resources
 from kybern.errors import UserError
@@ -88,3 +89,29 @@ async def test_a_namespace_with_limits_does_not_stop_the_apply(shop: Shop) -> No
     await shop.apply("", "  extra: {image: b}")
     assert "no VOLUME of a new image gets a claim" in shop.said
     assert shop.has(resources.DEPLOYMENTS, "extra")
+
+
+async def test_a_rollback_does_not_replace_a_container_that_an_older_node_kept_uninspected(shop: Shop) -> None:
+    await shop.world.client.create(resources.NODES, OLDER_NODE)
+    (shop.folder / "db.conf").write_text("setting")
+    service = "volumes: ['./db.conf:/conf:ro']"
+    await shop.apply(service)
+    await shop.apply(service, "  extra: {image: b, stop_grace_period: 1s}")
+    await shop.roll_back()
+    await shop.apply(f"{service}, command: new", options=ApplyOptions(force=True))
+    with pytest.raises(BlockedError) as blocked:
+        await shop.roll_back()
+    assert any("may have a VOLUME" in note.text for note in blocked.value.notes)
+
+
+async def test_the_volume_of_an_image_that_came_beside_an_older_node_is_not_emptied_later(shop: Shop) -> None:
+    await shop.apply("", "  web: {image: one, stop_grace_period: 1s}")
+    await shop.world.client.create(resources.NODES, OLDER_NODE)
+    await shop.apply("", "  web: {image: two, stop_grace_period: 1s}")
+    changed = "  web: {image: two, stop_grace_period: 1s, command: new}"
+    with pytest.raises(UserError, match="may have a VOLUME"):
+        await shop.apply("", changed)
+    await shop.world.client.delete(resources.NODES, "old")
+    shop.world.agents.inspection["message"] = '{"volumes": ["/db"]}'
+    with pytest.raises(UserError, match="only the running container has the data in /db"):
+        await shop.apply("", changed)

@@ -39,7 +39,8 @@ class _Service:
     @property
     def is_unknown(self) -> bool:
         """Whether it runs, and its image has still not been inspected."""
-        return _runs(self.present) and self.name not in inspected.recorded([self.desired.document])
+        container = next(each for each in containers_of(self.desired.document) if each["name"] == self.name)
+        return _runs(self.present) and not inspected.is_inspected(self.desired.document, container)
 
 
 def protect(
@@ -111,15 +112,17 @@ def _services(converted: ConvertedProject, state: State) -> Iterator[_Service]:
     running = {
         container["name"]: workload
         for workload in state.workloads
-        if not inspected.recorded([workload]) and not workload["metadata"].get("deletionTimestamp")
+        if not workload["metadata"].get("deletionTimestamp")
         for container in containers_of(workload)
+        if not inspected.is_inspected(workload, container)
     }
-    objects = {name_of(document): document for document in converted.shared}
+    # A rollback only names the copies of files that it needs.
+    objects = {**state.owned, **{name_of(document): document for document in converted.shared}}
     for desired in converted.workloads:
         for container in containers_of(desired.document):
             if (present := running.get(container["name"])) is not None:
                 left_out = _claims_left_out(desired, container, present) if _runs(present) else ()
-                claims = {path: claim for path, claim in left_out if claim not in state.claims}
+                claims = {path: claim for path, claim in left_out if claim not in state.filled}
                 is_unchanged = is_same(present, state.owned, desired, objects)
                 yield _Service(container["name"], present, desired, is_unchanged, claims)
 

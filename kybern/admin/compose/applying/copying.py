@@ -70,7 +70,7 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
     used = {claim for workload in converted.workloads for claim in claims_of(workload.document)}
     # The claims of a StatefulSet's template are not among its pods' volumes.
     used |= {name for kind, name in map(name_of, converted.shared) if kind == CLAIM}
-    new = used - state.claims.keys()
+    new = used - state.filled
     origins = {claim: origin for claim, origin in converted.origins.items() if claim in new}
     copies = [Copy(claim, origin, origin.size) for claim, origin in origins.items() if isinstance(origin, Tree)]
     # A mount of a single file cannot start without the file.
@@ -99,6 +99,9 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
         for claim in sorted(lacking):
             problem = f"the volume {claim} is missing, and this computer does not have its data"
             notes.append(_blocker(f"{problem}. Apply where the data is, or restore it; {_NO_DATA}"))
+    for claim in sorted((new & state.claims.keys()) - {copy.claim for copy in copies}):
+        problem = f"the volume {claim} waits for an import, and this apply copies nothing into it"
+        notes.append(_blocker(f"{problem}. Fill it with `kybern volume import`, or delete the claim"))
     return copies, notes
 
 

@@ -105,13 +105,13 @@ async def plan_updates(
         if claim not in claims:
             continue
         sent = _recorded(state, claim)
-        is_outdated = folder.choice == Kind.DATA or claim not in state.claims
+        is_outdated = folder.choice == Kind.DATA or claim not in state.filled
         if not with_data:
             if is_outdated and sent is not None:
                 updates.append(Update(claim, folder.path, None))
             continue
         try:
-            update, left = await _plan(client, claim, folder, sent, is_new=claim not in state.claims)
+            update, left = await _plan(client, claim, folder, sent, is_new=claim not in state.filled)
         except (NotFollowingError, OSError, StatusError) as error:
             reason = _reason_of(error) if isinstance(error, StatusError) else getattr(error, "strerror", error)
             notes.append(f"changes to {folder.shown} on this computer do not reach the volume {claim}: {reason}")

@@ -14,7 +14,8 @@ from kybern.admin.compose.mounted import Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups.volume_transfers import PROVISIONAL
+from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, hold_for
+from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.errors import UserError
 
 _KEY = "mounts.json"
@@ -38,6 +39,16 @@ class State:
         """The claims that were created for an import or a restore, and do not have their data."""
         return [name for name, claim in self.claims.items() if PROVISIONAL in claim["metadata"].get("annotations", ())]
 
+    @property
+    def filled(self) -> set[str]:
+        """The claims that do not wait for their first import. A failed import leaves its claim if a pod names it."""
+        return {
+            name
+            for name, claim in self.claims.items()
+            if claim["metadata"].get("annotations", {}).get(VOLUME_HOLD) != hold_for("import")
+            or claim["spec"].get("volumeName")
+        }
+
     def mounted(self) -> Mounted:
         """The project's storage.
 
@@ -51,7 +62,8 @@ class State:
         }
         services = {name: mounts for workload in self.workloads for name, mounts in locations_of(workload).items()}
         is_unrecorded = all(role_of(document) != RECORD for document in self.owned.values())
-        return Mounted(sizes, services, record_in(self.owned.get(record_name(self.project))), is_unrecorded)
+        record = record_in(self.owned.get(record_name(self.project)))
+        return Mounted(sizes, services, record, is_unrecorded, frozenset(self.claims.keys() - self.filled))
 
 
 async def read_state(client: ProjectClient) -> State:

@@ -134,7 +134,7 @@ def _mount_data(bind: Bind, location: Location, storage: Storage) -> None:
         storage.folders[claim] = DataFolder(bind.source, path, choice)
     elif choice == FOLLOW:
         raise ComposeError(f"--mount: {path} cannot follow, because it is a file or lies within a writable folder")
-    if claim in settings.mounted.claims:
+    if claim in settings.mounted.claims and claim not in settings.mounted.unfilled:
         if location.path == bind.source.name and os.path.isfile(bind.source):  # noqa: PTH113 - never fails
             pod.note("volumes", DataNote(f"{path} is {location}; changes on this computer do not reach it"))
     elif bind.source.exists():

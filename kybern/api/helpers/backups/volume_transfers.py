@@ -136,6 +136,11 @@ def transfer_of(annotations: Mapping[str, str]) -> Transfer | None:
     return decode(annotations.get(TRANSFER), Transfer)
 
 
+def hold_for(action: str) -> str:
+    """The hold of a claim that is created for a restore or an import."""
+    return f"it waits for its {action}"
+
+
 def kept_annotations(annotations: Mapping[str, str]) -> dict[str, str]:
     """Those of a claim's annotations that a restore gives back."""
     return {key: value for key, value in annotations.items() if not key.startswith(_NOT_KEPT)}

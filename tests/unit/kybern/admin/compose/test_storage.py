@@ -313,6 +313,23 @@ def test_the_data_of_an_uninspected_volume_is_not_left_behind(tmp_path: Path, mo
     assert not volumes_left_behind(project(tmp_path, "/a"), NEW)
 
 
+def test_a_claim_that_a_failed_import_has_left_is_filled_by_the_next_apply(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_docker(tmp_path, monkeypatch)
+    write(tmp_path, "data/row")
+    result = project(tmp_path, "./data:/a")
+    state = State("shop", {}, claims(result))
+    claim = state.claims["folder-data"]
+    claim["metadata"]["annotations"] = {"kybern.io/volume-hold": "it waits for its import"}
+    result = project(tmp_path, "./data:/a", mounted=state.mounted())
+    copies, notes = plan_copies(result, state, with_data=True)
+    assert ([copy.claim for copy in copies], notes) == (["folder-data"], [])
+    assert "waits for an import" in blockers(plan_copies(result, state, with_data=False)[1])
+    claim["spec"]["volumeName"] = "has-the-data"
+    assert plan_copies(result, state, with_data=True) == ([], [])
+
+
 def test_another_projects_claim_does_not_stand_in_for_a_local_folder(tmp_path: Path) -> None:
     write(tmp_path, "data/row")
     others = converted(tmp_path, "services: {db: {image: a, volumes: ['./data:/a']}}", name="blog")

@@ -22,7 +22,7 @@ import time
 import tomllib
 from pathlib import Path
 
-from kybern.host.installer import DAEMONS
+from kybern.host.installer import DAEMONS, HostFacts, missing_packages
 from kybern.host.restic import ensure_restic
 from lab.kubectl import ensure_kubectl
 from lab.paths import kybern_home
@@ -32,10 +32,9 @@ from tests.lab.machines.hosts import ROOT, Host, hosts, wait_for
 from tests.manual import session, typed
 
 ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "m2": "192.168.1.12"}
-OFFERED = (
-    "python3-venv git docker.io '?exact-name(docker-cli)' iptables nftables conntrack haproxy apparmor ufw"
-    " wireguard-tools wireguard-go"
-)
+# What the installer may ask for on such a system, where the kernel has AppArmor and lacks WireGuard.
+WANTED = missing_packages(HostFacts(programs=frozenset({"busybox", "ip"}), apparmor=True, wireguard=False), node=True)
+OFFERED = f"python3-venv git '?exact-name(docker-cli)' ufw {' '.join(WANTED)}"
 # Debian's installer brings busybox, and Ubuntu's brings needrestart.
 INSTALLED = "systemd-sysv,dbus,python3,iproute2,busybox,needrestart,openssh-server,sudo"
 KUBECTL = "kubectl --kubeconfig /etc/kybern/admin.kubeconfig"

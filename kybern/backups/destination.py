@@ -6,6 +6,7 @@ repositories, because restic cannot list the repositories in a bucket.
 
 from __future__ import annotations
 
+import base64
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -25,13 +26,17 @@ __all__ = ["CLUSTER", "IMAGES", "OWNER", "Destination", "Ownership", "access_to"
 
 SSH_KEY = "ssh-privatekey"
 KNOWN_HOSTS = "known_hosts"
+_CA = "ca.crt"
+# How the base64 of an OpenSSH private key begins: the format's name, and then the cipher, which is `none` or another.
+_OPENSSH_KEY = base64.b64encode(b"openssh-key-v1\0").decode()
+_PLAIN_OPENSSH_KEY = base64.b64encode(b"openssh-key-v1\0\0\0\0\4none\0").decode()
 
 
 def access_to(destination: str, credentials: Mapping[str, bytes], secret: str = "") -> pb.BackupRepository:
     """Build the location and credentials for a destination from the data of the Secret named `secret`. Pure.
 
     Raises:
-        BackupError: saying what the Secret lacks.
+        BackupError: saying what the Secret lacks, or which of its values is unusable.
     """
     secret = secret or VolumeBackup().credentials_secret
     access = pb.BackupRepository(location=destination)
@@ -45,11 +50,26 @@ def access_to(destination: str, credentials: Mapping[str, bytes], secret: str = 
     if is_bucket(destination):
         variables = {*CREDENTIALS, *(key for key in credentials if key.startswith("AWS_"))}
         access.environment.update({key: keys.text_of(credentials, secret, key) for key in sorted(variables)})
-        access.ca = credentials.get("ca.crt", b"")
+        access.ca = credentials.get(_CA, b"")
+        if access.ca and b"-----BEGIN CERTIFICATE-----" not in access.ca:
+            raise BackupError(f"{_CA} of the Secret {keys.SYSTEM}/{secret} is not a PEM certificate; use --from-file")
     if is_sftp(destination):
-        access.ssh_key = keys.text_of(credentials, secret, SSH_KEY).encode()
+        # ssh cannot read a key with the line endings of Windows.
+        key = keys.text_of(credentials, secret, SSH_KEY).replace("\r\n", "\n")
+        if problem := _ssh_key_problem(key):
+            raise BackupError(f"{SSH_KEY} of the Secret {keys.SYSTEM}/{secret} {problem}")
+        access.ssh_key = key.encode()
         access.known_hosts = keys.text_of(credentials, secret, KNOWN_HOSTS).encode()
     return access
+
+
+def _ssh_key_problem(key: str) -> str:
+    """Say why ssh cannot use a key. ssh itself would only report that the server denies the login."""
+    if "PRIVATE KEY-----" not in key:
+        return "is not a private key of OpenSSH; give the file without .pub, with --from-file"
+    if "ENCRYPTED" in key or (_OPENSSH_KEY in key and _PLAIN_OPENSSH_KEY not in key):
+        return "has a passphrase; make a key without one: ssh-keygen -N '' -f FILE"
+    return ""
 
 
 def is_repository_name(name: str) -> bool:

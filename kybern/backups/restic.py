@@ -41,16 +41,22 @@ _ABSENT = ("no such file or directory", "key does not exist", "bucket does not e
 SSH_SAYS = "subprocess ssh: "
 _CONTAINS_ERRORS = "repository contains errors"
 _RETRY = " returned error, retrying after "
+_SET_REGION = "put the bucket's region into the credentials' Secret as AWS_DEFAULT_REGION"
 # These texts indicate configuration errors. restic retries them for a quarter of an hour, although only a person can
-# fix them.
-_CONFIG_ERRORS = (
-    "access key",
-    "signature",
-    "bucket does not exist",
-    "x509: ",
-    "http response to https",
-    "token has expired",
-)
+# fix them. Each has a remedy if the text does not suggest it. The first that matches counts.
+_CONFIG_ERRORS = {
+    "unknown authority": "put the server's CA into the credentials' Secret as ca.crt",
+    "x509: ": "",
+    "http response to https": "the server has no TLS on this port, so write s3:http://",
+    "http request to an https": "write s3:https://",
+    "authorization header is malformed": _SET_REGION,
+    "region is wrong": _SET_REGION,
+    "access key": "",
+    "signature": "check AWS_SECRET_ACCESS_KEY",
+    "bucket does not exist": "",
+    "bucket is not valid": "",
+    "token has expired": "",
+}
 # A server that is starting may refuse a good key for a moment.
 _MAX_CONFIG_ERRORS = 3
 _DAMAGED = ("ciphertext verification failed", "invalid data returned", "not found in repository", "<data/", "<index/")
@@ -277,7 +283,7 @@ class Restic:
         except TimeoutError:
             problem = f"does not answer within {timeout:g} s"
             if retries:
-                problem = f"cannot be used: {retries[-1]}"
+                problem = f"cannot be used: {_with_remedy(retries[-1])}"
             raise from_words(f"{self._repository.location} {problem}") from None
         if code != 0:
             raise failure(errors or f"exit code {code}", code)
@@ -438,7 +444,12 @@ def _config_error(errors: str) -> str:
     """
     last = [line for line in errors.splitlines()[-_MAX_CONFIG_ERRORS:] if "(<config/" in line]
     reasons = [reason for reason in _retry_reasons("\n".join(last)) if any(m in reason.lower() for m in _CONFIG_ERRORS)]
-    return reasons[-1] if len(reasons) == _MAX_CONFIG_ERRORS else ""
+    return _with_remedy(reasons[-1]) if len(reasons) == _MAX_CONFIG_ERRORS else ""
+
+
+def _with_remedy(reason: str) -> str:
+    remedy = next((remedy for words, remedy in _CONFIG_ERRORS.items() if words in reason.lower()), "")
+    return f"{reason.rstrip('.')}; {remedy}" if remedy else reason
 
 
 def _complaints(ssh_log: IO[bytes], errors: IO[bytes]) -> list[str]:

@@ -54,6 +54,8 @@ def check_volume_backup(cluster: Cluster, named: Callable[[str], str]) -> None:
     if settings == type(settings)():
         return
     if settings.destination and (problem := _destination_problem(settings.destination, cluster.volumes_dir)):
+        if settings.destination != settings.destination.strip():
+            problem = "must not begin or end with a space"
         raise ValueError(f"{named('volume_backup.destination')} {problem}")
     if problems := names.subdomain(settings.credentials_secret):
         raise ValueError(f"{named('volume_backup.credentials_secret')} is not the name of a Secret: {problems[0]}")

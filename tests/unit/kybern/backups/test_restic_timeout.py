@@ -44,3 +44,18 @@ async def test_a_wrong_key_ends_a_call_that_has_no_timeout(tmp_path, monkeypatch
     monkeypatch.setattr(restic, "_program", lambda: program)
     with pytest.raises(BackupError, match="cannot be used: The Access Key Id does not exist"):
         await restic.Restic(pb.BackupRepository(location="/backup"), tmp_path).check()
+
+
+@pytest.mark.parametrize(
+    ("reason", "message"),
+    [
+        ("Client sent an HTTP request to an HTTPS server.", "server; write s3:https://"),
+        ("The authorization header is malformed; the region is wrong; expecting 'eu-1'.", "as AWS_DEFAULT_REGION"),
+        ("tls: failed to verify certificate: x509: certificate signed by unknown authority", "as ca.crt"),
+        ("The specified bucket is not valid.", "bucket is not valid."),
+        ("dial tcp 192.0.2.1:443: connect: connection refused", ""),
+    ],
+)
+def test_a_mistake_ends_the_retries_and_gets_its_remedy(reason, message):
+    said = restic._config_error(f"Stat(<config/>) returned error, retrying after 1s: Stat: {reason}\n" * 3)
+    assert said.endswith(message) if message else not said

@@ -12,6 +12,7 @@ import re
 import signal
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import unquote
 
 import apprise
 from apprise.plugins import N_MGR, url_to_dict
@@ -36,6 +37,8 @@ _WEBHOOK_PLUGINS = frozenset({"custom_form", "custom_json", "custom_xml"})
 # Options that every plugin takes without listing them.
 _LOGIN_OPTIONS = ("user", "pass", "password", "port")
 _SMTP_TLS_PORT = "465"
+_ADDRESS = re.compile(r"[\w.+-]+@[\w-]+(\.[\w-]+)+")
+_SCHEMES = "a webhook begins with jsons:// or json://, and mail with mailtos://"
 _MAIL_FORM = "write mailtos://USER:PASSWORD@HOST?from=ADDRESS&to=ADDRESS, with the password percent-encoded"
 
 
@@ -54,7 +57,7 @@ def load(url: str) -> Any:
         raise RefusedError("it must be one URL, without spaces")
     options: dict[str, Any] | None = url_to_dict(url)  # type: ignore[no-untyped-call]
     if options is None:
-        raise RefusedError("Apprise does not know this URL; a webhook begins with jsons:// or json://")
+        raise RefusedError(f"Apprise does not know this URL; {_SCHEMES}")
     kind = N_MGR[options["schema"]]
     if _name_of(kind) in LOCAL_PLUGINS:
         raise RefusedError("this service would use programs, files or devices of the master")
@@ -63,8 +66,8 @@ def load(url: str) -> Any:
     for name in _IGNORED_OPTIONS:
         options.pop(name, None)
     is_mail = _name_of(kind) == "email"
-    if is_mail and str(options.get("port")) == _SMTP_TLS_PORT:
-        options.setdefault("secure_mode", "ssl")
+    if is_mail:
+        _complete_mail(options)
     if _name_of(kind) in _WEBHOOK_PLUGINS:
         known = {*kind.template_args, *_LOGIN_OPTIONS, *_IGNORED_OPTIONS}
         options["params"] = urls.other_parameters(url, known) | options["params"]
@@ -85,6 +88,16 @@ def load(url: str) -> Any:
     if plugin is None:
         raise RefusedError("Apprise cannot use this URL: a part of it is wrong, or the service needs another package")
     return plugin
+
+
+def _complete_mail(options: dict[str, Any]) -> None:
+    """Add the options that follow from the port and the login."""
+    if str(options.get("port")) == _SMTP_TLS_PORT:
+        options.setdefault("secure_mode", "ssl")
+    # Apprise would put the server's name behind the @, and use that address as the sender and the default recipient.
+    login = unquote(options.get("user") or "")
+    if not options.get("from_addr") and not options.get("smtp_host") and _ADDRESS.fullmatch(login):
+        options["from_addr"] = login
 
 
 def _check_mail(plugin: Any) -> None:

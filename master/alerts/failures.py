@@ -14,6 +14,8 @@ _HTTP_STATUS = re.compile(r"error=([1-5][0-9]{2})")
 _HTTP_BODY = re.compile(rf"Response Details:\s*{_BYTES}")
 _SMTP_REPLY = re.compile(rf"\b([45][0-9]{{2}}),? {_BYTES}")
 _CERTIFICATE = re.compile(r"certificate verify failed: ([\w -]+)")
+_UNKNOWN_CA = re.compile(r"issuer|self.signed")
+_ADD_CA = "add its CA on every master with update-ca-certificates"
 _EXCEPTION = re.compile(r"Exception: (.+)")
 _CAUSES = {
     "WRONG_VERSION_NUMBER": "it does not speak TLS on this port",
@@ -47,7 +49,8 @@ def describe(logged: Iterable[str], redact: Callable[[str], str]) -> str:
         verb = "refuses the login" if reply[1] in ("534", "535") else "answers"
         return quoting(f"it {verb} with SMTP status {reply[1]}", _decode(reply[2]))
     if certificate := _CERTIFICATE.search(text):
-        return quoting("its certificate is not trusted", certificate[1])
+        remedy = f"; {_ADD_CA}" if _UNKNOWN_CA.search(certificate[1]) else ""
+        return quoting("its certificate is not trusted", certificate[1]) + remedy
     if cause := next((cause for sign, cause in _CAUSES.items() if sign in text), ""):
         return cause
     exception = _EXCEPTION.search(text)

@@ -44,6 +44,9 @@ async def send(url: str, message: Message | None) -> Outcome:
     request = msgspec.json.encode({"url": url, "message": message, "timeout": SEND_TIMEOUT}).decode()
     program = [sys.executable, "-P", "-m", "master.alerts.apprise_sender"]
     environment = {**os.environ, REQUEST_VARIABLE: request}
+    # requests has a list of CAs of its own, which lacks those that were added to the host. Mail uses the host's list.
+    if trusted := ssl.get_default_verify_paths().cafile:
+        environment.setdefault("REQUESTS_CA_BUNDLE", trusted)
     try:
         result = await command.run_async(program, timeout=SEND_TIMEOUT, check=False, env=environment)
         return msgspec.json.decode(result.stdout, type=Outcome)

@@ -8,7 +8,9 @@ import subprocess
 import pytest
 from aiosmtpd.smtp import SMTP, AuthResult
 
-from master.alerts import apprise_sender
+from master.alerts import apprise_sender, transport
+from master.alerts.messages import Message
+from tests.receivers import Webhook, serving
 
 pytestmark = pytest.mark.filterwarnings("ignore:('imghdr'|Session.login_data) is deprecated:DeprecationWarning")
 
@@ -23,7 +25,7 @@ def context(tmp_path, monkeypatch):
     command += " -out certificate -addext subjectAltName=IP:127.0.0.1"
     subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "certificate"))
-    monkeypatch.setattr("socket.getfqdn", lambda: "client.example")
+    monkeypatch.setattr("socket.getfqdn", lambda *_: "client.example")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "certificate", tmp_path / "key")
     return context
@@ -99,3 +101,19 @@ async def test_an_untrusted_certificate_is_named(context, monkeypatch):
 def test_a_url_that_cannot_work_is_refused(start, why):
     with pytest.raises(apprise_sender.RefusedError, match=why):
         apprise_sender.load(f"mailtos://{start}{ADDRESSES}")
+
+
+def test_a_login_that_is_an_address_is_the_default_sender_and_recipient():
+    plugin = apprise_sender.load("mailtos://me@shop.example:hunter2@smtp.provider.example")
+    assert (plugin.from_addr[1], plugin.targets[0][1]) == ("me@shop.example", "me@shop.example")
+    assert plugin.smtp_host == "smtp.provider.example"
+
+
+async def test_a_webhook_trusts_the_same_cas_as_mail(context, monkeypatch):
+    for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("no_proxy", "*")
+    hook = Webhook()
+    hook.socket = context.wrap_socket(hook.socket, server_side=True)
+    with serving(hook):
+        assert await transport.send(f"jsons://{hook.address}/", Message(**MESSAGE)) == transport.Outcome()

@@ -85,8 +85,9 @@ fi
 [ "$(id -u)" = 0 ] || die "needs root: run it with sudo"
 
 # On a new machine, unattended upgrades often hold one of apt's three locks; its own timeout is for only one of them.
+# apt's output is left in $errors.
 apt() {
-  local attempt errors
+  local attempt
   local -x DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 LC_ALL=C
   for attempt in {1..300}; do
     # dpkg gives its reasons on the standard output. An update that reaches no repository succeeds, with warnings.
@@ -104,8 +105,15 @@ if [ ${#need[@]} -gt 0 ]; then
   echo "==> install ${need[*]} with apt-get"
   # One unreachable repository must not stop the installation.
   apt update || true
-  apt install --no-install-recommends "${need[@]}" ||
-    die "cannot install ${need[*]}: on Ubuntu, enable the universe repository; or set PYTHON to another Python"
+  if ! apt install --no-install-recommends "${need[@]}"; then
+    case $errors in
+    *"Failed to fetch"*) remedy="check this machine's DNS, network and apt sources" ;;
+    *"Unable to locate"* | *"no installation candidate"*)
+      remedy="\`apt-get update\` must work, on Ubuntu with the universe repository; or set PYTHON to another Python" ;;
+    *) remedy="apt's reason is above" ;;
+    esac
+    die "cannot install ${need[*]}: $remedy"
+  fi
 fi
 
 if [ ! -f "$PREFIX/pyvenv.cfg" ] && [ -n "$(ls -A "$PREFIX" 2>/dev/null)" ]; then

@@ -59,23 +59,24 @@ class Request:
     has_changed: bool = False
 
 
-def require_all(connections: Connections) -> None:
-    """Check that ssh has reached every machine.
+def require_all(connections: Connections, new: Collection[str] = ()) -> None:
+    """Check that ssh has reached every machine. The `new` machines are in no cluster yet, so they cannot be lost.
 
     Raises:
         RefusedError: naming the machines that were not reached.
     """
     refusals = []
+    members = {name for name in connections.failures if not isinstance(name, inventory.Provisional) and name not in new}
     for name, error in connections.failures.items():
         remedy = error.hint
-        if isinstance(error, UnreachableError) and not isinstance(name, inventory.Provisional):
+        if isinstance(error, UnreachableError) and name in members:
             remedy += f". For a new address: kybern cluster up {name}=USER@HOST. If it is gone for good: "
             remedy += f"kybern cluster remove {name} --gone"
         refusals.append(Refusal(name, str(error).removeprefix(f"{name}: "), remedy))
     if refusals:
         refused = RefusedError(refusals)
         reached_any = any(not isinstance(name, inventory.Provisional) for name in connections.shells)
-        if not reached_any and any(not isinstance(name, inventory.Provisional) for name in connections.failures):
+        if members and not reached_any:
             refused.hint = plan.IF_ALL_ARE_LOST
         raise refused
 
@@ -87,7 +88,7 @@ async def up(request: Request, connections: Connections, report: Report) -> None
         RefusedError: when a machine is unfit; then nothing is changed.
         HostError: when a step fails. Another run goes on from there.
     """
-    require_all(connections)
+    require_all(connections, set(request.named) - set(request.loaded.hosts if request.loaded else ()))
     kubeconfig.check_writable(kubeconfig.default_file(kubeconfig.read(request.kubeconfigs)))
     for attempts_left in range(_MAX_ATTEMPTS - 1, -1, -1):
         try:

@@ -97,6 +97,15 @@ async def test_a_machine_that_is_not_reached_gets_the_remedy_for_its_cause() -> 
         assert str(refused.value).count(words) == 1
 
 
+@pytest.mark.usefixtures("commands")
+async def test_a_new_machine_that_is_not_reached_is_not_taken_for_a_lost_one() -> None:
+    async with ssh.connect({"dead": Destination("dead")}, Login()) as reached:
+        with pytest.raises(UserError) as refused:
+            up.require_all(reached, new={"dead"})
+    assert "--gone" not in str(refused.value)
+    assert "restore" not in refused.value.hint
+
+
 async def test_status_shows_the_other_machines_beside_one_that_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async def look(shell: Shell) -> facts.Facts:
         if shell.name == "a":

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import ssl
 import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
 from datetime import datetime
@@ -80,15 +81,16 @@ class _Connection:
                 if error.code != "badNonce":
                     raise self._error(f"the CA refuses: {_problem(error)}", error.code) from error
             except requests.exceptions.SSLError as error:
-                text = f"the certificate of the CA's server is not trusted (see acme.ca): {_innermost(error)}"
-                raise AcmeError(text) from error
+                raise AcmeError(_tls_problem(_innermost(error))) from error
             except requests.RequestException as error:
                 raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
             except (errors.Error, JoseError, AttributeError, LookupError, TypeError, ValueError) as error:
                 # The library turns some errors of the connection into a ValueError.
                 if isinstance(error.__context__, requests.ConnectionError):
                     raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
-                raise self._error(f"the CA's answer is not understood: HTTP {self._status()}, {error!r}") from error
+                # An ACME server explains its refusals, so this is another server, or another path.
+                detail = "so check acme.directory" if self._status() in (401, 403, 404, 405) else repr(error)
+                raise self._error(f"the CA's answer is not understood: HTTP {self._status()}, {detail}") from error
         raise AcmeError("the CA refuses every nonce")
 
     def _status(self) -> int:
@@ -228,6 +230,12 @@ async def _finalize(connection: _Connection, api: client.ClientV2, order: messag
 def _problem(error: messages.Error) -> str:
     text = f"{str(error.typ).removeprefix(_PREFIX)}: {error.detail or error.title or error.description}"
     return "; ".join([text, *map(_problem, error.subproblems or ())])
+
+
+def _tls_problem(error: BaseException) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"the certificate of the CA's server is not trusted (see acme.ca): {error.verify_message}"
+    return f"the CA's server does not speak TLS properly (see acme.directory): {error}"
 
 
 def _innermost(error: BaseException) -> BaseException:

@@ -51,8 +51,9 @@ async def send(url: str, message: Message | None) -> Outcome:
         result = await command.run_async(program, timeout=SEND_TIMEOUT, check=False, env=environment)
         return msgspec.json.decode(result.stdout, type=Outcome)
     except command.CommandError as error:
-        late = error.errno == errno.ETIMEDOUT
-        return Outcome(f"it did not answer within {SEND_TIMEOUT} s" if late else f"this master {error}")
+        # The timeout includes the start of Apprise, which takes seconds of CPU time.
+        late = f"it did not answer within {SEND_TIMEOUT} s, or this master is overloaded"
+        return Outcome(late if error.errno == errno.ETIMEDOUT else f"this master {error}")
     except msgspec.DecodeError:
         return Outcome(f"Apprise ended with exit code {result.returncode}")
 

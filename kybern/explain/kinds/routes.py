@@ -26,7 +26,11 @@ def proxy_finding(world: ClusterState, about: Object, kind: str) -> Finding | No
     last = max(reports, key=lambda event: event.revision, default=None)
     if last is None or last.reason == SERVED or _is_stale(world, last):
         return None
-    step = Next(f"Change the {kind}, or what it refers to", kubectl(about.namespace, "edit", str(ref(about, kind))))
+    advice, verb = f"Change the {kind}, or what it refers to", "edit"
+    if last.reason == reasons.CERTIFICATE_NOT_ISSUED:
+        # The cause is mostly in DNS, a firewall or the settings, and a CA's answer may be too long to quote in full.
+        advice, verb = "Remove that cause. The events have the whole message", "describe"
+    step = Next(advice, kubectl(about.namespace, verb, str(ref(about, kind))))
     return Finding(FindingReason(last.reason), f"The proxy reports: {sentence(last.message)}.", step)
 
 

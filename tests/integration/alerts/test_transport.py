@@ -141,7 +141,7 @@ async def test_a_receiver_that_is_down_and_one_that_hangs(hook, monkeypatch):
         listener.listen()
         monkeypatch.setattr(transport, "SEND_TIMEOUT", 1)
         outcome = await transport.send(f"json://{address}", Message("Title", "Body", "info"))
-        assert outcome == transport.Outcome("it did not answer within 1 s")
+        assert outcome == transport.Outcome("it did not answer within 1 s, or this master is overloaded")
 
 
 async def test_the_heartbeat(hook):

@@ -35,6 +35,20 @@ async def test_only_a_current_report_is_the_cause(
     assert (finding.reason if finding else None) == expected
 
 
+@pytest.mark.parametrize(("reason", "verb"), [("RuleConflict", "edit"), ("CertificateNotIssued", "describe")])
+async def test_a_failed_order_of_a_certificate_is_not_blamed_on_the_ingress(reason: str, verb: str) -> None:
+    cluster, version = Cluster(), {"apiVersion": "networking.k8s.io/v1"}
+    cluster.add({**version, "kind": "IngressClass", "metadata": {"name": "kybern"}})
+    metadata = {"name": "shop", "namespace": "default", "uid": "u"}
+    cluster.add({**version, "kind": "Ingress", "metadata": metadata, "spec": {"ingressClassName": "kybern"}})
+    own = {"name": "event", "namespace": "default", "creationTimestamp": rfc3339(THEN)}
+    event = {"apiVersion": "v1", "kind": "Event", "metadata": own, "involvedObject": metadata, "reason": reason}
+    cluster.add({**event, "message": "no", "firstTimestamp": rfc3339(THEN), "lastTimestamp": rfc3339(THEN)})
+    finding = (await cluster.why("ingress", "shop")).finding
+    assert finding is not None
+    assert finding.next.command == f"kubectl -n default {verb} ingress/shop"
+
+
 @pytest.mark.parametrize(("closed_nodes", "state"), [(0, "Fine"), (1, "Fine"), (2, "Broken")])
 async def test_an_ingress_is_not_healthy_if_firewalls_close_all_of_its_nodes(closed_nodes: int, state: str) -> None:
     cluster, version = Cluster(), {"apiVersion": "networking.k8s.io/v1"}

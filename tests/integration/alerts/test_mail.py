@@ -116,4 +116,4 @@ async def test_a_webhook_trusts_the_same_cas_as_mail(context, monkeypatch):
     hook = Webhook()
     hook.socket = context.wrap_socket(hook.socket, server_side=True)
     with serving(hook):
-        assert await transport.send(f"jsons://{hook.address}/", Message(**MESSAGE)) == transport.Outcome()
+        assert await transport.send(f"jsons://{hook.address}/", Message("Title", "Body", "info")) == transport.Outcome()

@@ -21,7 +21,7 @@ export function Grid({ label, columns, rows, link, fill = false, order: first = 
   const [cursor, setCursor] = useState(0);
   const box = useRef(null);
   const moved = useRef(false);
-  const shown = columns.filter((column) => !(phone.value && column.minor));
+  const shown = useMemo(() => columns.filter((column) => !(phone.value && column.minor)), [columns, phone.value]);
   const sorted = useMemo(() => sort(rows, columns, order), [rows, order, columns]);
   const widths = useWidths(shown, rows);
   const height = phone.value ? ROW_ON_PHONE : ROW;
@@ -102,9 +102,14 @@ function Head({ column, order, setOrder }) {
 /** Columns as wide as their longest text so far: they grow and never shrink, so that the table stays calm. */
 function useWidths(columns, rows) {
   const longest = useRef(new Map()).current;
-  for (const column of columns) {
+  const last = useRef({});
+  // A table is drawn again for every scroll, key and change, which leave nearly all rows as they were.
+  const measured = last.current.columns === columns ? last.current.rows : [];
+  const changed = rows === measured ? [] : rows.filter((row, index) => row !== measured[index]);
+  last.current = { columns, rows };
+  for (const column of columns.filter((one) => !one.grow)) {
     let most = Math.max(longest.get(column.title) ?? 0, column.title.length + 2);
-    for (const row of rows) {
+    for (const row of changed) {
       if (most >= WIDEST) break;
       most = Math.max(most, String(column.get(row) ?? "").length);
     }
@@ -118,12 +123,15 @@ function leastWidth(widths) {
   return `calc(${[...widths.values()].map((width) => width?.slice(5, -1) ?? "13rem").join(" + ")})`;
 }
 
+const compare = (a, b) => (a < b ? -1 : a > b ? 1 : 0);
+
 function sort(rows, columns, order) {
   const column = order && columns.find((one) => one.title === order.by);
-  const value = column ? (column.order ?? column.get) : (row) => `${row.namespace}/${row.name}`;
+  if (!column) return [...rows].sort((a, b) => compare(a.namespace, b.namespace) || compare(a.name, b.name));
+  const value = column.order ?? column.get;
   const keyed = rows.map((row) => [sortable(value(row)), row]);
-  keyed.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0));
-  if (order?.down) keyed.reverse();
+  keyed.sort(([a], [b]) => compare(a, b));
+  if (order.down) keyed.reverse();
   return keyed.map(([, row]) => row);
 }
 

@@ -12,15 +12,14 @@ from datetime import timedelta
 from kybern import reasons
 from kybern.api import resources
 from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
-from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.resources import PODS, Resource
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
-from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
 from kybern.explain.kinds.finalizers import explain_blocked
+from kybern.explain.kinds.services import selected_workloads
 from kybern.explain.model import Diagnosis, State, fine
 from kybern.explain.owners import home
 from kybern.findings import Finding, Next, Ref, Severity, merged
@@ -147,7 +146,7 @@ def _is_real_fault(world: ClusterState, subject: Subject, finding: Finding) -> b
     if finding.reason in _WEBHOOK_REASONS and not subject.namespace:
         pods = (world.get(PODS, Pod, p.name, p.namespace) for p in list(world.dependencies) if p.kind == "Pod")
         return not any(pod is not None and is_settling(pod, world.now) for pod in pods)
-    # A Service without pods is fine if it selects a workload that currently has no pods.
+    # If a Service selects a workload that lacks its pods, that workload reports the cause.
     if subject.resource != resources.SERVICES or finding.reason not in (
         reasons.SELECTOR_MATCHES_NONE,
         reasons.NO_ENDPOINTS,
@@ -157,16 +156,7 @@ def _is_real_fault(world: ClusterState, subject: Subject, finding: Finding) -> b
     if service is None or not service.spec.selector:
         # The endpoints of a Service without a selector are managed elsewhere, as for the API and the cluster DNS.
         return False
-    # Every Compose service has a Service, also one that runs once. A restore leaves out a Job that has ended.
-    if LABEL_COMPOSE_PROJECT in service.metadata.labels and service.spec.type == "ClusterIP":
-        return False
-    for resource in (resources.DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS):
-        for workload in world.find(resource, AnyObject, subject.namespace):
-            spec = (workload.wanted.get("jobTemplate") or {}).get("spec") or workload.wanted
-            labels = ((spec.get("template") or {}).get("metadata") or {}).get("labels") or {}
-            if service.spec.selector.items() <= labels.items():
-                return False
-    return True
+    return not selected_workloads(world, service, resources.DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS)
 
 
 def _ports_question(world: ClusterState, subject: Subject) -> Ports | None:

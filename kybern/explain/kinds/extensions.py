@@ -26,7 +26,7 @@ from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds.finalizers import explain_terminating
 from kybern.explain.kinds.generic import explain_any
-from kybern.explain.kinds.services import explain_service, ready_endpoints
+from kybern.explain.kinds.services import explain_backend, ready_endpoints
 from kybern.explain.kinds.volumes import driver_missing, nodes_with_driver
 from kybern.explain.model import Diagnosis, State, also, broken, fine, waiting
 from kybern.findings import Finding, Next, Ref
@@ -93,7 +93,7 @@ def _outage(world: ClusterState, target: _ServiceReference | None, owner: Ref) -
         return _Outage(f"{named} has no port {target.port}", step)
     if ready_endpoints(world, service):
         return None
-    state = explain_service(world, service).state
+    state = explain_backend(world, service).state
     if state is State.FINE:
         return None
     step = Next("See why, and repair its server", f"kybern why service/{argument(target.name)} -n {target.namespace}")

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from kybern import reasons
 from kybern.api import selectors, wellknown
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
-from kybern.api.kinds.apps import DAEMON_SETS
+from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
+from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.networking import INGRESS_CLASSES
-from kybern.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES
+from kybern.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
 from kybern.api.types import EndpointSlice, Node, Pod, Service, ServicePort
 from kybern.api.types.ingresses import CLASS_ANNOTATION, IGNORED, Ingress, IngressBackend, IngressClass, is_ours
 from kybern.api.types.network import PORTS_ERROR
@@ -27,19 +29,25 @@ from kybern.struct import replace
 
 
 def explain_service(world: ClusterState, service: Service) -> Diagnosis:
-    """The verdict on a Service."""
+    """The verdict on a Service. It needs no pods while its workloads are meant to have none."""
+    verdict = explain_backend(world, service)
+    if verdict.state is not State.FINE and (reason := _why_idle(world, service)):
+        return fine(ref(service, "Service"), f"has no running pods, because {reason}")
+    return verdict
+
+
+def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
+    """The verdict on a Service from which a route or a webhook needs answers."""
     about = ref(service, "Service")
     if service.spec.type == "ExternalName":
         return fine(about, f"is an alias for {service.spec.external_name}")
     if not service.spec.selector:
         return _without_selector(world, service, about)
-    selector = selectors.from_mapping(service.spec.selector)
-    assert selector is not None  # noqa: S101 - the map is not empty
-    pods = world.find(PODS, Pod, service.namespace, labels=selectors.to_text(selector))
+    pods = world.find(PODS, Pod, service.namespace, labels=_selector_text(service))
     if not pods:
-        if not world.may_find(PODS, service.namespace, labels=selectors.to_text(selector)):
+        if not world.may_find(PODS, service.namespace, labels=_selector_text(service)):
             return _by_slices(world, service, about)
-        return broken(about, "has no endpoints", _no_node(world, service) or _no_matching_pods(world, service))
+        return broken(about, "has no endpoints", _no_pods(world, service))
     world.depend_on(pods)
     ready = [p for p in pods if p.ready and not p.deleting]
     if not ready:
@@ -58,15 +66,58 @@ def explain_service(world: ClusterState, service: Service) -> Diagnosis:
     return fine(about, f"{count(len(ready), 'ready pod')} answer{'s' if len(ready) == 1 else ''} behind it")
 
 
-def _no_node(world: ClusterState, service: Service) -> Finding | None:
-    """A DaemonSet that selects no node is content, and has no pod that could complain."""
-    for daemons in world.find(DAEMON_SETS, AnyObject, service.namespace):
-        template = daemons.wanted.get("template") or {}
-        if service.spec.selector.items() <= ((template.get("metadata") or {}).get("labels") or {}).items():
-            selector, nodes = (template.get("spec") or {}).get("nodeSelector") or {}, world.find(NODES, Node)
-            if nodes and (finding := label_missing(selector, nodes, f"the nodeSelector of DaemonSet {daemons.name}")):
-                return replace(finding, cause=f"Service {service.name} has no pods. {finding.cause}")
-    return None
+def _selector_text(service: Service) -> str:
+    selector = selectors.from_mapping(service.spec.selector)
+    assert selector is not None  # noqa: S101 - the map is not empty
+    return selectors.to_text(selector)
+
+
+def _template(workload: AnyObject) -> Mapping[str, Any]:
+    spec = (workload.wanted.get("jobTemplate") or {}).get("spec") or workload.wanted
+    return spec.get("template") or {}
+
+
+def selected_workloads(world: ClusterState, service: Service, *kinds: Resource) -> list[AnyObject]:
+    """The workloads of these kinds whose pods a Service would select."""
+    return [
+        replace(workload, kind=resource.kind)
+        for resource in kinds
+        for workload in world.find(resource, AnyObject, service.namespace)
+        if service.spec.selector.items() <= ((_template(workload).get("metadata") or {}).get("labels") or {}).items()
+    ]
+
+
+def _why_idle(world: ClusterState, service: Service) -> str:
+    """Why a Service is meant to have no running pods; empty if it should have some."""
+    if not service.spec.selector:
+        return ""
+    text = _selector_text(service)
+    if not world.may_find(PODS, service.namespace, labels=text):
+        return ""
+    if not all(pod.finished for pod in world.find(PODS, Pod, service.namespace, labels=text)):
+        return ""
+    if lasting := selected_workloads(world, service, DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS):
+        is_stopped = all(workload.wanted.get("replicas") == 0 for workload in lasting)
+        return f"{lasting[0].kind} {lasting[0].name} is scaled to 0" if is_stopped else ""
+    if jobs := selected_workloads(world, service, CRON_JOBS, JOBS):
+        return f"{jobs[0].kind} {jobs[0].name} is not running"
+    # Every Compose service has a Service, also one that runs once. A restore leaves out a Job that has ended.
+    is_compose = wellknown.LABEL_COMPOSE_PROJECT in service.metadata.labels and service.spec.type == "ClusterIP"
+    return "its Compose service has no workload" if is_compose else ""
+
+
+def _no_pods(world: ClusterState, service: Service) -> Finding:
+    # A DaemonSet that selects no node is content, and has no pod that could complain.
+    for daemons in selected_workloads(world, service, DAEMON_SETS):
+        selector, nodes = (_template(daemons).get("spec") or {}).get("nodeSelector") or {}, world.find(NODES, Node)
+        if nodes and (finding := label_missing(selector, nodes, f"the nodeSelector of DaemonSet {daemons.name}")):
+            return replace(finding, cause=f"Service {service.name} has no pods. {finding.cause}")
+    for workload in selected_workloads(world, service, DEPLOYMENTS, STATEFUL_SETS):
+        if workload.wanted.get("replicas") == 0:
+            cause = f"Service {service.name} has no pods, because {workload.kind} {workload.name} is scaled to 0."
+            line = kubectl(service.namespace, "scale", str(ref(workload)), "--replicas=1")
+            return Finding(reasons.NO_ENDPOINTS, cause, Next("Start it", line))
+    return _no_matching_pods(world, service)
 
 
 def _no_matching_pods(world: ClusterState, service: Service) -> Finding:
@@ -251,5 +302,5 @@ def _backend(world: ClusterState, ingress: Ingress, backend: IngressBackend) -> 
         if INGRESS_READY_ONLY in service.metadata.labels:
             cause += " A Compose service needs the port in its `expose:`."
         return Finding(reasons.BACKEND_PORT_MISSING, cause, Next("Fix the port in the Ingress", edit))
-    below = explain_service(world, service)
+    below = explain_backend(world, service)
     return below if below.state is not State.FINE else None

@@ -43,6 +43,8 @@ class Application(Frozen):
     addresses: tuple[Address, ...]
     # None if the application has no volumes.
     backup: Protection | None
+    # Whether it is scaled to 0, which `kybern why` takes for no fault.
+    stopped: bool
 
 
 class Site(Frozen):
@@ -101,8 +103,10 @@ def applications_of(
         reachable = dict.fromkeys([*(site.address for site in own), *_host_ports(group)])
         version = _version(next(filter(sites_to, group), group[0]))
         backup = weakest(data[name])
+        # A Job has no replicas, and ends by itself.
+        stopped = {each.spec.get("replicas") for each in group if each.kind != "Job"} == {0}
         return Application(
-            name.namespace, name.name, name.kind, version, tuple(unique.values()), tuple(reachable), backup
+            name.namespace, name.name, name.kind, version, tuple(unique.values()), tuple(reachable), backup, stopped
         )
 
     return [application(name, groups[name]) for name in sorted(groups)]

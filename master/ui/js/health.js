@@ -33,6 +33,12 @@ export function worstOf(objects, verdicts) {
   return results.every(({ answer }) => answer.state === "Fine") ? { tone: "good", word: "Healthy" } : { tone: "busy", word: "In progress" };
 }
 
+/** An application that is scaled to 0 has no fault, but it does not run either. */
+export function judgeApplication({ members, stopped }, verdicts) {
+  const worst = worstOf(members, verdicts);
+  return stopped && worst.tone === "good" ? { tone: "idle", word: "Stopped" } : worst;
+}
+
 export function condition(object, type) {
   return object.status?.conditions?.find((one) => one.type === type);
 }

@@ -4,7 +4,7 @@ import { Volumes } from "../about/volumes.js";
 import { useAllowed } from "../access.js";
 import { revisions } from "../actions.js";
 import { useSummary } from "../answers.js";
-import { progress, worstOf } from "../health.js";
+import { judgeApplication, progress, worstOf } from "../health.js";
 import { byId } from "../kinds.js";
 import { Age, Answered, Badge, Bar, Card, Empty, ListNote, Table, Tabs } from "../parts/basics.js";
 import { Addresses } from "../parts/summary.js";
@@ -43,7 +43,7 @@ function Known({ application, summary, volumes }) {
     <div class="object-bar">
       <p class="crumbs"><a href=${link([])}>Applications</a></p>
       <span class="initial" aria-hidden="true">${name[0]}</span>
-      <div class="space"><h1>${name} <${Badge} ...${worstOf(members, verdicts)} /></h1><span class="small">${sourceOf(application)}</span></div>
+      <div class="space"><h1>${name} <${Badge} ...${judgeApplication(application, verdicts)} /></h1><span class="small">${sourceOf(application)}</span></div>
       ${kind === "Compose" && html`<div class="actions"><${ProjectRollBack} namespace=${namespace} project=${name} /></div>`}
     </div>
     <${Tabs} of=${[["", "Summary"], mayLogs && ["logs", "Logs"]]} />

@@ -2,7 +2,7 @@
 import { html } from "../../vendor/preact.js";
 import { filter } from "../filter.js";
 import { plural } from "../format.js";
-import { worstOf } from "../health.js";
+import { judgeApplication } from "../health.js";
 import { Answered, Badge, Empty } from "../parts/basics.js";
 import { Addresses, BackupBadge, linkToApplication } from "../parts/summary.js";
 import { refine, route } from "../route.js";
@@ -25,7 +25,7 @@ export function Applications({ summary, verdicts, use }) {
     <${Answered} answer=${summary}>${({ unseen }) => html`
       ${!rows.length && html`<${Empty}>${all.length ? "Nothing matches the filter." : html`Nothing runs here yet. Start with <code>kybern apply --compose .</code>`}<//>`}
       <div class="applications">${rows.slice(0, MAX_SHOWN).map((one) => html`
-        <${ApplicationCard} key=${linkToApplication(one)} application=${one} health=${worstOf(one.members, verdicts)} use=${use} unseen=${unseen} />`)}</div>
+        <${ApplicationCard} key=${linkToApplication(one)} application=${one} health=${judgeApplication(one, verdicts)} use=${use} unseen=${unseen} />`)}</div>
       ${rows.length > MAX_SHOWN && html`<p class="note">The filter finds the other ${plural(rows.length - MAX_SHOWN, "application")}.</p>`}`}<//>
   </section>`;
 }

@@ -135,3 +135,17 @@ def test_the_sites_of_a_route_do_not_grow_with_hosts_times_services():
     services, hosts = zip(*addresses.of_route(route, {}, ()), strict=True)
     assert (len(set(services)), len(set(hosts))) == (256, 16)
     assert len(services) <= 2 * (256 + 16)
+
+
+@pytest.mark.parametrize(
+    ("replicas", "stopped"), [((0, 0), True), ((0, 1), False), ((0, None), True), ((None,), False)]
+)
+def test_an_application_is_stopped_if_all_that_can_be_scaled_is_scaled_to_0(replicas, stopped):
+    project = {"labels": {LABEL_COMPOSE_PROJECT: "wiki"}}
+    workloads = [
+        make("Job", "w", {}, Workload, **project)
+        if n is None
+        else make("Deployment", "w", {"replicas": n}, Workload, **project)
+        for n in replicas
+    ]
+    assert [each.stopped for each in applications.applications_of(workloads, [], [], [])] == [stopped]

@@ -41,6 +41,7 @@ _ADVICE: Mapping[str, str] = {
     reasons.LIMIT_RANGE: _LIMITS,
     reasons.NODE_SELECTOR_MATCHES_NONE: _PLACEMENT,
     reasons.VOLUME_ELSEWHERE: _PLACEMENT,
+    reasons.NO_ENDPOINTS: "Raise `deploy.replicas`",
 }
 
 
@@ -54,9 +55,15 @@ def in_terms_of_the_file(subject: Object, verdict: Diagnosis) -> Diagnosis:
 def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
     if not (service := workload_changed_by(finding.next, namespace).partition("/")[2]):
         return finding
-    apply = command_line("kybern", "apply", "-p", argument(project), "-n", argument(namespace))
     if finding.reason == reasons.ROLLOUT_STUCK:
-        return replace(finding, next=Next("Return to the previous apply", f"{apply} --rollback"))
+        return replace(
+            finding, next=Next("Return to the previous apply", apply_command(project, namespace, "--rollback"))
+        )
     advice = _ADVICE.get(finding.reason, "Remove the cause")
     text = f"{advice} in the service {service} of the Compose file, and apply again"
-    return replace(finding, next=Next(text, f"{apply} --compose FILE"))
+    return replace(finding, next=Next(text, apply_command(project, namespace, "--compose", "FILE")))
+
+
+def apply_command(project: str, namespace: str, *options: str) -> str:
+    """The command that applies a project."""
+    return command_line("kybern", "apply", "-p", argument(project), "-n", argument(namespace), *options)

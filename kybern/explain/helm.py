@@ -31,10 +31,13 @@ def in_terms_of_the_release(world: ClusterState, subject: Object, verdict: Diagn
 def _reworded(finding: Finding, releases: dict[str, str], namespace: str) -> Finding:
     if not (release := releases.get(workload_changed_by(finding.next, namespace))):
         return finding
-    helm = ("helm", "-n", argument(namespace))
     if finding.reason == reasons.ROLLOUT_STUCK:
-        return replace(finding, next=Next("Roll the release back", command_line(*helm, "rollback", argument(release))))
-    upgrade = command_line(*helm, "upgrade", argument(release), "CHART", "--values", "FILE")
-    return replace(
-        finding, next=Next(f"{finding.next.text}. Helm manages this workload, so change its values", upgrade)
-    )
+        rollback = command_line("helm", "-n", argument(namespace), "rollback", argument(release))
+        return replace(finding, next=Next("Roll the release back", rollback))
+    text = f"{finding.next.text}. Helm manages this workload, so change its values"
+    return replace(finding, next=Next(text, upgrade_command(release, namespace)))
+
+
+def upgrade_command(release: str, namespace: str) -> str:
+    """The command that gives a release changed values."""
+    return command_line("helm", "-n", argument(namespace), "upgrade", argument(release), "CHART", "--values", "FILE")

@@ -12,7 +12,9 @@ from kybern.api.helpers.backups import recovery, volume_backups, volume_transfer
 from kybern.api.helpers.checklist import Checklist, Point, PointState
 from kybern.api.helpers.pods import pod_security
 from kybern.api.types import Deployment, Node, Object, Pod
+from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.config.rules.volume_backup import NEVER
+from kybern.explain import compose, helm
 from kybern.explain.control_plane import MasterReport
 from kybern.explain.kinds import backups
 from kybern.findings import Finding
@@ -103,6 +105,24 @@ def _workload(pod: Pod) -> str:
     return f"{owner.kind.lower()}/{owner.name}"
 
 
+def _change(workload: Object, *words: str) -> str:
+    """The command that changes a workload. `words` are kubectl's, whose change Compose and Helm would refuse later."""
+    labels, namespace = workload.metadata.labels, workload.namespace
+    if project := labels.get(LABEL_COMPOSE_PROJECT):
+        return compose.apply_command(project, namespace, "--compose", "FILE")
+    # Pods lack Helm's annotation, but most charts give them these labels.
+    labelled = labels.get("app.kubernetes.io/managed-by") == "Helm" and labels.get("app.kubernetes.io/instance")
+    if release := workload.metadata.annotations.get(ANNOTATION_HELM_RELEASE) or labelled:
+        return helm.upgrade_command(release, namespace)
+    return kubectl(namespace, *words)
+
+
+def _deployment_or_itself(facts: Facts, pod: Pod) -> Object:
+    deployments = () if isinstance(facts.deployments, Unknown) else facts.deployments
+    owner = pod.namespace, _workload(pod)
+    return next((each for each in deployments if (each.namespace, f"deployment/{each.name}") == owner), pod)
+
+
 def _masters(facts: Facts) -> _Verdict:
     plane = _known(facts.plane)
     detail = f"The cluster has {count(len(plane.masters), 'master')}."
@@ -133,10 +153,10 @@ def _replicas(facts: Facts) -> _Verdict:
     # A second replica could damage the files in a claim, so it is never suggested for such a Deployment.
     stateless = [d for d in running if not any("persistentVolumeClaim" in v for v in _template(d, "volumes"))]
     if single := [deployment for deployment in stateless if deployment.spec.replicas == 1]:
-        command = kubectl(single[0].namespace, "scale", f"deployment/{single[0].name}", "--replicas=2")
+        command = _change(single[0], "scale", f"deployment/{single[0].name}", "--replicas=2")
         return _Verdict("open", f"These Deployments have one replica: {_names(single)}.", command)
     if unprobed := [d for d in stateless if not any("readinessProbe" in c for c in _template(d, "containers"))]:
-        command = kubectl(unprobed[0].namespace, "edit", f"deployment/{unprobed[0].name}")
+        command = _change(unprobed[0], "edit", f"deployment/{unprobed[0].name}")
         return _Verdict("open", f"These Deployments have no readiness probe: {_names(unprobed)}.", command)
     return _Verdict("done", "No stateless Deployment lacks a second replica or a readiness probe.")
 
@@ -154,9 +174,8 @@ def _reserves_memory(node: Node) -> bool:
 
 def _memory(facts: Facts) -> _Verdict:
     if pods := [pod for pod in _live_pods(facts) if not _requests_memory(pod)]:
-        command = kubectl(
-            pods[0].namespace, "set", "resources", argument(_workload(pods[0])), "--requests=memory=AMOUNT"
-        )
+        words = "set", "resources", argument(_workload(pods[0])), "--requests=memory=AMOUNT"
+        command = _change(_deployment_or_itself(facts, pods[0]), *words)
         return _Verdict("open", f"These pods have a container without a memory request: {_names(pods)}.", command)
     if nodes := [node for node in _known(facts.nodes) if not _reserves_memory(node)]:
         detail = f"These nodes keep no memory for the host: {_names(nodes)}. Set `reserved: {{memory: 1Gi}}` on each."
@@ -228,7 +247,7 @@ def _databases(facts: Facts) -> _Verdict:
         return _Verdict("done", "No pod uses a claim without a backup hook or a pause.")
     databases = [pod for pod in unprepared if any(name in c.image for c in pod.spec.containers for name in _DATABASES)]
     first = (databases or unprepared)[0]
-    command = kubectl(first.namespace, "edit", argument(_workload(first)))
+    command = _change(_deployment_or_itself(facts, first), "edit", argument(_workload(first)))
     if databases:
         detail = f"These databases have neither {volume_transfers.PAUSE} nor a hook: {_names(databases)}."
         return _Verdict("open", detail, command)

@@ -14,6 +14,7 @@ from kybern import reasons
 from kybern.api.helpers import node_findings
 from kybern.api.helpers.backups import recovery, volume_backups, volume_transfers
 from kybern.api.types import Deployment, Node, Object, Pod, Secret
+from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.config.models import Cluster
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane, MasterReport
@@ -163,3 +164,19 @@ def test_the_page_has_the_same_points_under_the_same_headings() -> None:
         for title in re.findall(r"^- ([^.]*)\.", section, re.MULTILINE)
     ]
     assert first_sentences == [(point.group, point.title) for point in evaluate(PREPARED).points]
+
+
+@pytest.mark.parametrize(
+    ("metadata", "command"),
+    [
+        ({"labels": {LABEL_COMPOSE_PROJECT: "wiki"}}, "kybern apply -p wiki -n shop --compose FILE"),
+        ({"annotations": {ANNOTATION_HELM_RELEASE: "wiki"}}, "helm -n shop upgrade wiki CHART --values FILE"),
+    ],
+)
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_workload_of_compose_or_helm_is_not_changed_with_kubectl(metadata, command, replicas):
+    spec = {"replicas": replicas, "template": {"spec": {"containers": [{}]}}}
+    managed = msgspec.convert({"kind": "Deployment", "metadata": WEB | metadata, "spec": spec}, Deployment)
+    facts = replace(PREPARED, deployments=[managed], pods=[pod(memory="0", pause="")])
+    commands = {point.id: point.command for point in evaluate(facts).points}
+    assert [commands[name] for name in ("replicas", "memory", "databases")] == [command] * 3

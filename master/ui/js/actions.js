@@ -15,10 +15,17 @@ export function scale(kind, object, replicas) {
   return patch(kind, object, { spec: { replicas } }, MERGE, "scale");
 }
 
+/** A paused Deployment would accept the change, and replace no pod. kubectl refuses that too. */
+async function changeTemplate(kind, object, body, type) {
+  const { namespace, name } = object.metadata;
+  if (object.spec.paused) throw new Error(`${name} is paused. Resume it first: kubectl -n ${namespace} rollout resume deployment/${name}`);
+  return patch(kind, object, body, type);
+}
+
 /** New pods in place of the old ones, as fast as the rollout allows. */
 export function restart(kind, object) {
   const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
-  return patch(kind, object, { spec: { template: { metadata: { annotations } } } }, STRATEGIC);
+  return changeTemplate(kind, object, { spec: { template: { metadata: { annotations } } } }, STRATEGIC);
 }
 
 export function cordon(kind, node, unschedulable) {
@@ -47,12 +54,16 @@ export function runNow(kind, cron) {
   return call(pathOf(byId.value.get("jobs.batch"), metadata.namespace), { method: "POST", body: job });
 }
 
+/** The kind that keeps the earlier states of a rollout. */
+export function revisionKind({ kind }) {
+  return byId.value.get(kind === "Deployment" ? "replicasets.apps" : "controllerrevisions.apps");
+}
+
 /** Earlier states of a rollout, the latest first: {revision, name, created, images, current, back()}. */
 export async function revisions(kind, object) {
   const deployed = object.kind === "Deployment";
-  const kept = byId.value.get(deployed ? "replicasets.apps" : "controllerrevisions.apps");
   const labelSelector = selectorOf(object);
-  const listed = await call(pathOf(kept, object.metadata.namespace), { query: { labelSelector } });
+  const listed = await call(pathOf(revisionKind(object), object.metadata.namespace), { query: { labelSelector } });
   const own = listed.items.filter((one) => one.metadata.ownerReferences?.some((owner) => owner.uid === object.metadata.uid));
   const found = own.map((one) => (deployed ? ofReplicaSet(kind, object, one) : ofRevision(kind, object, one)));
   found.sort((a, b) => b.revision - a.revision);
@@ -67,7 +78,7 @@ function ofReplicaSet(kind, deployment, { metadata, spec }) {
     name: metadata.name,
     created: metadata.creationTimestamp,
     images: template.spec.containers.map((one) => one.image),
-    back: () => patch(kind, deployment, [{ op: "replace", path: "/spec/template", value: template }], JSON_PATCH),
+    back: () => changeTemplate(kind, deployment, [{ op: "replace", path: "/spec/template", value: template }], JSON_PATCH),
   };
 }
 

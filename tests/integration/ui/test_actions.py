@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
-from playwright.async_api import Page, expect
+from playwright.async_api import Page, Route, expect
 
 from kybern.api import resources
+from kybern.api.kinds.autoscaling import HORIZONTAL_POD_AUTOSCALERS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
+from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.api.resources import Resource
+from kybern.api.wellknown import ANNOTATION_HELM_RELEASE
 from tests.integration.logs.site import log_node, make
-from tests.integration.ui.cluster import EVIL, Shown
+from tests.integration.ui.cluster import EVIL, Shown, token
 from tests.integration.ui.conftest import TIMEOUT_MS, Opened
 from tests.unit.master.cluster import deployment, image_patch
 from tests.waiting import eventually_async
@@ -48,6 +52,52 @@ async def test_scale_restart_and_roll_back(browse: Opened, cluster: Shown) -> No
     await press(page, "Roll back")
     await press(page, "Roll back to 1")
     await world.until(lambda: world.deployment("shop")["spec"]["template"]["spec"]["containers"][0]["image"] == "v1")
+
+
+async def test_a_stopped_application_is_neither_healthy_nor_red(browse: Opened, cluster: Shown) -> None:
+    create = cluster.world.client.create
+    await create(resources.DEPLOYMENTS, deployment("asleep", 0), "default")
+    service = {"selector": {"app": "asleep"}, "ports": [{"port": 80}]}
+    await create(resources.SERVICES, {"metadata": {"name": "asleep"}, "spec": service}, "default")
+    window = await browse()
+    page = await window.open("/application/Deployment/default/asleep")
+    await expect(page.locator("main h1")).to_have_text("asleep Stopped")
+    await window.open("/?ns=default")
+    await expect(page.locator(".application header", has_text="asleep").locator(".badge")).to_have_text("Stopped")
+
+
+async def test_buttons_say_what_will_undo_or_hold_back_their_change(browse: Opened, cluster: Shown) -> None:
+    create = cluster.world.client.create
+    held = deployment("held", 0, paused=True)
+    held["metadata"]["annotations"] = {ANNOTATION_HELM_RELEASE: "held"}
+    await create(resources.DEPLOYMENTS, held, "default")
+    spec = {"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "held"}, "maxReplicas": 2}
+    await create(HORIZONTAL_POD_AUTOSCALERS, {"metadata": {"name": "auto"}, "spec": spec}, "default")
+    page = await (await browse()).open("/show/deployments.apps/default/held")
+    await press(page, "Restart")
+    await expect(page.get_by_role("status").last).to_contain_text("held is paused. Resume it first")
+    assert "annotations" not in read(cluster, resources.DEPLOYMENTS, "held")["spec"]["template"]["metadata"]
+    # The autoscalers arrive after the user has typed, which must not reset the field.
+    requests: asyncio.Queue[Route] = asyncio.Queue()
+    await page.route("**/horizontalpodautoscalers?*", requests.put)
+    await press(page, "Scale")
+    await page.get_by_label("Replicas").fill("2")
+    await (await requests.get()).continue_()
+    await expect(page.locator("dialog")).to_contain_text("The autoscaler auto will replace")
+    await expect(page.get_by_label("Replicas")).to_have_value("2")
+    await expect(page.locator("dialog")).to_contain_text("the next helm upgrade")
+
+
+async def test_roll_back_is_not_offered_without_the_right_to_list_revisions(browse: Opened, cluster: Shown) -> None:
+    rules = [
+        {"apiGroups": ["apps"], "resources": ["deployments"], "verbs": ["list", "watch", "patch"]},
+        {"apiGroups": [""], "resources": ["pods"], "verbs": ["list", "watch"]},
+    ]
+    await cluster.world.client.create(CLUSTER_ROLES, {"metadata": {"name": "restarter"}, "rules": rules})
+    window = await browse(await token(cluster.world, "restarter", "restarter", "default"))
+    page = await window.open("/show/deployments.apps/default/web?tab=yaml")
+    await expect(page.get_by_role("button", name="Restart")).to_be_visible()
+    await expect(page.locator(".object-bar .actions button")).to_have_text(["Restart"])
 
 
 async def test_cordon_a_node(browse: Opened, cluster: Shown) -> None:

@@ -3,6 +3,7 @@ import { html, useEffect, useState } from "../../vendor/preact.js";
 import { useAllowed } from "../access.js";
 import * as act from "../actions.js";
 import { byId } from "../kinds.js";
+import { useList } from "../lists.js";
 import { Age, Badge, Loading, Note, attempt } from "../parts/basics.js";
 import { Confirm, runCommand } from "../parts/command.js";
 import { ask } from "../parts/dialog.js";
@@ -35,13 +36,14 @@ export function RolloutActions({ kind, object, withRollBack = true }) {
   const scales = kind.subresources.includes("scale");
   const mayScale = useAllowed("patch", scales ? kind : null, { namespace, name, subresource: "scale" });
   const rolled = mayPatch && ROLLED.has(object.kind) && kind.group === "apps";
+  const seesRevisions = useAllowed("list", rolled ? act.revisionKind(object) : null, { namespace });
   const opening = (title, Form) => () => ask(`${title} ${name}`, ({ close }) => html`<${Form} kind=${kind} object=${object} close=${close} />`);
   return html`
     ${mayScale && html`<button onClick=${opening("Scale", Scale)}>Scale</button>`}
     ${rolled && html`<button onClick=${() => attempt(`${name} is restarting, pod by pod.`, () => act.restart(kind, object))}>Restart</button>`}
     ${rolled && withRollBack && (labels[PROJECT]
       ? html`<${ProjectRollBack} namespace=${namespace} project=${labels[PROJECT]} />`
-      : html`<button onClick=${opening("Roll back", RollBack)}>Roll back</button>`)}`;
+      : seesRevisions && html`<button onClick=${opening("Roll back", RollBack)}>Roll back</button>`)}`;
 }
 
 export function ProjectRollBack({ namespace, project }) {
@@ -62,7 +64,10 @@ function Cordon({ kind, node, done }) {
 }
 
 function Scale({ kind, object, close }) {
-  const { name } = object.metadata;
+  const { namespace, name } = object.metadata;
+  const autoscalers = byId.value.get("horizontalpodautoscalers.autoscaling");
+  const listed = useList(useAllowed("list", autoscalers, { namespace }) ? autoscalers : null, { namespace, whole: true });
+  const autoscaler = listed.all.value.find(({ object: { spec } }) => spec.scaleTargetRef.kind === object.kind && spec.scaleTargetRef.name === name);
   async function submit(event) {
     event.preventDefault();
     const replicas = Number(new FormData(event.currentTarget).get("replicas"));
@@ -70,8 +75,10 @@ function Scale({ kind, object, close }) {
   }
   return html`<form onSubmit=${submit}>
     <label for="replicas">Replicas</label>
-    <input id="replicas" name="replicas" type="number" min="0" required autofocus value=${object.spec?.replicas ?? 1} />
+    <input id="replicas" name="replicas" type="number" min="0" required autofocus defaultValue=${object.spec?.replicas ?? 1} />
     ${object.metadata.labels?.[PROJECT] && html`<${Note}>Put the same number into the Compose file, or the next apply stops at a conflict.<//>`}
+    ${object.metadata.annotations?.[HELM_RELEASE] && html`<${Note}>Put the same number into the release’s values, or the next <code>helm upgrade</code> undoes it or stops at a conflict.<//>`}
+    ${autoscaler && html`<${Note} tone="busy">The autoscaler ${autoscaler.name} will replace any number but 0 with its own.<//>`}
     <footer><button type="button" onClick=${close}>Cancel</button><button class="primary">Scale</button></footer>
   </form>`;
 }
@@ -95,5 +102,6 @@ function RollBack({ kind, object, close }) {
       <td>${one.current ? html`<${Badge} tone="good" word="Current" />` : html`<button onClick=${() => back(one)}>Roll back to ${one.revision}</button>`}</td>
     </tr>`)}</tbody>
   </table>
-  ${object.metadata.annotations?.[HELM_RELEASE] && html`<${Note}>This changes only the pods of this workload. <code>helm rollback</code> returns the whole release.<//>`}`;
+  ${object.metadata.annotations?.[HELM_RELEASE] && html`<${Note}>This changes only the pods of this workload, and Helm 4 then needs <code>--force-conflicts</code> for the next upgrade.
+    ${" "}To return the whole release, run <code>helm -n ${object.metadata.namespace} rollback ${object.metadata.annotations[HELM_RELEASE]}</code>.<//>`}`;
 }

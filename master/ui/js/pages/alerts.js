@@ -29,7 +29,7 @@ export function Alerts() {
     one.object || "Every object",
     one.namespace || "All",
     one.reason || "All",
-    one.until ? moment(one.until) : "It is ended",
+    one.until ? moment(one.until) : "No end",
     one.comment,
     button("End", () => runCommand("Ending the silence", { action: "unsilence", id })),
   ];

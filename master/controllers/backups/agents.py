@@ -72,6 +72,7 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
     `data` becomes the data of the request's piece.
     """
     timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
+    call: grpc.aio.UnaryUnaryMultiCallable[bytes, pb.VolumeResponse]
     call = connection.channel.unary_unary(_METHOD, None, pb.VolumeResponse.FromString)
     try:
         response: pb.VolumeResponse = await call(_serialized(request, data), timeout=timeout)

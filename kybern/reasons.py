@@ -179,7 +179,8 @@ NODE_CONTESTED = _reason("NodeContested")
 NETWORK_DEGRADED = _reason("NetworkDegraded")
 # The node's Ingress proxy does not listen.
 INGRESS_PROXY_DOWN = _reason("IngressProxyDown")
-# The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy.
+# The node's [firewall](../firewall.md) keeps visitors from its Ingress proxy. An Ingress or a Gateway has this
+# finding if that holds for all of its nodes.
 INGRESS_PORT_CLOSED = _reason("IngressPortClosed")
 # The power-off hook has failed for a lost node.
 POWER_OFF_FAILED = _reason("PowerOffFailed")
@@ -261,7 +262,7 @@ PROXY_NOT_STOPPED = _reason("ProxyNotStopped")
 MEMORY_LIMITS_IGNORED = _reason("MemoryLimitsIgnored")
 # Pods are not kept out of the reserved memory.
 RESERVED_NOT_ENFORCED = _reason("ReservedNotEnforced")
-# systemd or the kernel refuses a setting of the pods' cgroups.
+# systemd or the kernel refuses a setting of the pods' cgroups, or does not keep it.
 CGROUP_SETTING_REFUSED = _reason("CgroupSettingRefused")
 RESERVED_TOO_LARGE = _reason("ReservedTooLarge", FOUND_AT_START)
 # Pods from before an upgrade use more than is allocatable.

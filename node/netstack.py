@@ -250,6 +250,10 @@ class NetworkStack:
         """The ports on which the Ingress proxy listens now."""
         return self._ingress.ports if self._ingress.problem == "" else ()
 
+    def load_balancers(self) -> tuple[str, ...]:
+        """The addresses and ranges of the load balancers that the settings list for the Ingress proxy."""
+        return self._ingress.load_balancers
+
     @property
     def degraded(self) -> str:
         """Which rules and routes are not as they should be; empty when all are."""

@@ -12,6 +12,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import offload, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import backup_state, recovery
@@ -50,6 +51,7 @@ _MAX_AGE = 3.0
 _DIFFERING_INTERVAL, _SETTINGS_INTERVAL = 10.0, 600.0
 # Kinds whose faults show only in the objects that need them.
 _KNOWN_BY_USE = frozenset({"Secret", "ConfigMap", "ResourceQuota"})
+_SERVED_BY_NODES = frozenset({"Ingress", "Gateway"})
 
 
 class _Recent(Generic[T]):
@@ -121,6 +123,10 @@ class HealthMonitor:
                 reported += await self._backups.get(hurried=True)
             if explanation.object.kind in _KNOWN_BY_USE:
                 reported += [f for f in await self._findings.get(hurried=True) if f.object == explanation.object]
+            # Only the nodes tell of their firewalls, and a tenant's explanation was made without them.
+            if explanation.object.kind in _SERVED_BY_NODES and explanation.unseen:
+                closed = (reasons.INGRESS_PORT_CLOSED, explanation.object)
+                reported += [f for f in await self._findings.get(hurried=True) if f.key == closed]
         except Exception:
             log.exception("cannot collect the daemons' findings")
             reported = [_failed(explanation.object)]

@@ -85,7 +85,7 @@ def checks_of(
             Check("network", stack.findings, 10, after=15),
             Check("name servers", stack.silent_name_servers, 10, after=25),
             Check("pod network", network.look, 10, after=25),
-            Check("firewall", partial(firewall.look, stack.proxy_ports), 30),
+            Check("firewall", partial(firewall.look, stack.proxy_ports, stack.load_balancers), 30),
         ]
     return checks
 

@@ -6,6 +6,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Sequence
+from ipaddress import IPv4Network, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +21,12 @@ from node.proxy.rules import PREFIX
 log = logging.getLogger(__name__)
 
 
-async def look(proxy_ports: Callable[[], Sequence[int]]) -> list[Finding]:
-    """A finding if the firewall closes one of the ports on which the proxy listens."""
-    if not (ports := proxy_ports()) or not (closed := await asyncio.to_thread(closed_ports, ports)):
+async def look(proxy_ports: Callable[[], Sequence[int]], balancers: Callable[[], Sequence[str]]) -> list[Finding]:
+    """A finding if the firewall closes one of the ports on which the proxy listens, also to its load balancers."""
+    if not (ports := proxy_ports()) or not (closed := await asyncio.to_thread(closed_ports, ports, balancers())):
         return []
     firewall = await asyncio.to_thread(firewalls.active)
+    # `kybern why` looks for these numbers among the words of the cause.
     numbers = " and ".join(f"port {port}" for port in closed)
     cause = f"Visitors cannot reach the node's Ingress proxy, because {firewall or 'its firewall'} closes {numbers}."
     step = on_node(f"add a rule that accepts TCP {numbers}. This shows the rules", "sudo nft list ruleset")
@@ -33,14 +35,19 @@ async def look(proxy_ports: Callable[[], Sequence[int]]) -> list[Finding]:
     return [warning(reasons.INGRESS_PORT_CLOSED, cause, step)]
 
 
-def closed_ports(ports: Sequence[int]) -> list[int]:
-    """The TCP ports that are known to be closed to visitors, in the calling thread's network namespace. Blocks."""
+def closed_ports(ports: Sequence[int], balancers: Sequence[str]) -> list[int]:
+    """The TCP ports that are known to be closed to visitors, in the calling thread's network namespace. Blocks.
+
+    `balancers` are the addresses and ranges of the load balancers that the settings list.
+    """
     routes = (line.split() for line in Path("/proc/thread-self/net/route").read_text().splitlines())
     uplinks = {words[0] for words in routes if words[1] == words[7] == "00000000"}
+    # A range of all addresses does not say where the balancer is.
+    sources = [net for net in map(ip_network, balancers) if isinstance(net, IPv4Network) and net.prefixlen]
     saved, tables = _output_of("iptables-save", "-t", "filter"), _input_tables()
     return [
         visit.port
-        for visit in (Visit(port, uplinks) for port in ports)
+        for visit in (Visit(port, uplinks, sources) for port in ports)
         if iptables_blocks(saved, visit, PREFIX) or any(nftables_blocks(table, visit) for table in tables)
     ]
 

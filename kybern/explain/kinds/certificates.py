@@ -41,6 +41,11 @@ def of_ingress(world: ClusterState, ingress: Ingress) -> Iterator[Finding]:
     yield from _issued(world, about, (rule.host for rule in ingress.spec.rules if rule.host not in brought))
 
 
+def has_certificate(world: ClusterState, ingress: Ingress) -> bool:
+    """Whether an Ingress asks for TLS, or ACME has issued a certificate for one of its hosts."""
+    return bool(ingress.spec.tls) or any(_issued_secrets(world, (rule.host for rule in ingress.spec.rules)))
+
+
 def of_gateway(world: ClusterState, gateway: AnyObject) -> Iterator[Finding]:
     """The same for a Gateway's listeners."""
     try:
@@ -82,6 +87,12 @@ def _of_secrets(world: ClusterState, keys: Iterable[Key]) -> Iterator[Finding]:
 
 
 def _issued(world: ClusterState, about: Ref, hosts: Iterable[str]) -> Iterator[Finding]:
+    for host, secret in _issued_secrets(world, hosts):
+        step = Next("Its events say why it is not renewed", kubectl(about.namespace, "describe", str(about)))
+        yield from _expiry(secret, f"The automatic certificate of {host}", about, step, world.now, renewed=True)
+
+
+def _issued_secrets(world: ClusterState, hosts: Iterable[str]) -> Iterator[tuple[str, Secret]]:
     if (table := world.peek(CONFIG_MAPS, ConfigMap, acme.TABLE.name, acme.TABLE.namespace)) is None:
         return
     # A host's own certificate is left to expire once a wildcard's stands in for it.
@@ -89,8 +100,7 @@ def _issued(world: ClusterState, about: Ref, hosts: Iterable[str]) -> Iterator[F
     for host in islice(dict.fromkeys(covered.get(host, host) for host in hosts if host), _MAX_SECRETS):
         key = acme.secret_of(host)
         if (secret := world.peek(SECRETS, Secret, key.name, key.namespace)) is not None:
-            step = Next("Its events say why it is not renewed", kubectl(about.namespace, "describe", str(about)))
-            yield from _expiry(secret, f"The automatic certificate of {host}", about, step, world.now, renewed=True)
+            yield host, secret
 
 
 @functools.lru_cache(maxsize=1)

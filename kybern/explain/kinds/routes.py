@@ -10,7 +10,7 @@ from kybern.api.helpers import node_findings
 from kybern.api.resources import NODES
 from kybern.api.types import Event, Node
 from kybern.api.types.base import Object
-from kybern.api.types.ingresses import NO_PROXY, PROBLEM_REASONS, REPORT_INTERVAL, SERVED, SERVING, Ingress
+from kybern.api.types.ingresses import NO_PROXY, PROBLEM_REASONS, REPORT_INTERVAL, SERVED, SERVING, Ingress, proxy_ports
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import certificate_hosts, certificates
 from kybern.explain.kinds.generic import explain_any
@@ -44,20 +44,31 @@ def no_proxy_finding(world: ClusterState, ingress: Ingress) -> Finding | None:
     return Finding(NO_PROXY, f"The masters report: {sentence(last.message)}.", step)
 
 
-def behind_firewalls(world: ClusterState, verdict: Diagnosis, addresses: Collection[object]) -> Diagnosis:
-    """The verdict on what is served at `addresses`, given what those nodes report about their firewalls."""
+def behind_firewalls(
+    world: ClusterState, verdict: Diagnosis, addresses: Collection[object], *, https: bool
+) -> Diagnosis:
+    """The verdict on what is served at `addresses`, given what those nodes report about their firewalls.
+
+    Visitors need the port for HTTPS if `https` is set, and otherwise the port for HTTP. The other port is a warning.
+    """
     if verdict.state is not State.FINE or not addresses:
         return verdict
-    closed = [
-        finding
+    protocol = "HTTPS" if https else "HTTP"
+    reports = [
+        (finding, proxy_ports(node)[protocol])
         for node in world.find(NODES, Node, labels=SERVING)
         if node.internal_ip in addresses
         for finding in node_findings.findings_of(node.name, node.metadata.annotations)
         if finding.reason == reasons.INGRESS_PORT_CLOSED
     ]
-    if len(closed) < len(addresses):
-        return also(verdict, closed)
-    return broken(verdict.chain[0].object, "a firewall keeps its visitors out", *closed, *verdict.findings)
+    of_nodes = [finding for finding, _ in reports]
+    # A node's report has the closed ports only as words of its cause.
+    if sum(str(port) in finding.cause.removesuffix(".").split() for finding, port in reports) < len(addresses):
+        return also(verdict, of_nodes)
+    # The health checks pass this finding on to tenants, who may not read nodes.
+    cause = f"Visitors cannot reach it, because the firewalls of all its nodes close the port for {protocol}."
+    own = Finding(reasons.INGRESS_PORT_CLOSED, cause, Next("An administrator sees the rules to add", "kybern status"))
+    return broken(verdict.chain[0].object, "a firewall keeps its visitors out", *of_nodes, own, *verdict.findings)
 
 
 def _is_stale(world: ClusterState, event: Event) -> bool:
@@ -70,7 +81,12 @@ def explain_route(world: ClusterState, about: AnyObject) -> Diagnosis:
     if about.kind != "Gateway":
         return verdict
     if isinstance(addresses := about.found.get("addresses"), list):
-        verdict = behind_firewalls(world, verdict, [a.get("value") for a in addresses if isinstance(a, dict)])
+        listeners = about.wanted.get("listeners")
+        https = isinstance(listeners, list) and any(
+            isinstance(listener, dict) and listener.get("protocol") == "HTTPS" for listener in listeners
+        )
+        values = [address.get("value") for address in addresses if isinstance(address, dict)]
+        verdict = behind_firewalls(world, verdict, values, https=https)
     return also(verdict, (*certificates.of_gateway(world, about), *certificate_hosts.of_gateway(world, about)))
 
 

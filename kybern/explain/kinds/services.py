@@ -259,7 +259,9 @@ def _explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
         return waiting(about, "its Services answer; no node reports serving it yet")
     ignored = [replace(reported, severity=Severity.WARNING)] if reported is not None else []
     verdict = also(fine(about, f"answers at {several(addresses)}"), ignored)
-    return behind_firewalls(world, verdict, addresses) if is_ours(ingress, classes) else verdict
+    if not is_ours(ingress, classes):
+        return verdict
+    return behind_firewalls(world, verdict, addresses, https=certificates.has_certificate(world, ingress))
 
 
 def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Finding:

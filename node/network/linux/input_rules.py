@@ -12,6 +12,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from ipaddress import IPv4Network
 from typing import Any
 
 
@@ -33,6 +34,8 @@ class Visit:
 
     port: int
     uplinks: Collection[str]
+    # The load balancers through which visitors may come.
+    balancers: Collection[IPv4Network] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +126,7 @@ def _match(field: str, values: Sequence[str], visit: Visit, *, negated: bool) ->
     """Whether a field of the packet has one of the values."""
     match = Match.UNKNOWN
     if field == "saddr":
-        match = Match.YES if "0.0.0.0/0" in values else Match.SOME_CLIENTS
+        match = _match_source(values, visit)
     elif any(value.startswith("@") for value in values):
         # The elements of named sets are not read.
         match = Match.UNKNOWN
@@ -139,9 +142,26 @@ def _match(field: str, values: Sequence[str], visit: Visit, *, negated: bool) ->
     return _OPPOSITE.get(match, Match.UNKNOWN) if negated else match
 
 
+def _match_source(values: Sequence[str], visit: Visit) -> Match:
+    if "0.0.0.0/0" in values:
+        return Match.YES
+    if visit.balancers and any(_may_have_balancer(value, visit.balancers) for value in values):
+        return Match.UNKNOWN
+    return Match.SOME_CLIENTS
+
+
+def _may_have_balancer(source: str, balancers: Iterable[IPv4Network]) -> bool:
+    """`source` is an address, a network, two addresses with a colon between them, or the name of a set."""
+    try:
+        ends = [IPv4Network(end, strict=False) for end in source.split(":")]
+    except ValueError:
+        return True
+    return any(ends[0][0] <= balancer[-1] and balancer[0] <= ends[-1][-1] for balancer in balancers)
+
+
 def _match_interface(patterns: Sequence[str], visit: Visit) -> Match:
     if patterns == ["lo"]:
-        return Match.NO
+        return Match.UNKNOWN if any(balancer.is_loopback for balancer in visit.balancers) else Match.NO
     named = {any(fnmatchcase(link, pattern.replace("+", "*")) for pattern in patterns) for link in visit.uplinks}
     if len(named) != 1:
         return Match.UNKNOWN

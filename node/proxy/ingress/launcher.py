@@ -70,6 +70,12 @@ class ProxyLauncher:
             return proxy.http_port, proxy.https_port
         return DEFAULT_PORTS["HTTP"], DEFAULT_PORTS["HTTPS"]
 
+    @property
+    def load_balancers(self) -> tuple[str, ...]:
+        """The addresses and ranges of the load balancers in front of the proxy."""
+        settings = self._live.current.ingress
+        return (*settings.proxy_protocol_from, *settings.forwarded_headers_from)
+
     async def run(self) -> None:
         """Start and stop the proxy until cancelled; HAProxy then keeps running."""
         if self._config.ingress is not None:

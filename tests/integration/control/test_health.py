@@ -20,6 +20,7 @@ from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.types.acme import AcmeTable, Attempts
 from kybern.api.types.base import Object, decode
+from kybern.api.types.ingresses import SERVING
 from kybern.client.interface import Propagation
 from kybern.clock import LoopClock, rfc3339, run_virtual
 from kybern.config.models import Acme
@@ -248,6 +249,28 @@ async def test_a_lost_machine_is_one_finding_and_a_tenant_learns_only_that_it_is
         (machine,) = [finding for finding in await cluster.monitor.findings() if finding.reason != "ImageMissing"]
         assert machine.reason == "MasterDown"
         assert {Ref("Node", "n1"), WEB} <= set(machine.affected)
+
+
+@virtual
+async def test_an_ingress_behind_a_firewall_is_a_finding_that_its_tenant_sees():
+    async with checked() as cluster:
+        client, shop = cluster.client, Ref("Ingress", "shop", NAMESPACE)
+        await cluster.let_tenant_view()
+        await cluster.deploy()
+        await client.create(resources.SERVICES, service("web", "web"), NAMESPACE)
+        await client.patch(resources.NODES, "n1", {"metadata": {"labels": {SERVING: "true"}}})
+        address = {"status": {"addresses": [{"type": "InternalIP", "address": "198.51.100.7"}]}}
+        await client.patch(resources.NODES, "n1", address, subresource="status")
+        spec = {"ingressClassName": "kybern", "defaultBackend": {"service": {"name": "web", "port": {"number": 8080}}}}
+        await client.create(resources.INGRESSES, {"metadata": {"name": "shop"}, "spec": spec}, NAMESPACE)
+        closed = Finding(reasons.INGRESS_PORT_CLOSED, "ufw closes port 80.", Next("Open it"), severity=Severity.WARNING)
+        for published, state, seen in (([closed], "Broken", [(closed.reason, shop)]), ([], "Fine", [])):
+            await cluster.publish("n1", *published)
+            await cluster.watch(28)
+            told = await cluster.why(resources.INGRESSES, "shop", TENANT)
+            report = await cluster.monitor.report(TENANT)
+            assert (told.state, [finding.key for finding in report.findings]) == (state, seen)
+            assert "ufw" not in f"{told} {report}"
 
 
 @virtual

@@ -51,10 +51,10 @@ def nft(*rules: str, policy: str = "drop") -> str:
         chain input {{ type filter hook input priority 0; policy {policy}; {"; ".join((usual, *rules))}; }}; }}'"""
 
 
-def reported_with(host: Namespace, script: str) -> list[int]:
+def reported_with(host: Namespace, script: str, *balancers: str) -> list[int]:
     host.run("sh", "-ec", f"nft flush ruleset; iptables -F; iptables -P INPUT ACCEPT; {script}")
     with Path(host.path).open("rb") as namespace:
-        return in_namespace(namespace.fileno(), lambda: closed_ports(PORTS))
+        return in_namespace(namespace.fileno(), lambda: closed_ports(PORTS, balancers))
 
 
 @pytest.mark.parametrize(
@@ -85,3 +85,12 @@ def test_the_ports_that_a_visitor_cannot_reach_are_reported(pair: Pair, script: 
 def test_a_port_that_is_opened_to_chosen_visitors_is_not_reported(pair: Pair) -> None:
     assert reported_with(pair[0], iptables("-s 10.0.0.0/8 -p tcp --dport 443 -j ACCEPT")) == [80]
     assert reported_with(pair[0], nft("iifname vpn0 tcp dport 80 jump open")) == [443]
+
+
+@pytest.mark.parametrize(
+    ("balancer", "closed"),
+    [("10.1.2.3", []), ("127.0.0.1", []), ("172.16.0.0/12", [80, 443]), ("0.0.0.0/0", [80, 443]), ("::1", [80, 443])],
+)
+def test_visitors_may_come_through_a_listed_load_balancer(pair: Pair, balancer: str, closed: list[int]) -> None:
+    assert reported_with(pair[0], iptables("-s 10.0.0.0/8 -j ACCEPT"), balancer) == closed
+    assert reported_with(pair[0], nft("ip saddr { 10.0.0.0-10.9.0.0, 11.0.0.1 } accept"), balancer) == closed

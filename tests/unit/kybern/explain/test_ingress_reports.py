@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
 from kybern.api.helpers import node_findings
-from kybern.api.types.ingresses import OWN_CONTROLLER, SERVING
+from kybern.api.resources import BUILT_IN, Registry, Resource
+from kybern.api.types import acme
+from kybern.api.types.ingresses import OWN_CONTROLLER, PORT_LABELS, SERVING
 from kybern.clock import rfc3339
-from kybern.findings import Finding, Next, Severity
-from kybern.reasons import INGRESS_PORT_CLOSED
+from kybern.host import firewalls
+from node.health import firewall
 from tests.unit.kybern.explain.clusters import THEN, Cluster
 
 
@@ -49,22 +52,71 @@ async def test_a_failed_order_of_a_certificate_is_not_blamed_on_the_ingress(reas
     assert finding.next.command == f"kubectl -n default {verb} ingress/shop"
 
 
-@pytest.mark.parametrize(("closed_nodes", "state"), [(0, "Fine"), (1, "Fine"), (2, "Broken")])
-async def test_an_ingress_is_not_healthy_if_firewalls_close_all_of_its_nodes(closed_nodes: int, state: str) -> None:
-    cluster, version = Cluster(), {"apiVersion": "networking.k8s.io/v1"}
+async def behind_firewalls(monkeypatch: pytest.MonkeyPatch, *closed_by_node: list[int]) -> tuple[Cluster, list[str]]:
+    """A cluster whose nodes report these ports, and the nodes' addresses. Their proxies have HTTPS on port 8443."""
+    cluster, addresses = Cluster(), []
     own_class = {"metadata": {"name": "kybern"}, "spec": {"controller": OWN_CONTROLLER}}
-    cluster.add({**version, "kind": "IngressClass", **own_class})
-    addresses = ["192.0.2.1", "192.0.2.2"]
+    cluster.add({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", **own_class})
+    monkeypatch.setattr(firewalls, "active", lambda: firewalls.UFW)
+    for number, closed in enumerate(closed_by_node):
+        monkeypatch.setattr(firewall, "closed_ports", Mock(return_value=closed))
+        report = node_findings.encode(await firewall.look(lambda: (80, 8443), lambda: ()))
+        labels = {SERVING: "true", PORT_LABELS["HTTPS"]: "8443"}
+        annotations = {node_findings.ANNOTATION: report} if report else {}
+        metadata = {"name": f"edge{number}", "labels": labels, "annotations": annotations}
+        addresses.append(f"192.0.2.{number + 1}")
+        status = {"addresses": [{"type": "InternalIP", "address": addresses[-1]}]}
+        cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status})
+    return cluster, addresses
+
+
+@pytest.mark.parametrize(
+    ("closed", "certificate", "state"),
+    [
+        (([], []), "", "Fine"),
+        (([80, 8443], []), "", "Fine"),
+        (([80, 8443], [80]), "", "Broken"),
+        (([8443], [8443]), "", "Fine"),
+        (([8443], [8443]), "own", "Broken"),
+        (([8443], [8443]), "automatic", "Broken"),
+        (([80], [80]), "own", "Fine"),
+        (([80], [80]), "automatic", "Fine"),
+        (([80], [8443]), "own", "Fine"),
+    ],
+)
+async def test_an_ingress_is_not_healthy_if_firewalls_close_its_port_on_all_nodes(
+    monkeypatch: pytest.MonkeyPatch, closed: tuple[list[int], ...], certificate: str, state: str
+) -> None:
+    cluster, addresses = await behind_firewalls(monkeypatch, *closed)
+    tls = [{"secretName": "shop"}] if certificate == "own" else []
     ingress = {
         "metadata": {"name": "shop", "namespace": "default", "uid": "u"},
-        "spec": {"ingressClassName": "kybern"},
+        "spec": {"ingressClassName": "kybern", "rules": [{"host": "shop.example"}], "tls": tls},
         "status": {"loadBalancer": {"ingress": [{"ip": address} for address in addresses]}},
     }
-    cluster.add({**version, "kind": "Ingress", **ingress})
-    report = node_findings.encode([Finding(INGRESS_PORT_CLOSED, "Closed.", Next("Open it"), severity=Severity.WARNING)])
-    for number, address in enumerate(addresses):
-        annotations = {node_findings.ANNOTATION: report} if number < closed_nodes else {}
-        metadata = {"name": f"edge{number}", "labels": {SERVING: "true"}, "annotations": annotations}
-        status = {"addresses": [{"type": "InternalIP", "address": address}]}
-        cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status})
-    assert (await cluster.why("ingress", "shop")).state == state
+    cluster.add({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", **ingress})
+    if certificate == "automatic":
+        for kind, key in (("ConfigMap", acme.TABLE), ("Secret", acme.secret_of("shop.example"))):
+            cluster.add({"apiVersion": "v1", "kind": kind, "metadata": {"name": key.name, "namespace": key.namespace}})
+    explanation = await cluster.why("ingress", "shop")
+    assert explanation.state == state
+    assert any(closed) == (explanation.finding is not None and "sudo ufw allow" in explanation.finding.next.command)
+
+
+@pytest.mark.parametrize(
+    ("closed", "protocols", "state"),
+    [(80, ["HTTP"], "Broken"), (8443, ["HTTP"], "Fine"), (80, ["HTTP", "HTTPS"], "Fine"), (8443, ["HTTPS"], "Broken")],
+)
+async def test_a_gateway_is_judged_by_the_ports_of_its_listeners(
+    monkeypatch: pytest.MonkeyPatch, closed: int, protocols: list[str], state: str
+) -> None:
+    cluster, (address,) = await behind_firewalls(monkeypatch, [closed])
+    gateways = Resource("gateway.networking.k8s.io", "v1", "Gateway", "gateways")
+    cluster.registry = Registry((*BUILT_IN, gateways))
+    gateway = {
+        "metadata": {"name": "shop", "namespace": "default", "uid": "u"},
+        "spec": {"listeners": [{"protocol": protocol} for protocol in protocols]},
+        "status": {"addresses": [{"value": address}]},
+    }
+    cluster.add({"apiVersion": gateways.api_version, "kind": "Gateway", **gateway})
+    assert (await cluster.why("gateway", "shop")).state == state

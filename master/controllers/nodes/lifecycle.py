@@ -99,8 +99,7 @@ class NodeLifecycleController(Controller):
         written = node.uid, lease.spec.renew_time if lease else None, ready.last_heartbeat_time if ready else None
         if self._written.get(name) != written:
             self._written[name] = written
-            grace = max(node_leases.grace_period(lease) if lease else 0.0, self._monitor.min_grace(name))
-            if self._liveness.renewed(name, self.clock.monotonic(), grace):
+            if self._liveness.renewed(name, self.clock.monotonic(), node_leases.grace_period(lease) if lease else 0.0):
                 self._changed([name])
 
     async def reconcile(self, key: Key) -> float | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from kybern.config.models import Cluster
@@ -43,10 +44,14 @@ class _Node:
 
 
 class Liveness:
-    """The nodes of a cluster, during one term of leadership."""
+    """The nodes of a cluster, during one term of leadership.
 
-    def __init__(self, cluster: Cluster) -> None:
+    `min_grace` gives the seconds for which a node may be silent after a sign, however short its Lease is.
+    """
+
+    def __init__(self, cluster: Cluster, min_grace: Callable[[str], float] = lambda _: 0.0) -> None:
         self._cluster = cluster
+        self._min_grace = min_grace
         self._nodes: dict[str, _Node] = {}
         self.timing = timing(cluster, 0)
         # Whether the next sign of every node is late: it is the masters that are cut off, or everything is down.
@@ -92,6 +97,7 @@ class Liveness:
         if gap > node.late_after and self._time and self._backlog_end < self._time + interval:
             self._backlog_end = max(self._backlog_end, self._time) + BACKLOG_DELAY
         node.last_sign, node.state, node.grace = at, State.ALIVE, max(grace, node.requested)
+        node.grace = max(node.grace, self._min_grace(name))
         # A kubelet renews rarely. A stopping agent asks for a long time too, so go by the pace that was seen.
         node.late_after = max(usual, min(1.5 * gap, node.grace / 2)) if node.grace > grace else usual
         self._last_sign, self._all_late = max(self._last_sign, at), max(self._all_late, at + node.late_after)

@@ -40,9 +40,7 @@ class NodeMonitor:
         remaining: Callable[[], float] | None = None,
         min_grace: Callable[[str], float] = lambda _: 0.0,
     ) -> None:
-        """`min_grace` gives the seconds for which a node may be silent, however short its Lease is."""
-        self.min_grace = min_grace
-        self.liveness = Liveness(context.cluster)
+        self.liveness = Liveness(context.cluster, min_grace)
         self._context, self._clock = context, context.clock
         self._local, self._relay, self._remaining = local, relay, remaining
         self._changed: Callable[[Sequence[str]], None] = lambda _: None

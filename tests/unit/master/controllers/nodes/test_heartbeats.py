@@ -263,6 +263,19 @@ def test_a_lone_master_waits_longer_only_for_the_node_on_its_machine(alone: bool
     scenario(steps, name="n1", alone=alone)
 
 
+@pytest.mark.parametrize(("alone", "lost_soon"), [(True, set()), (False, {"n1"})])
+def test_the_grace_period_of_a_masters_node_changes_with_its_company(alone: bool, lost_soon: set[str]) -> None:
+    async def steps(cluster: Cluster) -> None:
+        # A slow master may lead before it has listed the store's members. Its node writes nothing meanwhile.
+        cluster.m1.alone = alone
+        assert not await cluster.falling_back(10)
+        cluster.agents["n1"].cancel()
+        await asyncio.sleep(15)
+        assert cluster.lost() == lost_soon
+
+    scenario(steps, name="n1", alone=not alone)
+
+
 def test_an_extended_lease_outlasts_an_outage_of_the_store_which_counts_against_no_node() -> None:
     async def steps(cluster: Cluster) -> None:
         cluster.extension = 20

@@ -14,7 +14,7 @@ from datetime import datetime
 
 from kybern.api import metadata, resources, wellknown
 from kybern.api.helpers import reboots, replication
-from kybern.api.helpers.backups import backup_state, recovery, volume_transfers
+from kybern.api.helpers.backups import backup_state, recovery, volume_backups, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER
@@ -42,6 +42,7 @@ _TRANSIENT_ANNOTATIONS = (
     volume_transfers.REQUEST,
     volume_transfers.RESULT,
     volume_transfers.PROVISIONAL,
+    volume_backups.UNFINISHED,
     recovery.AWAITED,
     SELECTED_NODE,
 )

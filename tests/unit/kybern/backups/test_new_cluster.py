@@ -8,7 +8,7 @@ import pytest
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
-from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
+from kybern.api.helpers.backups.volume_backups import UNFINISHED, Backup, LastBackup, Unfinished, encode
 from kybern.api.helpers.replication import RECORD, Policy, Replication
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import drill_settings
@@ -65,6 +65,14 @@ def test_nothing_of_the_original_machines_is_restored():
         "Pending",
     )
     assert objects["service/web"].document["status"] == {"loadBalancer": {}}
+
+
+def test_a_backup_that_was_under_way_in_the_original_is_forgotten():
+    claim, volume = claim_and_volume("saved")
+    claim.metadata["annotations"] = {UNFINISHED: encode(Unfinished(NOW, 3))}
+    cluster = NewCluster(keys_of(claim, volume), PLAIN, NOW)
+    cluster.hold_claims({Key("shop", "saved"): Awaited("abc", "saved")})
+    assert [one.annotations.get(UNFINISHED) for one in restored(cluster).values()] == [None, None]
 
 
 def test_no_claim_that_had_data_starts_without_it():

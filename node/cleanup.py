@@ -40,10 +40,11 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
     problems = []
     try:
         report(f"pods: {await _remove_pods(runtime)} removed")
-        if (await runtime.version()).cgroup_parent.endswith(".slice"):
+        # A simulated runtime has no cgroups.
+        if (parent := getattr(config.runtime, "cgroup_parent", None)) is not None:
             await asyncio.to_thread(drop_ins.remove_all)
         # A group that the configuration names is somebody else's.
-        if getattr(config.runtime, "cgroup_parent", None) == "":
+        if parent == "":
             await asyncio.to_thread(pod_cgroups.remove_default_parent)
     except ContainerRuntimeError as error:
         problems.append(f"pods: {error}")

@@ -73,6 +73,8 @@ class AllocatableEnforcer:
         self._weight = cpu_weight(capacity.cpu_milli, quantity.milli(config.reserved.get("cpu")))
         self._enforced = self._marker.exists()
         self._limit: int | None = None
+        # Whether the weight or the limit of swap was wrong at the end of the last round.
+        self._drifted = False
         self._findings = FindingSet()
 
     def available(self) -> int | None:
@@ -92,23 +94,35 @@ class AllocatableEnforcer:
         """Set the limits if they differ. A failure is a finding."""
         if self.group is None:
             return
+        refusal = ""
         try:
             finding = await self._enforce(self.group)
         except OSError as error:
-            finding = self._not_kept(f"the cgroup {self.group.name} takes no limit: {sentence(str(error))}", see_log())
-        self._findings.replace([*filter(None, [finding]), *await self._repair(self.group)])
+            refusal = sentence(str(error))
+            finding = self._not_kept(f"the cgroup {self.group.name} takes no limit: {refusal}", see_log())
+        self._findings.replace([*filter(None, [finding]), *await self._repair(self.group, refusal)])
 
-    async def _repair(self, group: ParentGroup) -> list[Finding]:
+    async def _repair(self, group: ParentGroup, refusal: str) -> list[Finding]:
+        """Restore the other settings, and report any that does not hold. `refusal` is why the limits were not set."""
         try:
-            if not group.holds_agent():
-                await self._blocking(group.repair)
+            if group.holds_agent():
+                return []
+            await self._blocking(group.repair)
+            # systemd writes the kernel's files a moment after it has answered, so one round does not tell.
+            before, self._drifted = self._drifted, group.has_memory_controller() and group.has_drifted(self._weight)
         except OSError as error:
             cause = (
                 f"The cgroup {group.name} refuses a setting: {sentence(str(error))}. Pods may miss their preStop hooks "
                 "at a shutdown, or lose single processes when they run out of memory."
             )
             return [warning(reasons.CGROUP_SETTING_REFUSED, cause, see_log())]
-        return []
+        if not (before and self._drifted):
+            return []
+        cause = (
+            f"The cgroup {group.name} does not keep its limit of swap or its CPU weight: "
+            f"{refusal or 'another program changes it, or the kernel refuses it'}. Pods may swap, or slow the host."
+        )
+        return [warning(reasons.CGROUP_SETTING_REFUSED, cause, see_log())]
 
     async def _enforce(self, group: ParentGroup) -> Finding | None:
         if self._limit is None and not group.has_memory_controller():

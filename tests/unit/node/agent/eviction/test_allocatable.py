@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path, PurePosixPath
 
@@ -114,7 +115,7 @@ def test_a_setting_that_another_program_has_changed_is_restored(tmp_path: Path, 
 
 
 class Systemd:
-    """Stands in for systemctl. Its slices lose their default dependencies after `reloads_needed` reloads."""
+    """Stands in for systemctl. It sets no limits, and reads a slice's drop-ins after `reloads_needed` reloads."""
 
     def __init__(self) -> None:
         self.changes: list[str] = []
@@ -123,9 +124,13 @@ class Systemd:
     def run(self, words: list[str], timeout: float = 0) -> command.CommandResult:
         if words[1] != "show":
             self.changes.append(" ".join(words[1:]))
-        return command.CommandResult(
-            0, "yes" if self.changes.count("daemon-reload") < self.reloads_needed else "no", ""
-        )
+        loaded = self.changes.count("daemon-reload") >= self.reloads_needed
+        exempt = all("[Unit]\nDefaultDependencies=no\n" in drop_ins_of(word) for word in words if ".slice" in word)
+        return command.CommandResult(0, "no" if loaded and exempt else "yes", "")
+
+
+def drop_ins_of(unit: str) -> str:
+    return "".join(file.read_text() for file in drop_ins.UNITS.glob(f"{unit}.d/*.conf"))
 
 
 @pytest.fixture
@@ -149,6 +154,33 @@ def test_a_slice_with_running_pods_is_exempted_from_the_shutdown_with_one_reload
         await (await Host(tmp_path).agent(1000, "a-b.slice")).sync()
         assert (systemd.changes.count("daemon-reload"), reasons()) == (1, expected)
         assert units_with_drop_ins() == {"a.slice", "a-b.slice", "a-b-.slice"}
+        assert drop_ins_of("a-b-.slice") == drop_ins_of("a-b.slice")
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_limit_on_swap_that_does_not_hold_is_a_finding(
+    tmp_path: Path, systemd: Systemd, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    def refusing(words: list[str], timeout: float = 0) -> command.CommandResult:
+        if fails and words[1] == "set-property":
+            raise command.CommandError(errno.EIO, "Connection timed out")
+        return systemd.run(words, timeout)
+
+    async def steps(_: Bench) -> None:
+        monkeypatch.setattr(command, "run", refusing)
+        (swap := tmp_path / "kybern.slice/memory.swap.max").parent.mkdir()
+        swap.write_text("max")
+        enforcer = await Host(tmp_path).agent(0, "kybern.slice")
+        # systemd writes the kernel's files a moment after it has answered.
+        assert reasons() == []
+        await enforcer.sync()
+        (finding,) = problems().current()
+        assert (finding.reason, "Connection timed out" in finding.cause) == ("CgroupSettingRefused", fails)
+        swap.write_text("0")
+        await enforcer.sync()
+        assert reasons() == []
 
     scenario(tmp_path, steps)
 

@@ -80,7 +80,8 @@ def notify(state: str) -> None:
 
 def host_is_shutting_down() -> bool:
     """Whether systemd is shutting the host down; without systemd it never is."""
-    return _systemctl("is-system-running") == ["stopping"]
+    # systemd is busy at a shutdown, and without its answer the pods miss their preStop hooks. A unit has 30 s to stop.
+    return _systemctl("is-system-running", timeout=15) == ["stopping"]
 
 
 def unit_is_restarting(unit: str) -> bool:
@@ -88,9 +89,9 @@ def unit_is_restarting(unit: str) -> bool:
     return "restart" in _systemctl("list-jobs", "--no-legend", unit)
 
 
-def _systemctl(*arguments: str) -> list[str]:
+def _systemctl(*arguments: str, timeout: float = 5) -> list[str]:
     try:
-        return command.run(["systemctl", *arguments], timeout=5, check=False).stdout.split()
+        return command.run(["systemctl", *arguments], timeout=timeout, check=False).stdout.split()
     except command.CommandError:
         return []
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kybern import daemon
+from kybern import command, daemon
 from kybern.clock import run_virtual
 
 _DAEMON = """
@@ -118,3 +118,13 @@ daemon.thaw_gc(); gc.collect()
 assert alive() is None
 """
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_a_shutdown_is_noticed_although_systemd_answers_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
+    def answer_after_ten_seconds(words: list[str], *, timeout: float, check: bool) -> command.CommandResult:
+        if timeout < 10:
+            raise command.CommandError(errno.ETIMEDOUT, f"{words} takes too long")
+        return command.CommandResult(1, "stopping\n", "")
+
+    monkeypatch.setattr(command, "run", answer_after_ten_seconds)
+    assert daemon.host_is_shutting_down()

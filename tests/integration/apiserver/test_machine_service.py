@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import fcntl
+import os
 import uuid
 
 import pytest
 
 from kybern.api.errors import StatusError
 from kybern.clock import SystemClock
+from kybern.rpc import pending_reboot
 from kybern.rpc.agents import AgentAddress, AgentDialer
 from kybern.rpc.machine import MachineService
 from kybern.rpc.server import RpcServer
@@ -77,5 +79,24 @@ async def test_only_a_master_reboots_a_machine_and_only_the_boot_that_it_names(t
             await eventually_async(lambda: orders == [1])
         monkeypatch.setenv("KYBERN_BOOT_ID", SECOND.hex)
         assert (await master.describe(machine)).boot_id == str(SECOND)
+    finally:
+        await rpc.stop(0)
+
+
+async def test_a_new_kernel_calls_for_a_reboot_without_the_file_of_unattended_upgrades(tmp_path, monkeypatch) -> None:
+    (tmp_path / "boot").mkdir()
+    (tmp_path / "proc/sys/kernel/random").mkdir(parents=True)
+    (tmp_path / "proc/sys/kernel/random/boot_id").write_text(f"{FIRST}\n")
+    for release in (os.uname().release, "99.1"):
+        (tmp_path / f"boot/vmlinuz-{release}").touch()
+    config = make_config(tmp_path)
+    rpc, machine = RpcServer(config.grpc_address, config.tls, []), Machine("m1", AgentAddress("", config.grpc_address))
+    MachineService(tmp_path, tmp_path / "opt").serve(rpc)
+    master = GrpcMachines(nobody, AgentDialer(config.client_tls))
+    await rpc.start()
+    try:
+        assert not (await master.describe(machine)).reboot_required
+        monkeypatch.setattr(pending_reboot, "INSTALL_TIMEOUT", 0.0)
+        assert (await master.describe(machine)).reboot_required
     finally:
         await rpc.stop(0)

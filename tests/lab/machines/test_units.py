@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
+import shlex
 import shutil
 import stat
 import struct
@@ -115,6 +118,40 @@ def test_a_restore_under_the_unit_gives_every_attribute_back(machines: Site, vol
     m1("kybern backup volume run files && kybern backup volume restore copy --from files")
     (copy,) = volumes.glob("*_copy*/sub")
     assert attributes(copy) == attributes(original)
+
+
+def test_the_commands_behind_the_dashboard_s_buttons_run_under_the_unit(machines: Site) -> None:
+    m1 = machines["m1"]
+    token = m1("kybern dashboard").splitlines()[2]
+
+    def press(action: str, **fields: object) -> str:
+        body = shlex.quote(json.dumps({"action": action, "namespace": "wiki", **fields}))
+        headers = f"--header 'Authorization: Bearer {token}' --header 'Content-Type: application/json'"
+        url = f"https://{m1.address}:6443/kybern/v1/actions"
+        output = m1(f"curl --silent --cacert /etc/kybern/pki/ca.crt {headers} --data {body} {url}")
+        assert json.loads(output.splitlines()[-1]) == {"succeeded": True}, output
+        return output
+
+    def apply(version: int) -> None:
+        service = {"image": f"kybern/hello:{version}", "stop_grace_period": "1s", "volumes": ["pages:/data"]}
+        project = json.dumps({"services": {"web": service}, "volumes": {"pages": {}}})
+        m1(f"mkdir -p wiki; echo '{project}' >wiki/compose.yaml; kybern apply --compose wiki --no-data --wait")
+
+    in_web = ADMIN + "kubectl --namespace wiki exec web-0 -- "
+    m1("kybern config set volume_backup.destination=/mnt/backup")
+    machines["n1"]("mkdir -p /mnt/backup")
+    apply(1)
+    m1(in_web + "touch /data/saved")
+    (backup,) = re.findall(r"backup (\w{8}) is in", press("backup", claim="pages"))
+    m1(in_web + "mv /data/saved /data/later")
+    apply(2)
+    press("rollback", project="wiki")
+    assert m1(ADMIN + "kubectl --namespace wiki get pod web-0 -o jsonpath={..spec..image}") == "kybern/hello:1"
+    press("restore", claim="pages", backup=backup, overwrite=True)
+    m1.wait_until(in_web + "test -e /data/saved")
+    (entry,) = re.findall(r"(\S+) +wiki/pages", m1("kybern volume trash -n wiki"))
+    press("undelete", claim="pages", entry=entry, overwrite=True)
+    m1.wait_until(in_web + "test -e /data/later")
 
 
 @pytest.mark.usefixtures("web")

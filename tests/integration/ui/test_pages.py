@@ -139,6 +139,14 @@ async def test_loading_empty_forbidden_and_failed_look_different(browse: Opened)
         await expect(notes).to_have_class(f"note {look}")
 
 
+async def test_a_log_that_is_loading_does_not_look_empty(browse: Opened) -> None:
+    window = await browse()
+    await window.page.route_web_socket("**/kybern/v1/logs*", lambda socket: None)
+    page = await window.open("/application/Deployment/default/web?tab=logs")
+    await expect(page.locator(".logs .loading")).to_be_visible()
+    await expect(page.locator(".logs")).not_to_contain_text("0 lines")
+
+
 async def test_pages_update_live(browse: Opened, cluster: Shown) -> None:
     window = await browse()
     page = await window.open("/list/configmaps?ns=default&q=live")

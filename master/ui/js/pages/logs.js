@@ -2,7 +2,7 @@
 import { html, useEffect, useMemo, useRef, useState } from "../../vendor/preact.js";
 import { call, close, socket } from "../api.js";
 import { byId, pathOf } from "../kinds.js";
-import { Note } from "../parts/basics.js";
+import { Loading, Note } from "../parts/basics.js";
 
 const TAIL = 2000;
 const MAX_LINES = 50_000;
@@ -10,7 +10,7 @@ const LINE = 18;
 const GATHER = 80;
 const RETRY = 2000;
 const ALL_PODS = "/kybern/v1/logs";
-const NOTHING = { records: [], notices: [], error: "", ended: false };
+const NOTHING = { records: [], notices: [], error: "", ended: false, loading: true };
 // What would begin another line or reverse this one, and so could pass for another pod's.
 // eslint-disable-next-line no-control-regex
 const CONTROLS = /[\x00-\x08\x0a-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
@@ -28,14 +28,14 @@ export function Logs({ pod }) {
   const [previous, setPrevious] = useState(false);
   const [times, setTimes] = useState(false);
   const [typed, setTyped] = useState("");
-  const { lines, error, ended } = useLines(pod, { container, previous, timestamps: times });
+  const { lines, error, ended, loading } = useLines(pod, { container, previous, timestamps: times });
   const found = useMemo(() => search(lines, typed), [lines, typed]);
   return html`<div class="logs">
     <div class="list-bar">
       <select aria-label="Container" value=${container} onChange=${(event) => setContainer(event.currentTarget.value)}>
         ${names.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
-      <${Search} typed=${typed} setTyped=${setTyped} found=${found} lines=${lines} />
+      <${Search} typed=${typed} setTyped=${setTyped} found=${found} lines=${lines} loading=${loading} />
       <label><input type="checkbox" checked=${previous} onChange=${() => setPrevious(!previous)} /> Previous container</label>
       <label><input type="checkbox" checked=${times} onChange=${() => setTimes(!times)} /> Timestamps</label>
       <button onClick=${() => save(`${pod.metadata.name}-${container}`, lines)}>Save</button>
@@ -58,7 +58,7 @@ export function WorkloadLogs({ kind, namespace, name, period = "", sources = [{ 
   const [since, setSince] = useState(period);
   const [times, setTimes] = useState(false);
   const [typed, setTyped] = useState("");
-  const [{ records, notices, error, ended }, setState] = useState(NOTHING);
+  const [{ records, notices, error, ended, loading }, setState] = useState(NOTHING);
   useEffect(() => {
     setState(NOTHING);
     const states = sources.map(() => NOTHING);
@@ -77,7 +77,7 @@ export function WorkloadLogs({ kind, namespace, name, period = "", sources = [{ 
       <select aria-label="Period" value=${since} onChange=${(event) => setSince(event.currentTarget.value)}>
         ${PERIODS.filter(([value]) => value || !period).map(([value, text]) => html`<option key=${value} value=${value}>${text}</option>`)}
       </select>
-      <${Search} typed=${typed} setTyped=${setTyped} found=${found} lines=${lines} />
+      <${Search} typed=${typed} setTyped=${setTyped} found=${found} lines=${lines} loading=${loading && !error} />
       <label><input type="checkbox" checked=${times} onChange=${() => setTimes(!times)} /> Timestamps</label>
       <button onClick=${() => save(name, lines)}>Save</button>
     </div>
@@ -95,6 +95,7 @@ function merged(states) {
     notices: [...new Map(states.flatMap(({ notices }) => notices).map((notice) => [notice.text, notice])).values()],
     error: states.find(({ error }) => error)?.error,
     ended: states.every(({ ended }) => ended),
+    loading: states.every(({ loading }) => loading),
   };
 }
 
@@ -102,7 +103,7 @@ function followAll(query, setState) {
   let connection;
   let timer;
   const open = () => {
-    const state = { ...NOTHING, records: [] };
+    const state = { ...NOTHING, records: [], loading: false };
     const show = () => {
       timer = undefined;
       state.records.splice(0, state.records.length - MAX_LINES);
@@ -143,9 +144,10 @@ function followAll(query, setState) {
   };
 }
 
-function Search({ typed, setTyped, found, lines }) {
+function Search({ typed, setTyped, found, lines, loading }) {
   return html`<input type="search" id="filter" placeholder="Search   ( / )" aria-label="Search in the log" value=${typed} onInput=${(event) => setTyped(event.currentTarget.value)} />
-    <span class="small" data-lines=${found.length}>${typed && `${found.length.toLocaleString("en")} of `}${lines.length.toLocaleString("en")} lines</span>
+    ${loading ? html`<${Loading} />` : html`
+      <span class="small" data-lines=${found.length}>${typed && `${found.length.toLocaleString("en")} of `}${lines.length.toLocaleString("en")} lines</span>`}
     <span class="space"></span>`;
 }
 
@@ -156,9 +158,9 @@ function search(lines, typed) {
 
 /** The lines of a log while the component is there. */
 function useLines({ metadata }, { container, previous, timestamps }) {
-  const [state, setState] = useState({ lines: [], error: "", ended: false });
+  const [state, setState] = useState({ lines: [], loading: true });
   useEffect(() => {
-    setState({ lines: [], error: "", ended: false });
+    setState({ lines: [], loading: true });
     const path = pathOf(byId.value.get("pods"), metadata.namespace, metadata.name, "log");
     const query = { container, timestamps: timestamps ? "1" : "", tailLines: TAIL };
     return previous ? earlier(path, { ...query, previous: "1" }, setState) : follow(path, { ...query, follow: "1" }, setState);
@@ -185,7 +187,10 @@ function follow(path, query, setState) {
   };
   const connection = socket(path, query, "binary.k8s.io");
   connection.binaryType = "arraybuffer";
-  connection.onopen = () => (begun = true);
+  connection.onopen = () => {
+    begun = true;
+    show();
+  };
   connection.onmessage = ({ data }) => {
     const parts = (rest + decoder.decode(data, { stream: true })).replace(ESCAPES, "").split("\n");
     rest = parts.pop();

@@ -1,13 +1,23 @@
 """A short run with real DRBD, as CI has it; and the check of its history."""
 
+import asyncio
 import json
+import math
 import subprocess
 import sys
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from kybern.api.helpers.replication import Policy, Replication, Standing
+from node.volumes.replicated.drbd import Status
+from node.volumes.replicated.protocol import Copy, Disk
+from tests.fault.replication import trial
 from tests.fault.replication.history import Commit, rivals
+from tests.fault.replication.writers import Writers
 from tests.lab.labs import ROOT
+from tests.virtual_time import virtual
 
 
 @pytest.mark.lab
@@ -32,3 +42,20 @@ def test_servers_that_acknowledge_at_the_same_time_are_rivals():
     in_turn = [Commit(1, old, 0, 1), Commit(2, new, 3, 4), Commit(3, old, 2, 5)]
     assert not rivals(in_turn)
     assert rivals([*in_turn, Commit(4, old, 6, 7)]) == [old, new]
+
+
+@virtual
+async def test_a_lost_commit_is_found_on_a_machine_that_takes_minutes_to_list_its_commits(monkeypatch):
+    async def slow_list(_address):
+        await asyncio.sleep(200)
+        return [7]
+
+    monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=asyncio.get_running_loop().time))
+    node = SimpleNamespace(check=lambda: None, machine=SimpleNamespace(address=""))
+    run = trial.Trial(None, None, {"n1": node}, Writers(), trial.MIX, 0)
+    run.record = AsyncMock(return_value=Replication("/v", 1, "", Policy(), "n1", "n2", standing=Standing.CURRENT))
+    run._status = AsyncMock(return_value=Status(Copy(peer_disk=Disk.UP_TO_DATE)))
+    run.history.commits.append(Commit(7, ("n1", "early"), math.inf, math.inf))
+    run.history.all_commit, run.history.lost = lambda *_: True, slow_list
+    with pytest.raises(AssertionError, match="1 acknowledged commits are lost"):
+        await run._check()

@@ -36,6 +36,7 @@ MIX: Mapping[str, float] = {
     "both": 1, "quorum": 3,
 }  # fmt: skip
 _TIMEOUT = 600.0
+_ATTEMPT_TIMEOUT = 30.0
 
 
 def stateful_set(storage_class: str, size: str) -> dict[str, Any]:
@@ -328,13 +329,15 @@ class Trial:
     async def _status(self, name: str) -> Status:
         return next(iter(parse_status(await self._nodes[name].machine.read("/proc/drbd")).values()), Status())
 
-    async def _until(self, condition: Callable[[], Awaitable[Any]], what: str) -> Any:
+    async def _until(
+        self, condition: Callable[[], Awaitable[Any]], what: str, attempt: float = _ATTEMPT_TIMEOUT
+    ) -> Any:
         deadline = time.monotonic() + _TIMEOUT
         while time.monotonic() < deadline:
             for node in self._nodes.values():
                 node.check()
             with contextlib.suppress(StatusError, OSError):
-                async with asyncio.timeout(30):
+                async with asyncio.timeout(attempt):
                     if result := await condition():
                         return result
             await asyncio.sleep(0.5)
@@ -353,7 +356,7 @@ class Trial:
         await asyncio.gather(*self._booting.values())
         since = time.monotonic()
 
-        async def settled() -> tuple[Replication, list[int]] | None:
+        async def settled() -> Replication | None:
             assert not (both := rivals(self.history.commits)), f"two servers have acknowledged commits: {both}"
             record, last = await self.record(), self.history.commits[-1:]
             if not (record and record.whole and not record.move and not record.faults and last):
@@ -364,10 +367,16 @@ class Trial:
                 return None
             if (await self._status(record.primary)).copy.peer_disk is not Disk.UP_TO_DATE:
                 return None
-            return record, await self.history.lost(self._nodes[record.primary].machine.address)
+            return record
+
+        async def listed() -> tuple[Replication, list[int]] | None:
+            async with asyncio.timeout(_ATTEMPT_TIMEOUT):
+                record = await settled()
+            # The list gets all the time: on a starved machine, each abandoned request would slow the next one down.
+            return record and (record, await self.history.lost(self._nodes[record.primary].machine.address))
 
         record: Replication
-        record, lost = await self._until(settled, "the volume is whole and every client commits")
+        record, lost = await self._until(listed, "the volume is whole and every client commits", _TIMEOUT)
         assert not lost, f"{len(lost)} acknowledged commits are lost, such as {lost[:5]}"
         say(f"whole on {record.primary} after {time.monotonic() - since:.0f} s, {len(self.history.commits)} commits")
         return record

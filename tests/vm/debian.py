@@ -32,8 +32,8 @@ PACKAGES = (
 WHEELS = "var/cache/wheels"
 INSTALL = f"/{WHEELS}/install.sh --node /{WHEELS}/kybern-*.whl"
 _DPKG_OPTIONS = ("force-unsafe-io", *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")))
-# Debian 12 has glibc 2.36. pip takes the wheels for older versions only if they are named.
-_WHEEL_PLATFORMS = ("manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, 37)))
+# pip takes only the wheels for the named versions of glibc. Each further one makes its search slower.
+_WHEEL_PLATFORMS = ("manylinux2014", "manylinux_2_28")
 _PIP = (sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check")
 _MOUNT_ROOT = """mount -t devtmpfs dev /dev
 mount -t ext4 /dev/vda /root
@@ -97,7 +97,7 @@ class System:
     def add_installer(self) -> None:
         """Put this checkout's wheel, its libraries and install.sh into WHEELS."""
         wheels = self.root / WHEELS
-        self.write("etc/pip.conf", f"[global]\nno-index = yes\nfind-links = /{WHEELS}\n")
+        self.write("etc/pip.conf", f"[global]\nno-index = yes\nfind-links = /{WHEELS}\ncompile = no\n")
         wheels.mkdir(exist_ok=True)
         for old in wheels.glob("kybern-*.whl"):
             old.unlink()
@@ -106,6 +106,11 @@ class System:
         with tempfile.TemporaryDirectory() as scratch:
             self.download_wheels(packages.build(packages.checkout(Path(scratch))))
         shutil.copy(ROOT / "deploy/install.sh", wheels)
+
+    def compile_python(self, *modules: str) -> None:
+        """Compile these modules and what they import, or else all of Kybern and its libraries. pip does not."""
+        arguments = f"-c 'import {', '.join(modules)}'" if modules else "-m compileall -q /opt/kybern/lib"
+        self(f"/opt/kybern/bin/python {arguments}")
 
     def write_disk(self, disk: Path, initrd: Path) -> None:
         """Add the suite's kernel. Then write the disk's image, and the initial file system that boots from it."""

@@ -38,6 +38,10 @@ _POLL_INTERVAL = 3.0
 _MEMORY_MIB = 3072
 _SWAP_BYTES = 1 << 30
 _ETH0 = f"[Match]\nName=eth0\n[Network]\nAddress={ADDRESS}/24\nGateway={NEIGHBOUR}"
+# Announcing every device and starting these units and generators would make the boot much longer.
+_COLDPLUG = "[Service]\nExecStart=\nExecStart=udevadm trigger --action=add -s virtio -s block -s net"
+_UNUSED_UNITS = ("getty.target", "modprobe@.service", "systemd-binfmt.service", "user@.service")
+_UNUSED_GENERATORS = ("debug", "getty", "gpt-auto", "hibernate-resume", "run", "ssh", "system-update", "sysv", "tpm2")
 _NETWORK = f"""ip link set lo up
 ip tuntap add tap0 mode tap
 ip link set tap0 up
@@ -92,12 +96,17 @@ class Machine:
             "etc/machine-id": uuid.uuid4().hex,
             "etc/fstab": "/dev/vdb none swap sw 0 0",
             "etc/systemd/network/eth0.network": _ETH0,
+            "etc/systemd/system/systemd-udev-trigger.service.d/few.conf": _COLDPLUG,
             "root/.ssh/authorized_keys": (self.folder / "id_ed25519.pub").read_text(),
         }
         for path, text in files.items():
             system.write(path, f"{text}\n")
+        for name in _UNUSED_GENERATORS:
+            # An empty file masks a generator.
+            system.write(f"etc/systemd/system-generators/systemd-{name}-generator", "")
         # The files .updated spare the first boot the rebuilding of caches that are current.
-        system("""systemctl --quiet enable systemd-networkd
+        system(f"""systemctl --quiet enable systemd-networkd
+            systemctl --quiet mask {" ".join(_UNUSED_UNITS)}
             systemctl --quiet disable apt-daily.timer apt-daily-upgrade.timer
             touch /etc/.updated /var/.updated""")
         system.write_disk(self.folder / "disk", self.folder / "initrd")
@@ -161,6 +170,14 @@ class Machine:
     def read_disk(self, path: str) -> str:
         """A file of a machine that is off."""
         return self.outside(f"debugfs -R 'cat {path}' disk")
+
+    def last_messages(self) -> str:
+        """The ends of the console, of the logs beside the machine and, if the machine answers, of its journal."""
+        files = (file for file in (self.console, *self.folder.glob("*.log")) if file.exists())
+        texts = [f"==> {file.name}\n{file.read_text(errors='replace')[-4000:]}" for file in files]
+        if self._pid() is not None:
+            texts.append(self.try_outside(f"timeout 120 {self._ssh('journalctl --lines 100')}").stdout)
+        return "\n".join(texts)
 
     def in_network(self, *command: str) -> list[str]:
         """A command line that runs beside the machine, in its folder, with `kybern`, `kubectl` and `ssh` set up."""

@@ -42,6 +42,7 @@ def add_tests(system: System, arguments: Sequence[str]) -> None:
         cd /kybern; mkdir -p .kybern/bin; ln -s /usr/local/bin/kubectl .kybern/bin
         /opt/kybern/bin/pip --quiet install {" ".join(_TOOLS)}
         /opt/kybern/bin/pytest --collect-only --quiet {shlex.join(arguments)} | tail -n 1""")
+    system.compile_python()
 
 
 def add_conformance(system: System, build: Path, runtimes: Sequence[str], focus: str) -> None:

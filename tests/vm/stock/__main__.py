@@ -8,28 +8,10 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-import time
-from collections.abc import Sequence
 
 from tests.vm import kernels
 from tests.vm.machine import Machine
-from tests.vm.stock.steps import FULL, SHORT, Step
-
-
-def run_steps(machine: Machine, steps: Sequence[Step]) -> None:
-    """Run the steps that have not passed on this machine yet."""
-    record = machine.folder / "passed"
-    passed = record.read_text().split() if record.exists() else []
-    if passed:
-        machine.power_on()
-    else:
-        machine.remove()
-        machine.plug_in()
-    for step in (step for step in steps if step.__name__ not in passed):
-        print(f"==> {time.strftime('%X')} {step.__name__.replace('_', ' ')}", flush=True)
-        step(machine)
-        with record.open("a") as file:
-            print(step.__name__, file=file)
+from tests.vm.stock.steps import FULL, SHORT, run_steps
 
 
 def main() -> None:

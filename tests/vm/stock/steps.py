@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import shlex
 import shutil
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 from importlib import metadata
 from pathlib import Path
 
@@ -27,6 +28,22 @@ _WAIT = "kubectl wait --timeout=25m"
 _ENDINGS = ["hook begins", "hook ends", "web gets SIGTERM", "web exits", "critical gets SIGTERM"]
 
 
+def run_steps(machine: Machine, steps: Sequence[Step]) -> None:
+    """Run the steps that have not passed on this machine yet."""
+    record = machine.folder / "passed"
+    passed = record.read_text().split() if record.exists() else []
+    if passed:
+        machine.power_on()
+    else:
+        machine.remove()
+        machine.plug_in()
+    for step in (step for step in steps if step.__name__ not in passed):
+        print(f"==> {time.strftime('%X')} {step.__name__.replace('_', ' ')}", flush=True)
+        step(machine)
+        with record.open("a") as file:
+            print(step.__name__, file=file)
+
+
 def build_server(machine: Machine) -> None:
     """Boot a server whose ufw lets only ssh in."""
     with debian.installed(machine.suite) as system:
@@ -36,6 +53,7 @@ def build_server(machine: Machine) -> None:
         # `cluster up` then finds its own wheel installed, and compiles nothing on the emulated processor.
         shutil.copy(_install_client(machine, system), system.root / debian.WHEELS)
         system(debian.INSTALL)
+        system.compile_python()
         _enable_ufw(system)
         machine.write_disks(system)
     machine.power_on()
@@ -51,6 +69,7 @@ def build_node(machine: Machine) -> None:
     with debian.installed(machine.suite) as system:
         shutil.copy(machine.folder / "bundle.tar", system.root)
         system("kybern join node --bundle /bundle.tar; systemctl --quiet enable kybern-node")
+        system.compile_python("node.main", "node.runtime.docker.runtime", "node.proxy.ingress.server")
         # The unit of containerd 2 leaves systemd's default.
         system.write("etc/systemd/system/containerd.service.d/files.conf", "[Service]\nLimitNOFILE=1024:524288\n")
         system("ufw allow from 192.168.1.0/24; ufw allow from 10.244.0.0/16")
@@ -103,11 +122,12 @@ def pods_start(machine: Machine) -> None:
     machine.outside(f"ssh {HOST_NAME} docker load <image.tar")
     machine.wait_outside(f"{_WAIT} --for=condition=Ready node/{HOST_NAME}")
     # The certificate begins in the past, because the machine's clock is behind.
-    machine.outside(f"""faketime -f -1d openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 \
+    machine.outside("""faketime -f -1d openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 \
             -subj /CN=web.test -addext subjectAltName=DNS:web.test -keyout tls.key -out tls.crt
-        kubectl create secret tls web --cert tls.crt --key tls.key --dry-run=client --output yaml >secret.yaml
-        kubectl apply --validate=false --filename secret.yaml --filename {_MANIFESTS}/pods.yaml
-        {_WAIT} --for=condition=Ready pod/web pod/critical""")
+        kubectl create secret tls web --cert tls.crt --key tls.key --dry-run=client --output yaml >secret.yaml""")
+    # A new cluster refuses pods until it has made the default ServiceAccount.
+    machine.wait_outside(f"kubectl apply --validate=false --filename secret.yaml --filename {_MANIFESTS}/pods.yaml")
+    machine.wait_outside(f"{_WAIT} --for=condition=Ready pod/web pod/critical")
 
 
 def an_early_oom_kill_ends_the_whole_container(machine: Machine) -> None:
@@ -155,8 +175,9 @@ def pods_survive_an_upgrade_of_the_runtime(machine: Machine) -> None:
     """dpkg takes the same steps for a package of the same version as for a newer one."""
     daemons, processes = "pidof dockerd containerd", f"head -n 1 {_cgroup_of(machine, 'web')}/cgroup.procs"
     daemons_before, processes_before = machine(daemons).split(), machine(processes)
-    machine(f"""echo docker.io docker.io/restart boolean true | debconf-set-selections
-        DEBIAN_FRONTEND=noninteractive apt-get -qq install --reinstall {" ".join(_RUNTIME_PACKAGES)}""")
+    machine(f"DEBIAN_FRONTEND=noninteractive apt-get -qq install --reinstall {' '.join(_RUNTIME_PACKAGES)}")
+    # The packages restart containerd, and leave Docker to the administrator.
+    machine("systemctl restart docker")
     assert set(machine(daemons).split()).isdisjoint(daemons_before)
     machine.wait_outside("kubectl exec web -- true")
     assert machine(processes) == processes_before
@@ -196,12 +217,13 @@ def firewalld_works_with_the_rules_of_the_manual(machine: Machine) -> None:
     _wait_for_open_ingress(machine)
     machine.outside(f"setsid --fork busybox httpd -f -p {VISITOR}:8000 -h {_MANIFESTS} >/dev/null 2>&1")
     for url in ("web.default.svc.cluster.local:8080", f"{VISITOR}:8000/pods.yaml"):
-        machine.wait_outside(f"kubectl exec critical -- wget -qO- http://{url}")
+        machine.wait_outside(f"kubectl exec critical -- wget -T 30 -qO- http://{url}")
 
 
 def _cgroup_of(machine: Machine, pod: str) -> str:
     """The folder of the cgroup of a pod's container."""
-    container = machine.outside(f"kubectl get pod {pod} --output jsonpath={{.status.containerStatuses[0].containerID}}")
+    field = "jsonpath={.status.containerStatuses[0].containerID}"
+    container = machine.wait_outside(f"kubectl get pod {pod} --output {field} | grep .").strip()
     return machine(f"find {_SLICE} -name '*{container.rpartition('/')[2]}*' | grep .").strip()
 
 
@@ -226,7 +248,6 @@ _WITH_PODS = (
     an_early_oom_kill_ends_the_whole_container,
     containers_may_open_many_files,
     limits_survive_a_reload_of_systemd,
-    changed_settings_are_repaired,
     https_works_once_ufw_is_opened_as_advised,
 )
 SHORT: tuple[Step, ...] = (build_node, the_machine_is_stock, *_WITH_PODS, a_shutdown_ends_pods_in_order)
@@ -235,6 +256,7 @@ FULL: tuple[Step, ...] = (
     the_machine_is_stock,
     cluster_up,
     *_WITH_PODS,
+    changed_settings_are_repaired,
     pods_survive_an_upgrade_of_the_runtime,
     a_shutdown_ends_pods_in_order,
     https_works_after_the_reboot,

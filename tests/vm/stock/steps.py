@@ -217,7 +217,7 @@ def firewalld_works_with_the_rules_of_the_manual(machine: Machine) -> None:
     _wait_for_open_ingress(machine)
     machine.outside(f"setsid --fork busybox httpd -f -p {VISITOR}:8000 -h {_MANIFESTS} >/dev/null 2>&1")
     for url in ("web.default.svc.cluster.local:8080", f"{VISITOR}:8000/pods.yaml"):
-        machine.wait_outside(f"kubectl exec critical -- wget -T 30 -qO- http://{url}")
+        machine.wait_outside(f"kubectl exec critical -- wget -qO- http://{url}")
 
 
 def _cgroup_of(machine: Machine, pod: str) -> str:

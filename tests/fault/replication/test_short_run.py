@@ -6,7 +6,8 @@ import math
 import subprocess
 import sys
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -51,8 +52,7 @@ async def test_a_lost_commit_is_found_on_a_machine_that_takes_minutes_to_list_it
         return [7]
 
     monkeypatch.setattr(trial, "time", SimpleNamespace(monotonic=asyncio.get_running_loop().time))
-    node = SimpleNamespace(check=lambda: None, machine=SimpleNamespace(address=""))
-    run = trial.Trial(None, None, {"n1": node}, Writers(), trial.MIX, 0)
+    run: Any = trial.Trial(Mock(), Mock(), {"n1": Mock()}, Writers(), trial.MIX, 0)
     run.record = AsyncMock(return_value=Replication("/v", 1, "", Policy(), "n1", "n2", standing=Standing.CURRENT))
     run._status = AsyncMock(return_value=Status(Copy(peer_disk=Disk.UP_TO_DATE)))
     run.history.commits.append(Commit(7, ("n1", "early"), math.inf, math.inf))

@@ -372,8 +372,10 @@ class Trial:
         async def listed() -> tuple[Replication, list[int]] | None:
             async with asyncio.timeout(_ATTEMPT_TIMEOUT):
                 record = await settled()
+            if record is None:
+                return None
             # The list gets all the time: on a starved machine, each abandoned request would slow the next one down.
-            return record and (record, await self.history.lost(self._nodes[record.primary].machine.address))
+            return record, await self.history.lost(self._nodes[record.primary].machine.address)
 
         record: Replication
         record, lost = await self._until(listed, "the volume is whole and every client commits", _TIMEOUT)

@@ -474,4 +474,4 @@ class Agent:
         self._node.runtime_version = version
         self.registration.reads_images = version.reads_images
         if version.cgroup_parent and self._allocatable.group is None:
-            self._allocatable.group = ParentGroup(version.cgroup_parent)
+            self._allocatable.group = ParentGroup(version.cgroup_parent, runtime=version.name)

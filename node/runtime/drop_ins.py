@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 UNITS = Path("/run/systemd/system")
 _FILE = "kybern-pods.conf"
-_SLICE_SETTINGS = b"""# At a shutdown, kybern-node stops the pods in order. systemd must not stop them first.
+_SHUTDOWN_SETTINGS = b"""# At a shutdown, kybern-node stops the pods in order. systemd must not stop them first.
 [Unit]
 DefaultDependencies=no
 """
@@ -29,11 +29,13 @@ CollectMode=inactive-or-failed
 [Scope]
 OOMPolicy=kill
 """
+# The scopes of runtimes that ask systemd to stop each container at a shutdown. The CRI has no way to object.
+_STOPPED_SCOPES = {"cri-o": ("crio-.scope",)}
 # Seconds that a container may take from its creation to its start.
 _START_TIMEOUT = 600.0
 
 
-def exempt_from_shutdown(slices: Sequence[str], *, may_reload: bool) -> None:
+def exempt_from_shutdown(slices: Sequence[str], runtime: str, *, may_reload: bool) -> None:
     """Keep systemd from stopping the containers in a slice, or in its pods' slices, when the host shuts down.
 
     `slices` are that slice's ancestors, and the slice itself as the last.
@@ -42,8 +44,8 @@ def exempt_from_shutdown(slices: Sequence[str], *, may_reload: bool) -> None:
         OSError: when a file cannot be written, or systemd does not take the setting.
     """
     # A name that ends in a dash stands for all units with that prefix.
-    for unit in (*slices, slices[-1].removesuffix(".slice") + "-.slice"):
-        _write(unit, _SLICE_SETTINGS)
+    for unit in (*slices, slices[-1].removesuffix(".slice") + "-.slice", *_STOPPED_SCOPES.get(runtime, ())):
+        _write(unit, _SHUTDOWN_SETTINGS)
     if may_reload and _have_default_dependencies(slices):
         # A slice that has pods already was loaded without the drop-in.
         command.run(["systemctl", "daemon-reload"])
@@ -71,9 +73,9 @@ def set_oom_policy(scope: str) -> None:
 
 
 def remove_unused() -> None:
-    """Remove the drop-ins of containers that have ended."""
+    """Remove the drop-ins of containers that have ended. One for all scopes with a prefix stays."""
     running = {unit.name for unit in UNITS.with_name("transient").glob("*.scope")}
-    for path in UNITS.glob(f"*.scope.d/{_FILE}"):
+    for path in UNITS.glob(f"*[!-].scope.d/{_FILE}"):
         if path.parent.stem not in running and time.time() - path.stat().st_mtime > _START_TIMEOUT:
             _remove(path)
 

@@ -36,10 +36,11 @@ def path_of(name: str) -> PurePosixPath:
 
 
 class ParentGroup:
-    """`name` is a path or a slice, as the runtime is given it."""
+    """`name` is a path or a slice, as the runtime is given it. `runtime` is that runtime's name."""
 
-    def __init__(self, name: str, root: Path = CGROUPS, proc: Path = PROC) -> None:
+    def __init__(self, name: str, root: Path = CGROUPS, proc: Path = PROC, *, runtime: str = "") -> None:
         self.name = name
+        self._runtime = runtime
         self._root, self._proc = root, proc
         self._path = path_of(name)
         self._unified = (root / "cgroup.controllers").exists()
@@ -107,7 +108,7 @@ class ParentGroup:
             is_new = self._exempt_from_shutdown is None or not drop_ins.exists_for(self.name)
             if is_new or not self._exempt_from_shutdown:
                 self._exempt_from_shutdown = False
-                drop_ins.exempt_from_shutdown(self._path.parts[1:], may_reload=is_new)
+                drop_ins.exempt_from_shutdown(self._path.parts[1:], self._runtime, may_reload=is_new)
                 self._exempt_from_shutdown = True
 
     def _optional_files(self, cpu_weight: int) -> dict[tuple[str, str], int]:

@@ -186,6 +186,17 @@ def test_a_limit_on_swap_that_does_not_hold_is_a_finding(
 
 
 @pytest.mark.usefixtures("systemd")
+@pytest.mark.parametrize(("runtime", "scopes"), [("cri-o", {"crio-.scope"}), ("containerd", set())])
+def test_the_scopes_of_crio_stay_exempt_from_the_shutdown(tmp_path: Path, runtime: str, scopes: set[str]) -> None:
+    ParentGroup("a.slice", tmp_path, tmp_path, runtime=runtime).repair()
+    for file in drop_ins.UNITS.glob("*/*"):
+        assert "[Unit]\nDefaultDependencies=no\n" in file.read_text()
+        os.utime(file, (0, 0))
+    drop_ins.remove_unused()
+    assert units_with_drop_ins() == {"a.slice", "a-.slice", *scopes}
+
+
+@pytest.mark.usefixtures("systemd")
 def test_only_the_drop_ins_of_ended_containers_are_removed(tmp_path: Path) -> None:
     for scope in ("running.scope", "ended.scope"):
         drop_ins.set_oom_policy(scope)

@@ -4,16 +4,28 @@ from __future__ import annotations
 
 from pathlib import Path
 
-# The lab may lack CAP_SYS_RESOURCE, as most containers do, and CRI-O has no `restrict_oom_score_adj`.
-_RUNC = """\
-#!/bin/sh
+from lab.host.commands import run
+
+# The lab may lack CAP_SYS_RESOURCE, as most containers do. Unlike containerd, CRI-O has no `restrict_oom_score_adj`,
+# and asks for every capability of the kernel for a privileged container.
+_RUNC = r"""#!/bin/sh
+restrict() {
+  sed -i -zE -e 's/("oomScoreAdj": *)-[0-9]+/\10/' -e 's/"CAP_(MISSING)",//g' -e 's/,?\s*"CAP_(MISSING)"//g' "$1"
+}
 for word; do
-  [ "$last" != --bundle ] || sed -i -E 's/("oomScoreAdj": *)-[0-9]+/\\10/' "$word/config.json"
-  [ "$last" != --process ] || sed -i -E 's/("oomScoreAdj": *)-[0-9]+/\\10/' "$word"
+  [ "$last" != --bundle ] || restrict "$word/config.json"
+  [ "$last" != --process ] || restrict "$word"
   last=$word
 done
 PATH=$PATH:/usr/sbin:/usr/local/sbin exec runc "$@"
 """
+
+
+def _missing_capabilities() -> list[str]:
+    """Those that no child of this process can have, without `CAP_`."""
+    bounds = int(Path("/proc/self/status").read_text().partition("CapBnd:")[2].split()[0], 16)
+    names = run("setpriv", "--list-caps").upper().split()
+    return [name for number, name in enumerate(names) if not bounds >> number & 1]
 
 
 def configure(folder: Path, root: Path, socket: Path, pause_image: str) -> list[str]:
@@ -22,7 +34,7 @@ def configure(folder: Path, root: Path, socket: Path, pause_image: str) -> list[
     Images and containers go to `root`. CRI-O finds conmon and pinns on the PATH.
     """
     (folder / "conf.d").mkdir(parents=True, exist_ok=True)
-    (folder / "runc").write_text(_RUNC)
+    (folder / "runc").write_text(_RUNC.replace("MISSING", "|".join(_missing_capabilities())))
     (folder / "runc").chmod(0o755)
     (folder / "policy.json").write_text('{"default": [{"type": "insecureAcceptAnything"}]}')
     (folder / "crio.conf").write_text(f"""\

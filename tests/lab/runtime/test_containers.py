@@ -23,7 +23,7 @@ from node.runtime.interface import (
 from tests.lab.containerd import Containerd
 from tests.lab.crio import Crio
 from tests.lab.engine import Engine
-from tests.lab.runtime.backends import Backend, runtime_on
+from tests.lab.runtime.backends import BACKENDS, Backend, runtime_on
 from tests.lab.runtime.pods import TIMEOUT, Pods
 
 pytestmark = pytest.mark.lab
@@ -271,7 +271,7 @@ def own_capabilities() -> str:
 
 
 # Docker asks for all capabilities that the kernel has, also where it has fewer itself, and fails then.
-@pytest.mark.parametrize("backend", ["containerd"], indirect=True)
+@pytest.mark.parametrize("backend", [name for name in BACKENDS if name != "docker"], indirect=True)
 async def test_a_privileged_container_has_all_rights_and_devices(pods: Pods) -> None:
     sandbox = await pods.sandbox(privileged=True)
     script = "grep -E 'CapEff|Seccomp:' /proc/self/status; ls /dev/kmsg; echo 0 > /proc/sys/net/ipv4/ip_forward"

@@ -26,7 +26,7 @@ async def test_the_drop_ins_go_with_the_pods(tmp_path: Path, monkeypatch: pytest
         monkeypatch.setattr(cleanup, name, Mock())
     for name in ("drbd", "_cri_settings"):
         monkeypatch.setattr(cleanup, name, AsyncMock())
-    drop_ins.exempt_from_shutdown(["kybern.slice"], may_reload=False)
+    drop_ins.exempt_from_shutdown(["kybern.slice"], "cri-o", may_reload=False)
     drop_ins.set_oom_policy("cri-containerd-1.scope")
     endpoint, logs = f"unix://{tmp_path}/cri.sock", tmp_path / "log/pods"
     settings = models.CriRuntime(endpoint=endpoint, cgroup_parent=parent, log_directory=logs)

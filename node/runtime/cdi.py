@@ -60,6 +60,10 @@ class _Spec(Frozen, rename="camel"):
     container_edits: _Edits = _Edits()
 
 
+# msgspec crashes if two threads use a type for the first time at once, so the import is the first use.
+msgspec.json.Decoder(_Spec)
+
+
 def requested(config: ContainerConfig) -> list[str]:
     """The names of a container's CDI devices."""
     lists = (value for key, value in sorted(config.annotations.items()) if key.startswith(_ANNOTATION_PREFIX))

@@ -25,6 +25,7 @@ from pathlib import Path
 
 ETC = Path("/etc/kybern")
 UNITS = Path("/etc/systemd/system")
+_LINKS = Path("/usr/local/bin")
 # In dependency order.
 KINDS = ("store", "master", "node")
 _RESTART_TIMEOUT = 180.0
@@ -56,7 +57,7 @@ def replace(wheel: Path, prefix: Path) -> None:
         restart(prefix)
         raise UpgradeError(f"the old version is running again; {_describe_error(error)}") from error
     # pip syncs nothing: a power cut must not find the new version unwritten and the old one gone.
-    os.sync()
+    _sync(prefix)
     (previous / _SETTINGS).rename(previous / f"{_SETTINGS}.new")
     shutil.rmtree(previous)
 
@@ -79,7 +80,7 @@ def save_previous(prefix: Path) -> Path:
         # Not the folders of `systemctl edit`, nor the links of `systemctl mask`: an upgrade leaves those alone.
         for path in filter(Path.is_file, (*ETC.glob("*.yaml"), *UNITS.glob("kybern-*"))):
             shutil.copy2(path, staging)
-        os.sync()
+        _sync(prefix)
         staging.rename(previous / _SETTINGS)
     return previous
 
@@ -91,12 +92,23 @@ def _roll_back(previous: Path, prefix: Path) -> None:
         # Most have not changed, and writing a file in place may tear it.
         if not target.exists() or target.read_bytes() != path.read_bytes():
             shutil.copy2(path, target)
-    os.sync()
+    _sync(prefix)
     _exchange(previous, prefix)
-    os.sync()
+    _sync(prefix)
     shutil.rmtree(prefix / _SETTINGS)
     shutil.rmtree(previous)
     subprocess.run(["systemctl", "daemon-reload"], check=False, capture_output=True)
+
+
+def _sync(prefix: Path) -> None:
+    """Write out the file systems that an upgrade changes. A sync of all would wait for any volume that hangs."""
+    for folder in filter(Path.is_dir, (prefix.parent, ETC, UNITS, _LINKS)):
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            # Its error may be about any other program's file.
+            ctypes.CDLL(None).syncfs(descriptor)
+        finally:
+            os.close(descriptor)
 
 
 def _exchange(one: Path, other: Path) -> None:

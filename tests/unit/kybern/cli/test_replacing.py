@@ -1,9 +1,12 @@
 """What an upgrade keeps, so that it can go back."""
 
 import contextlib
+import ctypes
 import itertools
 import os
 import subprocess
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -72,7 +75,8 @@ def test_a_power_cut_at_any_step_leaves_a_whole_version_and_the_way_back(tmp_pat
     monkeypatch.setattr(replacing, "restart", restart)
     monkeypatch.setattr(replacing, "_install", lambda _, prefix: install("new", prefix))
     monkeypatch.setattr(subprocess, "run", lambda *_, **__: None)
-    monkeypatch.setattr(os, "sync", lambda: None)
+    monkeypatch.setattr(replacing, "_sync", lambda _: None)
+    monkeypatch.setattr(os, "sync", lambda: pytest.fail("this waits for a volume that hangs"))
     for step in itertools.count():
         prefix, previous = tmp_path / f"{step}/kybern", tmp_path / f"{step}/kybern.previous"
         install("old", prefix)
@@ -89,3 +93,15 @@ def test_a_power_cut_at_any_step_leaves_a_whole_version_and_the_way_back(tmp_pat
         assert [path.name for path in prefix.parent.iterdir()] == ["kybern"]
         assert not (prefix / "settings").exists()
     assert step > len(FILES)
+
+
+def test_an_upgrade_syncs_only_its_own_file_systems(tmp_path, monkeypatch):
+    synced = []
+    libc = SimpleNamespace(syncfs=lambda descriptor: synced.append(Path(f"/proc/self/fd/{descriptor}").readlink()))
+    monkeypatch.setattr(ctypes, "CDLL", lambda _: libc)
+    monkeypatch.setattr(os, "sync", lambda: pytest.fail("this waits for a volume that hangs"))
+    monkeypatch.setattr(replacing, "ETC", tmp_path / "etc")
+    monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
+    install("old", tmp_path / "kybern")
+    replacing.save_previous(tmp_path / "kybern")
+    assert tmp_path in synced

@@ -88,7 +88,7 @@ class TimelineBuilder:
         notes = []
         if changed is None:
             stored = _seconds(newest if resource == DEPLOYMENTS else workload)
-            what = "has not changed within this master's history"
+            what = "was last changed"
             notes.append("This master no longer remembers the change itself, so some times are in whole seconds.")
         else:
             stored = changed.seen

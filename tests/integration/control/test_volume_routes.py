@@ -77,7 +77,9 @@ async def test_overlapping_pieces_reach_a_node_that_refuses_early_ones(monkeypat
 async def test_a_piece_of_any_size_reaches_the_node_with_the_rest_of_its_request(size: int) -> None:
     data, call = random.randbytes(size), AsyncMock()
     directory = pb.VolumeDirectory(path="/volumes/data", identity="1")
-    step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=directory, piece={"offset": 7, "last": True})
+    step = pb.VolumeRequest(
+        step=pb.VolumeRequest.RECEIVE, directory=directory, piece=pb.ArchivePiece(offset=7, last=True)
+    )
     await agents.ask_over(Mock(channel=Mock(unary_unary=lambda *_: call)), step, data)
     step.piece.data = data
     assert pb.VolumeRequest.FromString(call.call_args.args[0]) == step

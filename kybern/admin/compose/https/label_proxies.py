@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kybern.admin.compose.https.definitions import fields_of, variables_of, web_ports
+from kybern.admin.compose.definitions import fields_of, variables_of, web_ports
 from kybern.admin.compose.https.routes import RouteError
 from kybern.admin.compose.https.traefik import USUAL_ENTRY_POINTS
 from kybern.admin.compose.project import Project

@@ -6,9 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from kybern.admin.compose import extension, naming
-from kybern.admin.compose.fields import Fields
-from kybern.admin.compose.https import label_proxies, nginx_proxy
-from kybern.admin.compose.https.definitions import (
+from kybern.admin.compose.definitions import (
     fields_of,
     labels_of,
     listed_ports,
@@ -16,6 +14,8 @@ from kybern.admin.compose.https.definitions import (
     variables_of,
     web_ports,
 )
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.https import label_proxies, nginx_proxy
 from kybern.admin.compose.https.routes import Route, RouteError, documents, merged
 from kybern.admin.compose.https.traefik import PASSWORDS, TraefikLabels
 from kybern.admin.compose.https_choices import HttpsChoices

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from kybern.admin.compose.https.definitions import fields_of, variables_of
+from kybern.admin.compose.definitions import fields_of, variables_of
 from kybern.admin.compose.service.pod_builder import PodBuilder
 
 _KINDS = ("Job", "Deployment", "StatefulSet", "DaemonSet")

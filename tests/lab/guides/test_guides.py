@@ -25,8 +25,13 @@ def lab():
         command("down")
 
 
-# Debian has no package of Helm, so the long suite `helm` types that guide.
-@pytest.mark.parametrize("page", [page for page in GUIDES if page != "docs/helm.md"])
+# Debian has no package of Helm, so the long suite `helm` types that guide. The guide on CI comes last, because it leaves
+# a layer behind that the guide on images expects to be new.
+_LAST = "docs/ci.md"
+_PAGES = [*(page for page in GUIDES if page not in ("docs/helm.md", _LAST)), _LAST]
+
+
+@pytest.mark.parametrize("page", _PAGES)
 def test_a_guide_shows_what_its_commands_print(lab, page, tmp_path):
     different = Reader(lab, tmp_path).follow((ROOT / page).read_text())
     assert not different, "".join(f"$ {command.line}\n{printed}" for command, printed in different.items())

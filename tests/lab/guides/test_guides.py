@@ -25,8 +25,8 @@ def lab():
         command("down")
 
 
-# Debian has no package of Helm, so the long suite `helm` types that guide. The guide on CI comes last, because it leaves
-# a layer behind that the guide on images expects to be new.
+# Debian has no package of Helm, so the long suite `helm` types that guide. The guide on CI comes last, because it
+# leaves a layer behind that the guide on images expects to be new.
 _LAST = "docs/ci.md"
 _PAGES = [*(page for page in GUIDES if page not in ("docs/helm.md", _LAST)), _LAST]
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import StrEnum
 
+from msgspec import UNSET, UnsetType
+
 from kybern import reasons
 from kybern.reasons import FindingReason
 from kybern.struct import Frozen, replace
@@ -45,7 +47,7 @@ class Ref(_Record):
 
     @property
     def itself(self) -> Ref:
-        """Without the namespace, if that only says who is hit."""
+        """The reference without its namespace if the object is shared by all namespaces, and otherwise unchanged."""
         return Ref(self.kind, self.name) if self.is_shared else self
 
 
@@ -79,10 +81,17 @@ class Finding(_Record):
     severity: Severity = Severity.CRITICAL
     # Other objects that this cause breaks, such as the workloads of a lost node.
     affected: tuple[Ref, ...] = ()
+    # Values from the cause that code needs, because it must not read the sentence: the closed ports of
+    # IngressPortClosed, and the scarce resource of Evicted.
+    details: tuple[str, ...] | UnsetType = UNSET
+
+    def has_detail(self, value: str) -> bool:
+        """Whether a value is among the finding's `details`."""
+        return self.details is not UNSET and value in self.details
 
     @property
     def key(self) -> Identity:
-        """What stays the same for as long as it lasts."""
+        """The finding's reason and object, which stay the same for as long as the finding lasts."""
         return self.reason, self.object
 
 
@@ -101,28 +110,31 @@ _URGENCY = {Severity.CRITICAL: 0, Severity.UNKNOWN: 1, Severity.WARNING: 2}
 
 
 def not_checked(about: Ref, cause: str, step: Next) -> Finding:
-    """Stands for the findings that a check could not make."""
+    """Return a finding of unknown severity, which says that an object could not be checked."""
     return Finding(reasons.NOT_CHECKED, cause, step, about, severity=Severity.UNKNOWN)
 
 
 def merged(findings: Iterable[Finding]) -> list[Finding]:
-    """One finding for each identity: the first of the worst, with all that any of them affects. Worst first."""
+    """Merge the findings that have the same reason and object, and sort the result by severity."""
     groups: dict[Identity, list[Finding]] = {}
     for finding in findings:
         groups.setdefault(finding.key, []).append(finding)
-    return sorted(map(_one_of, groups.values()), key=_order)
+    return sorted(map(_merge_group, groups.values()), key=_order)
 
 
 def across_namespaces(findings: Iterable[Finding]) -> list[Finding]:
-    """Like `merged`. Findings of several namespaces about one shared thing become one, which has no namespace."""
+    """Merge findings as `merged` does, and also across namespaces if they are about one shared object."""
     groups: dict[Identity, list[Finding]] = {}
     for finding in merged(findings):
         groups.setdefault((finding.reason, finding.object and finding.object.itself), []).append(finding)
-    ones = (replace(_one_of(group), object=key[1]) if len(group) > 1 else group[0] for key, group in groups.items())
+    ones = (
+        replace(_merge_group(group), object=key[1]) if len(group) > 1 else group[0] for key, group in groups.items()
+    )
     return sorted(ones, key=_order)
 
 
-def _one_of(group: list[Finding]) -> Finding:
+def _merge_group(group: list[Finding]) -> Finding:
+    """Return the most severe finding of a group, with the affected objects of the whole group."""
     worst = min(group, key=lambda finding: _URGENCY[finding.severity])
     affected = dict.fromkeys(ref for finding in group for ref in finding.affected if ref != worst.object)
     return replace(worst, affected=tuple(affected))

@@ -41,6 +41,17 @@ HIDES_OTHER_FAULTS = _Property()
 NEVER_ALERTS = _Property()
 # The absence of any machine may cause the finding, so it causes no alert while a machine is away on purpose.
 EXCUSED_BY_MAINTENANCE = _Property()
+# Each of the finding's `lines` is the path of a directory, whose name begins with its volume's name.
+LISTS_DIRECTORIES = _Property()
+# A pushed image is missing, which is to be expected while a restored cluster gets its images back.
+LACKS_PUSHED_IMAGE = _Property()
+# A webhook does not answer. The health checks delay the finding while the pods behind the webhook are starting.
+ABOUT_WEBHOOK = _Property()
+# The next four properties name the component at fault. The dashboard shows a line for each component.
+ABOUT_CERTIFICATE = _Property()
+ABOUT_MASTERS = _Property()
+ABOUT_STORE = _Property()
+ABOUT_STORE_BACKUP = _Property()
 
 
 def _reason(name: str, *properties: _Property) -> FindingReason:
@@ -60,44 +71,44 @@ REPORT_UNREADABLE = _reason("ReportUnreadable")
 # ## Masters and the store
 
 # The store has no leader, so nothing can be changed. Running pods go on.
-NO_QUORUM = _reason("NoQuorum")
+NO_QUORUM = _reason("NoQuorum", ABOUT_STORE)
 # A master does not answer. If its machine is off, this also stands for its member of the store and its node.
-MASTER_DOWN = _reason("MasterDown", REBOOT_MAY_CURE, HIDES_OTHER_FAULTS)
+MASTER_DOWN = _reason("MasterDown", REBOOT_MAY_CURE, HIDES_OTHER_FAULTS, ABOUT_MASTERS)
 # A master runs but fails `/readyz`: it is starting, or does not reach the store.
-MASTER_NOT_READY = _reason("MasterNotReady", REBOOT_MAY_CURE)
+MASTER_NOT_READY = _reason("MasterNotReady", REBOOT_MAY_CURE, ABOUT_MASTERS)
 # No master runs the controllers.
-NO_LEADER = _reason("NoLeader", STOPS_CONTROLLERS)
+NO_LEADER = _reason("NoLeader", STOPS_CONTROLLERS, ABOUT_MASTERS)
 # The cluster has two masters, and needs both. A single master is no finding.
 NO_SPARE_MASTER = _reason("NoSpareMaster")
 # A daemon or the virtual address does not serve, seen from the host of `kybern status`.
 DAEMON_DOWN = _reason("DaemonDown")
 # A member does not answer, or does not reach the leader.
-STORE_MEMBER_DOWN = _reason("StoreMemberDown", REBOOT_MAY_CURE, HIDES_OTHER_FAULTS)
-STORE_MEMBER_CUT_OFF = _reason("StoreMemberCutOff", REBOOT_MAY_CURE)
+STORE_MEMBER_DOWN = _reason("StoreMemberDown", REBOOT_MAY_CURE, HIDES_OTHER_FAULTS, ABOUT_STORE)
+STORE_MEMBER_CUT_OFF = _reason("StoreMemberCutOff", REBOOT_MAY_CURE, ABOUT_STORE)
 # A master has begun to join and has no vote.
-STORE_LEARNER = _reason("StoreLearner")
+STORE_LEARNER = _reason("StoreLearner", ABOUT_STORE)
 # A member's disk has less than 15 % and less than 10 GiB free.
-STORE_DISK_FILLING = _reason("StoreDiskFilling")
+STORE_DISK_FILLING = _reason("StoreDiskFilling", ABOUT_STORE)
 # A member's disk is full, or is read-only, fails or hangs.
-STORE_DISK_FULL = _reason("StoreDiskFull", BLOCKS_UPGRADE)
-STORE_DISK_FAILING = _reason("StoreDiskFailing", BLOCKS_UPGRADE)
+STORE_DISK_FULL = _reason("StoreDiskFull", BLOCKS_UPGRADE, ABOUT_STORE)
+STORE_DISK_FAILING = _reason("StoreDiskFailing", BLOCKS_UPGRADE, ABOUT_STORE)
 # A running member's files are deleted, or their disk is detached.
-STORE_DATA_GONE = _reason("StoreDataGone", BLOCKS_UPGRADE)
+STORE_DATA_GONE = _reason("StoreDataGone", BLOCKS_UPGRADE, ABOUT_STORE)
 # The store uses over 80 % of its quota, or has reached it.
-STORE_FILLING = _reason("StoreFilling")
-STORE_FULL = _reason("StoreFull", STOPS_CONTROLLERS)
+STORE_FILLING = _reason("StoreFilling", ABOUT_STORE)
+STORE_FULL = _reason("StoreFull", STOPS_CONTROLLERS, ABOUT_STORE)
 # Another alarm of the store is on.
-STORE_ALARM = _reason("StoreAlarm")
+STORE_ALARM = _reason("StoreAlarm", ABOUT_STORE)
 # A member's scheduled backup fails, or the newest is older than two intervals.
-STORE_BACKUP_FAILING = _reason("StoreBackupFailing")
-STORE_BACKUP_OLD = _reason("StoreBackupOld")
+STORE_BACKUP_FAILING = _reason("StoreBackupFailing", ABOUT_STORE_BACKUP)
+STORE_BACKUP_OLD = _reason("StoreBackupOld", ABOUT_STORE_BACKUP)
 # A certificate of a master has a quarter of its lifetime left, a CA 90 days, or one in the chain of an Ingress or a
 # Gateway 21 days. A node's certificate has under 30 days left; critical under 7.
-CERTIFICATE_EXPIRING = _reason("CertificateExpiring", FOUND_AT_START)
+CERTIFICATE_EXPIRING = _reason("CertificateExpiring", FOUND_AT_START, ABOUT_CERTIFICATE)
 # Such a certificate cannot be used.
-CERTIFICATE_EXPIRED = _reason("CertificateExpired", BLOCKS_UPGRADE)
-CERTIFICATE_NOT_YET_VALID = _reason("CertificateNotYetValid", BLOCKS_UPGRADE)
-CERTIFICATE_UNREADABLE = _reason("CertificateUnreadable", BLOCKS_UPGRADE)
+CERTIFICATE_EXPIRED = _reason("CertificateExpired", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
+CERTIFICATE_NOT_YET_VALID = _reason("CertificateNotYetValid", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
+CERTIFICATE_UNREADABLE = _reason("CertificateUnreadable", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 # A master's clock differs from the others' by more than 5 s; critical from 60 s. A node's clock differs from the
 # master's by more than 10 s.
 CLOCK_SKEW = _reason("ClockSkew", REBOOT_MAY_CURE)
@@ -124,7 +135,7 @@ DEFINITION_NOT_SERVED = _reason("DefinitionNotServed")
 # The cluster's own roles, Services or API endpoints cannot be written.
 BOOTSTRAP_FAILS = _reason("BootstrapFails")
 # A webhook or policy with failurePolicy Ignore fails, or the webhook's Service leads nowhere.
-ADMISSION_SKIPPED = _reason("AdmissionSkipped", EXCUSED_BY_MAINTENANCE)
+ADMISSION_SKIPPED = _reason("AdmissionSkipped", EXCUSED_BY_MAINTENANCE, ABOUT_WEBHOOK)
 # The server of an APIService does not answer.
 EXTENSION_UNAVAILABLE = _reason("ExtensionUnavailable", EXCUSED_BY_MAINTENANCE)
 # Pods are placed without a scheduler extender.
@@ -138,13 +149,13 @@ API_WORKER_CRASHING = _reason("ApiWorkerCrashing")
 # `kybern cluster replace-ca` has not finished, or a node has missed it.
 CA_REPLACEMENT_UNFINISHED = _reason("CaReplacementUnfinished")
 # A daemon refuses its changed certificate files.
-CERTIFICATE_NOT_LOADED = _reason("CertificateNotLoaded")
+CERTIFICATE_NOT_LOADED = _reason("CertificateNotLoaded", ABOUT_CERTIFICATE)
 # An approved CertificateSigningRequest waits for the CA's key.
-CERTIFICATE_NOT_SIGNED = _reason("CertificateNotSigned")
+CERTIFICATE_NOT_SIGNED = _reason("CertificateNotSigned", ABOUT_CERTIFICATE)
 # An OIDC issuer's keys cannot be fetched.
 ISSUER_UNREACHABLE = _reason("IssuerUnreachable")
 # A master cannot record new masters in its files.
-MASTER_LIST_STALE = _reason("MasterListStale")
+MASTER_LIST_STALE = _reason("MasterListStale", ABOUT_MASTERS)
 # A master gets no answer from Ready nodes.
 NODE_UNREACHABLE = _reason("NodeUnreachable")
 # A master cannot take the address; nobody answers there, or certificates lack it.
@@ -160,7 +171,7 @@ ACME_RECORDS_LEFT = _reason("AcmeRecordsLeft")
 DNS_LIBRARY_MISSING = _reason("DnsLibraryMissing")
 # A pushed image has one copy; none on a Ready node; unused layers stay.
 IMAGE_COPY_MISSING = _reason("ImageCopyMissing", EXCUSED_BY_MAINTENANCE)
-IMAGE_LAYERS_MISSING = _reason("ImageLayersMissing", EXCUSED_BY_MAINTENANCE)
+IMAGE_LAYERS_MISSING = _reason("ImageLayersMissing", EXCUSED_BY_MAINTENANCE, LACKS_PUSHED_IMAGE)
 IMAGES_NOT_COLLECTED = _reason("ImagesNotCollected")
 
 # ## Nodes
@@ -204,7 +215,7 @@ VOLUME_FAILING = _reason("VolumeFailing")
 VOLUME_STALE = _reason("VolumeStale")
 # The certificate on disk has expired, or does not fit its key or CA. For an Ingress, the proxy cannot use the
 # certificate of one of its hosts.
-CERTIFICATE_UNUSABLE = _reason("CertificateUnusable", BLOCKS_UPGRADE)
+CERTIFICATE_UNUSABLE = _reason("CertificateUnusable", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 # The node is connected, but does not learn of changes.
 NODE_NOT_FOLLOWING = _reason("NodeNotFollowing")
 # The agent's version cannot read an object.
@@ -305,8 +316,8 @@ WEBHOOK_REFUSES = _reason("WebhookRefuses")
 # missing or has no ready pods, or its calls have failed for 45 s. `kybern status` reports a missing Service only some
 # 50 s after the configuration was created. Failed calls count until one passes, its configuration changes, or none has
 # been made for five minutes.
-WEBHOOK_FAILS = _reason("WebhookFails", EXCUSED_BY_MAINTENANCE)
-CONVERSION_FAILS = _reason("ConversionFails", EXCUSED_BY_MAINTENANCE)
+WEBHOOK_FAILS = _reason("WebhookFails", EXCUSED_BY_MAINTENANCE, ABOUT_WEBHOOK)
+CONVERSION_FAILS = _reason("ConversionFails", EXCUSED_BY_MAINTENANCE, ABOUT_WEBHOOK)
 # The binding of an admission policy refuses all writes that it matches, since its parameters are missing.
 POLICY_PARAMS_MISSING = _reason("PolicyParamsMissing")
 # The template names one that does not exist.
@@ -375,7 +386,7 @@ PULL_SECRET_UNUSABLE = _reason("PullSecretUnusable")
 # A pushed image cannot be looked up or fetched, or an image is built for other machines.
 IMAGE_NOT_RESOLVED = _reason("ImageNotResolved")
 IMAGE_PLATFORM_MISSING = _reason("ImagePlatformMissing")
-PUSHED_IMAGE_UNAVAILABLE = _reason("PushedImageUnavailable")
+PUSHED_IMAGE_UNAVAILABLE = _reason("PushedImageUnavailable", LACKS_PUSHED_IMAGE)
 # The container needs one that does not exist.
 SECRET_MISSING = _reason("SecretMissing")
 CONFIG_MAP_MISSING = _reason("ConfigMapMissing")
@@ -470,8 +481,8 @@ INVALID_ANNOTATION = _reason("InvalidAnnotation")
 IGNORED_ANNOTATION = _reason("IgnoredAnnotation")
 AUTHENTICATION_UNUSABLE = _reason("AuthenticationUnusable")
 # The proxy has no certificate for one of its hosts.
-CERTIFICATE_CONFLICT = _reason("CertificateConflict")
-CERTIFICATE_NOT_ISSUED = _reason("CertificateNotIssued")
+CERTIFICATE_CONFLICT = _reason("CertificateConflict", ABOUT_CERTIFICATE)
+CERTIFICATE_NOT_ISSUED = _reason("CertificateNotIssued", ABOUT_CERTIFICATE)
 # A condition of a Gateway, a route or another object reports a fault.
 CONDITION_FAILS = _reason("ConditionFails")
 
@@ -515,10 +526,10 @@ VOLUME_DISK_FAILING = _reason("VolumeDiskFailing")
 VOLUME_CAN_HANG = _reason("VolumeCanHang")
 # A node has [set a volume's data aside](storage.md#data-that-is-set-aside), because it may be the only copy or the
 # newest.
-VOLUME_DATA_SET_ASIDE = _reason("VolumeDataSetAside")
+VOLUME_DATA_SET_ASIDE = _reason("VolumeDataSetAside", LISTS_DIRECTORIES)
 # A node has a volume's directory that no volume names: after a [restore of the store](snapshots.md#restore-a-copy), on
 # a fenced node that is back, or because it was retained. Delete, rename or import it.
-VOLUME_DIRECTORY_LEFT = _reason("VolumeDirectoryLeft")
+VOLUME_DIRECTORY_LEFT = _reason("VolumeDirectoryLeft", LISTS_DIRECTORIES)
 # An old copy cannot be removed yet, or belongs to no volume.
 VOLUME_COPY_LEFT = _reason("VolumeCopyLeft")
 # The last comparison of its copies found blocks that differed.

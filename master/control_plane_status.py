@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from datetime import datetime
 
 from kybern import reasons
@@ -10,7 +9,7 @@ from kybern.api.types.base import View
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane
 from kybern.explain.model import State
-from kybern.findings import Finding, Next
+from kybern.findings import Next
 from kybern.formatting import ago, count, size
 
 CONTROL_PLANE = "/kybern/v1/control-plane"
@@ -28,16 +27,15 @@ class Component(View, omit_defaults=False):
 def components(plane: ControlPlane, now: datetime) -> list[Component]:
     """Each part with its figures, and with its worst finding if it has one."""
     findings = control_plane.findings(plane, now)
-    parts: Sequence[tuple[str, str, Callable[[Finding], bool]]] = (
-        ("Certificates", _certificates(plane, now), lambda f: f.reason.startswith("Certificate")),
-        ("Store backups", _backups(plane, now), lambda f: f.reason.startswith("StoreBackup")),
-        ("Store", _store(plane), lambda f: f.reason.startswith("Store") or f.reason == reasons.NO_QUORUM),
-        ("Masters", _masters(plane), lambda f: f.reason.startswith("Master") or f.reason == reasons.NO_LEADER),
+    parts = (
+        ("Certificates", _certificates(plane, now), reasons.ABOUT_CERTIFICATE),
+        ("Store backups", _backups(plane, now), reasons.ABOUT_STORE_BACKUP),
+        ("Store", _store(plane), reasons.ABOUT_STORE),
+        ("Masters", _masters(plane), reasons.ABOUT_MASTERS),
     )
     lines = []
-    for name, summary, belongs in parts:
-        worst = next(filter(belongs, findings), None)
-        findings = [finding for finding in findings if not belongs(finding)]
+    for name, summary, own_reasons in parts:
+        worst = next((finding for finding in findings if finding.reason in own_reasons), None)
         if worst is None:
             silent = name == "Masters" and None in plane.masters.values()
             lines.append(Component(name, State.UNKNOWN if silent else State.FINE, summary))

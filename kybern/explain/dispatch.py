@@ -9,7 +9,6 @@ from typing import Any
 
 from kybern import reasons
 from kybern.api import errors
-from kybern.api.helpers import node_findings
 from kybern.api.kinds.admissionregistration import (
     MUTATING_BINDINGS,
     MUTATING_POLICIES,
@@ -134,7 +133,7 @@ def with_events(world: ClusterState, subject: Object, verdict: Diagnosis) -> Dia
 
 def concerns(finding: Finding, explanation: Explanation) -> bool:
     """Whether a daemon's finding is about an explained object, or about something that it depends on."""
-    if finding.reason in node_findings.LISTS_DIRECTORIES:
+    if finding.reason in reasons.LISTS_DIRECTORIES:
         # The directories belong to any namespace. The explanation of a claim names those of its own volume.
         return finding.object == explanation.object
     own = explanation.finding
@@ -188,8 +187,8 @@ def _distinct(findings: Iterable[Finding]) -> list[Finding]:
 
 def _summary(about: str, verdict: Diagnosis) -> str:
     if verdict.state is State.FINE and verdict.findings:
-        return f"{about} works, but needs attention: {verdict.says}."
-    return f"{about} {_WORDS[verdict.state]}: {verdict.says}."
+        return f"{about} works, but needs attention: {verdict.clause}."
+    return f"{about} {_WORDS[verdict.state]}: {verdict.clause}."
 
 
 def _not_found(world: ClusterState, resource: Resource, namespace: str, name: str) -> errors.StatusError:

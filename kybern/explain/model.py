@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from enum import StrEnum
 
 from kybern.api.types.base import View
 from kybern.findings import Finding, Ref, Severity
 from kybern.struct import replace
+
+# The beginning of a description that has its own subject, such as "2 of 3 pods are ready".
+_OWN_SUBJECT = re.compile(r"\d|its |none ")
 
 
 class State(StrEnum):
@@ -26,6 +30,7 @@ class Link(View, omit_defaults=False):
 
     object: Ref
     state: State
+    # A predicate such as "has no node", or a clause that begins as `_OWN_SUBJECT` requires.
     says: str
 
 
@@ -64,6 +69,11 @@ class Diagnosis(View):
         """The description of the object itself."""
         return self.chain[0].says
 
+    @property
+    def clause(self) -> str:
+        """The description of the object with a subject, for use in a sentence."""
+        return self.says if _OWN_SUBJECT.match(self.says) else f"it {self.says}"
+
 
 def fine(about: Ref, says: str, *below: Diagnosis) -> Diagnosis:
     """The verdict for an object that works. It keeps the warnings about its dependents."""
@@ -78,7 +88,7 @@ def also(verdict: Diagnosis, findings: Iterable[Finding]) -> Diagnosis:
     if verdict.state is State.BROKEN or all(finding.severity is not Severity.CRITICAL for finding in further):
         return replace(verdict, findings=(*verdict.findings, *further))
     critical_first = sorted(further, key=lambda finding: finding.severity is not Severity.CRITICAL)
-    link = Link(first.object, State.BROKEN, f"{first.says}, but has a problem")
+    link = Link(first.object, State.BROKEN, f"{first.says}, but there is a problem")
     return Diagnosis(State.BROKEN, (link, *verdict.chain[1:]), (*critical_first, *verdict.findings))
 
 

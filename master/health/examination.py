@@ -15,7 +15,6 @@ from kybern.api.kinds.apps import DAEMON_SETS, STATEFUL_SETS
 from kybern.api.resources import PODS, Resource
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
-from kybern.explain import webhooks
 from kybern.explain.cluster_state import AnyObject, ClusterState, Ports
 from kybern.explain.dispatch import diagnose, with_events
 from kybern.explain.kinds.finalizers import explain_blocked
@@ -31,8 +30,6 @@ from master.health.suspects import Suspect, is_settling
 _MINOR_KINDS = frozenset({"Service", "HorizontalPodAutoscaler", "Namespace"})
 # Objects of these kinds are examined separately, so the diagnosis of another object does not report their findings.
 _EXAMINED_KINDS = frozenset({"Pod", "Service", "Node"})
-# These findings are delayed while the pods behind the webhook's Service settle, just like the pods' own findings.
-_WEBHOOK_REASONS = frozenset({webhooks.FAILS, webhooks.SKIPPED, webhooks.CONVERSION_FAILS})
 # A pod without a readiness probe is ready before its program listens.
 _LISTENS_AFTER = timedelta(seconds=45)
 
@@ -119,7 +116,7 @@ def _comes_from_dependency(about: Ref, verdict: Diagnosis) -> bool:
 
 def _has_certificate_finding(about: Ref, verdict: Diagnosis) -> bool:
     """Whether the diagnosis has a certificate finding about the object."""
-    return any(finding.object == about and finding.reason.startswith("Certificate") for finding in verdict.findings)
+    return any(finding.object == about and finding.reason in reasons.ABOUT_CERTIFICATE for finding in verdict.findings)
 
 
 def _reportable_findings(subject: Subject, verdict: Diagnosis, world: ClusterState) -> list[Finding]:
@@ -134,16 +131,16 @@ def _reportable_findings(subject: Subject, verdict: Diagnosis, world: ClusterSta
     overdue = subject.suspect.overdue
     if overdue is None or world.now < overdue:
         return [finding for finding in findings if finding.severity is Severity.WARNING]
-    cause = f"{subject.ref.kind} {subject.name} does not finish what it is doing: it {verdict.says}."
+    cause = f"{subject.ref.kind} {subject.name} does not finish what it is doing: {verdict.clause}."
     if subject.resource != PODS:
-        cause = f"{subject.ref.kind} {subject.name} lacks pods, and gets no more: {verdict.says}."
+        cause = f"{subject.ref.kind} {subject.name} lacks pods, and gets no more: {verdict.clause}."
     step = Next("See how far it is", why(subject.ref))
     return findings or [Finding(reasons.OVERDUE, cause, step, subject.ref, severity=Severity.WARNING)]
 
 
 def _is_real_fault(world: ClusterState, subject: Subject, finding: Finding) -> bool:
     """Whether a finding is a real fault, and not a normal or transient state of an installation or a rollout."""
-    if finding.reason in _WEBHOOK_REASONS and not subject.namespace:
+    if finding.reason in reasons.ABOUT_WEBHOOK and not subject.namespace:
         pods = (world.get(PODS, Pod, p.name, p.namespace) for p in list(world.dependencies) if p.kind == "Pod")
         return not any(pod is not None and is_settling(pod, world.now) for pod in pods)
     # If a Service selects a workload that lacks its pods, that workload reports the cause.

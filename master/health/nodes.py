@@ -14,9 +14,6 @@ from kybern.findings import MASTER, Finding, Ref, Severity, merged
 from kybern.struct import replace
 from kybern.version import from_git_version
 
-# This text is part of the kubelet's eviction message.
-_EVICTED_FOR_MEMORY = "low on resource: memory"
-
 
 class _Info(View):
     kubelet_version: str = ""
@@ -92,7 +89,7 @@ def folded(
     for pressure in causes.with_reason({reasons.NODE_PRESSURE})[:1]:
         causes.absorb(pressure, causes.with_reason({reasons.EVICTED}))
     for eviction in causes.with_reason({reasons.EVICTED}):
-        if _EVICTED_FOR_MEMORY in eviction.cause:
+        if eviction.has_detail("memory"):
             # A pod that outgrows its node is sometimes OOM-killed and sometimes evicted. Both are the same problem.
             causes.rename(eviction, reasons.OUT_OF_MEMORY)
     skews = causes.with_reason({reasons.CLOCK_SKEW})

@@ -10,7 +10,6 @@ from kybern.findings import Finding, Next, Severity
 from kybern.formatting import sentence
 from kybern.struct import replace
 
-_MISSING_IMAGE_REASONS = (reasons.IMAGE_LAYERS_MISSING, reasons.PUSHED_IMAGE_UNAVAILABLE)
 # A node waits up to five minutes before it tries a failed pull again.
 _PULL_RETRY_TIMEOUT = timedelta(minutes=6)
 
@@ -20,7 +19,7 @@ def corrected(finding: Finding, record: Recovery | None, now: datetime) -> Findi
 
     `record` describes the restore of the cluster. All other findings are returned unchanged.
     """
-    if record is None or finding.reason not in _MISSING_IMAGE_REASONS:
+    if record is None or finding.reason not in reasons.LACKS_PUSHED_IMAGE:
         return finding
     just_restored = record.images_restored is not None and abs(now - record.images_restored) < _PULL_RETRY_TIMEOUT
     if record.master and record.images_failed:

@@ -13,6 +13,7 @@ from typing import Any
 from kybern import command, reasons
 from kybern.findings import Finding
 from kybern.host import firewalls
+from kybern.struct import replace
 from node.findings import on_node, warning
 from node.network.linux.input_rules import Visit, iptables_blocks, nftables_blocks
 from node.proxy.nftables import SERVICE_TABLE
@@ -26,13 +27,12 @@ async def look(proxy_ports: Callable[[], Sequence[int]], balancers: Callable[[],
     if not (ports := proxy_ports()) or not (closed := await asyncio.to_thread(closed_ports, ports, balancers())):
         return []
     firewall = await asyncio.to_thread(firewalls.active)
-    # `kybern why` looks for these numbers among the words of the cause.
     numbers = " and ".join(f"port {port}" for port in closed)
     cause = f"Visitors cannot reach the node's Ingress proxy, because {firewall or 'its firewall'} closes {numbers}."
     step = on_node(f"add a rule that accepts TCP {numbers}. This shows the rules", "sudo nft list ruleset")
     if firewall:
         step = on_node("let visitors in", firewalls.allow_command(firewall, ports=closed))
-    return [warning(reasons.INGRESS_PORT_CLOSED, cause, step)]
+    return [replace(warning(reasons.INGRESS_PORT_CLOSED, cause, step), details=tuple(map(str, closed)))]
 
 
 def closed_ports(ports: Sequence[int], balancers: Sequence[str]) -> list[int]:

@@ -31,7 +31,7 @@ from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
 from kybern.admin.fleet.plan import Machine, Refusal, RefusedError
 from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
-from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.bootstrap.cluster_file import check_name
@@ -262,14 +262,14 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
         last = "first add another master; or, to end the cluster and delete its data: kybern cluster destroy"
         remedy = last if resets else f"start the masters; {plan.IF_ALL_ARE_LOST}"
         raise UserError(f"no master other than {name} answers; nothing was changed", remedy)
-    state = await _state(staying, shells) if staying else ClusterStatus(wanted.name, [], [])
+    state = await _state(staying, shells) if staying else ClusterStatus(wanted.name, [])
     upgrading.require_no_reboots(state)
     # All remaining masters are consulted, because some may not have heard of a new master yet.
     is_master = any(m.member and name in m.member.masters for m in staying)
     if (
         name not in wanted.hosts
         and not is_master
-        and NODES_UNKNOWN not in state.problems
+        and state.nodes_known
         and all(row.name != name for row in state.daemons)
     ):
         raise UserError(f"neither {request.file} nor the cluster has a machine {name}", "see `kybern cluster status`")

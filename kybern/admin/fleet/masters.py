@@ -18,6 +18,7 @@ from kybern.admin.fleet import record
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.kubeconfig import Credentials
 from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell, on_all
+from kybern.admin.host import status_report
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config import paths
@@ -47,7 +48,7 @@ async def status(master: Shell) -> ClusterStatus:
     # The command also exits with 1 if the cluster has a problem, so any output counts as success.
     output = await master.ask("kybern status --output json >status || test -s status; cat status")
     try:
-        return msgspec.json.decode(output, type=ClusterStatus)
+        return status_report.from_json(output)
     except msgspec.MsgspecError as error:
         raise HostError(f"{master.name}: unexpected output of `kybern status`: {error}") from error
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from kybern import reasons
 from kybern.admin.fleet.package import Wheel
 from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
-from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus, describe_outages
 from kybern.errors import UserError
 from kybern.findings import Severity
 
@@ -22,14 +22,12 @@ def obstacles(status: ClusterStatus, interrupted: Collection[str] = ()) -> list[
 
     The daemons of machines whose upgrade was `interrupted` are excused, because they may not run until it is finished.
     """
-    excused = {row.problem for row in status.daemons if row.name in interrupted}
     fatal = (f for f in status.findings if f.reason in reasons.BLOCKS_UPGRADE and f.severity is Severity.CRITICAL)
-    problems = (problem for problem in status.problems if problem not in excused)
     of_cluster = (f for f in fatal if f.object and not f.object.namespace)
     # A volume that lacks a copy blocks the upgrade, because only a running agent lets the volume continue after a
     # failure.
     of_volumes = (f for f in status.findings if f.reason in reasons.LACKS_COPY and not interrupted)
-    return [*problems, *(f.cause.removesuffix(".") for f in (*of_cluster, *of_volumes))]
+    return [*describe_outages(status, interrupted), *(f.cause.removesuffix(".") for f in (*of_cluster, *of_volumes))]
 
 
 def require_no_reboots(status: ClusterStatus) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.host.masters import current_cluster
-from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.bundles import read_cluster
@@ -25,8 +25,6 @@ from kybern.rpc.tunnels import TunnelClient
 
 # Fewer than a master allows one node, on which this may run.
 _MAX_PARALLEL_TUNNELS = 32
-_TUNNELLED = "through a tunnel"
-VIRTUAL_ADDRESS_EVENTS = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
 
 
 def credentials(folder: Path) -> tuple[Tls, Tls | None]:
@@ -51,15 +49,16 @@ async def gather_status(folder: Path) -> ClusterStatus:
         _stores(file, store), _masters(file, api), _nodes(file, api)
     )
     daemons = [*stores, *masters, *(nodes or [])]
-    problems = [row.problem for row in daemons if row.state != "Serving"]
-    problems += [f"store: the alarm {alarm} is on: `kybern store status` tells more" for alarm in sorted(alarms)]
-    if stores and not any(r.leader for r in stores):
-        problems.append("the store has no leader: nothing can be written")
-    if nodes is None:
-        problems.append(NODES_UNKNOWN)
     serving = [row.address for row in masters if row.state == "Serving"]
     rebooting = store is not None and await health_checks.is_rebooting(serving, api)
-    return ClusterStatus(file.cluster.name, daemons, problems, findings=findings, rebooting=rebooting)
+    return ClusterStatus(
+        file.cluster.name,
+        daemons,
+        findings=findings,
+        rebooting=rebooting,
+        alarms=tuple(sorted(alarms)),
+        nodes_known=nodes is not None,
+    )
 
 
 async def health_report(folder: Path, status: ClusterStatus) -> HealthReport | int | None:
@@ -96,7 +95,7 @@ async def compare_settings(folder: Path, status: ClusterStatus) -> ClusterStatus
     async def settings_of(row: DaemonRow) -> Document | None:
         if row.kind == "store" or row.state == "Down":
             return None
-        if row.detail.startswith(_TUNNELLED) and serving:
+        if row.tunnelled and serving:
             return await asyncio.to_thread(health_checks.settings_in_force, serving[0], rest_port, tls, row.name)
         host, port = split(row.address)
         port = rest_port if row.kind == "master" else port
@@ -121,10 +120,9 @@ async def _with_virtual_address(status: ClusterStatus, address: str, port: int, 
     holder = await health_checks.lease_holder(masters, tls, health_checks.VIRTUAL_ADDRESS_LEASE)
     if await asyncio.to_thread(health_checks.answers_as_master, address, port, tls):
         row = DaemonRow("address", "virtual", f"{address}:{port}", "Serving", detail=f"on {holder}" if holder else "")
-        return msgspec.structs.replace(status, daemons=[*status.daemons, row])
-    row = DaemonRow("address", "virtual", f"{address}:{port}", "Down", detail="no master answers there")
-    problem = f"no master answers at the virtual address {address}; `{VIRTUAL_ADDRESS_EVENTS}` says why"
-    return msgspec.structs.replace(status, daemons=[*status.daemons, row], problems=[*status.problems, problem])
+    else:
+        row = DaemonRow("address", "virtual", f"{address}:{port}", "Down", detail="no master answers there")
+    return msgspec.structs.replace(status, daemons=[*status.daemons, row])
 
 
 async def _stores(file: ClusterFile, tls: Tls | None) -> tuple[list[DaemonRow], set[str]]:
@@ -187,14 +185,14 @@ async def _nodes(file: ClusterFile, tls: Tls) -> tuple[list[DaemonRow] | None, l
     tunnelled = await _health_through_tunnels(hidden, masters, tls)
     rows = []
     for node, direct in zip(nodes, healths, strict=True):
-        health, detail = (tunnelled[node.name], _TUNNELLED) if node.name in tunnelled else (direct, "")
+        health, detail = (tunnelled[node.name], "through a tunnel") if node.name in tunnelled else (direct, "")
         row = _row("node", node.name, node.address, health, detail=detail, version=node.version)
         if health.serves and not node.ready:
             row = msgspec.structs.replace(row, state="NotReady", detail="it is serving, but its Node is not ready")
         if node.twin:
             twin = f"the machine at {node.twin} has this name too: kybern why node/{node.name}"
             row = msgspec.structs.replace(row, detail="; ".join(filter(None, (row.detail, twin))))
-        rows.append(msgspec.structs.replace(row, ready=node.ready))
+        rows.append(msgspec.structs.replace(row, ready=node.ready, tunnelled=node.name in tunnelled))
     return rows, [finding for node in nodes for finding in node.findings]
 
 

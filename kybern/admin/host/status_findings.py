@@ -10,7 +10,7 @@ import msgspec
 
 from kybern import reasons
 from kybern.admin.host import cluster_status
-from kybern.admin.host.status_report import MASTERS_TOO_OLD, ClusterStatus, DaemonRow
+from kybern.admin.host.status_report import MASTERS_TOO_OLD, VIRTUAL_ADDRESS_EVENTS, ClusterStatus, DaemonRow
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import (
@@ -89,6 +89,6 @@ def _unexplained(status: ClusterStatus, found: Sequence[Finding]) -> Iterator[Fi
             continue
         step = Next(f"Check it on {row.name}, and the way there", f"systemctl status kybern-{row.kind}")
         if row.kind == "address":
-            step = Next("See why", cluster_status.VIRTUAL_ADDRESS_EVENTS)
+            step = Next("See why", VIRTUAL_ADDRESS_EVENTS)
         cause = f"Seen from this host, {row.kind} {row.name} at {row.address} does not serve: {row.detail}."
         yield Finding(reasons.DAEMON_DOWN, cause, step, _ref(row))

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Collection
+
 import msgspec
 
-from kybern.findings import (
-    Finding,
-)
+from kybern.document import Document
+from kybern.findings import Finding
 
 NODES_UNKNOWN = "no master answers: the nodes are not known"
+VIRTUAL_ADDRESS_EVENTS = "kubectl -n kube-system get events --field-selector reason=VirtualAddressFailed"
+# Legacy (0.2.0): its masters have no health checks.
+MASTERS_TOO_OLD = "The masters' version does not check the cluster's objects, certificates and disks."
 
 
 class DaemonRow(msgspec.Struct, frozen=True):
@@ -21,23 +26,23 @@ class DaemonRow(msgspec.Struct, frozen=True):
     leader: bool = False
     detail: str = ""
     version: str = ""
-    # The cluster settings in which it differs from most masters.
+    # The cluster settings in which the daemon differs from most masters.
     differing_settings: tuple[str, ...] = ()
-    # Of a node: whether its Node is ready.
+    # For a node: whether its Node is ready, and whether its agent answers only through a tunnel.
     ready: bool = False
+    tunnelled: bool = False
 
     @property
-    def problem(self) -> str:
-        """Its entry among the cluster's problems, while it does not serve."""
+    def description(self) -> str:
+        """The daemon's kind, name and detail, for a message."""
         return f"{self.kind} {self.name}: {self.detail}"
 
 
 class ClusterStatus(msgspec.Struct, frozen=True):
-    """The state of the whole cluster. `problems` is empty when all daemons serve."""
+    """The state of every daemon as one host sees it, and the cluster's findings."""
 
     cluster: str
     daemons: list[DaemonRow]
-    problems: list[str]
     # The setting, as most masters have it; empty if they do not tell.
     trusted_networks: tuple[str, ...] = ()
     findings: list[Finding] = []
@@ -45,7 +50,54 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     complete: bool = False
     # Whether `kybern cluster reboot`, or its time window, is at work. Only a master tells.
     rebooting: bool = False
+    # The store's active alarms, such as NOSPACE.
+    alarms: tuple[str, ...] = ()
+    # Whether a master has listed the nodes. If none has, `daemons` lacks them.
+    nodes_known: bool = True
+
+    @property
+    def store_lacks_leader(self) -> bool:
+        """Whether the store's members were asked, and none of them is the leader."""
+        members = [row for row in self.daemons if row.kind == "store"]
+        return bool(members) and not any(member.leader for member in members)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether all daemons are known and serve, and the store has a leader and no alarm."""
+        all_serve = self.nodes_known and all(row.state == "Serving" for row in self.daemons)
+        return all_serve and not self.alarms and not self.store_lacks_leader
 
 
-# Legacy (0.2.0): its masters have no health checks.
-MASTERS_TOO_OLD = "The masters' version does not check the cluster's objects, certificates and disks."
+def describe_outages(status: ClusterStatus, excused: Collection[str] = ()) -> list[str]:
+    """Return a line for each reason why a cluster is not serving, except for the daemons of `excused` machines."""
+    down = [row for row in status.daemons if row.state != "Serving"]
+    lines = [row.description for row in down if row.kind != "address" and row.name not in excused]
+    lines += [f"store: the alarm {alarm} is on: `kybern store status` tells more" for alarm in status.alarms]
+    if status.store_lacks_leader:
+        lines.append("the store has no leader: nothing can be written")
+    if not status.nodes_known:
+        lines.append(NODES_UNKNOWN)
+    for address in (row.address.rpartition(":")[0] for row in down if row.kind == "address"):
+        lines.append(f"no master answers at the virtual address {address}; `{VIRTUAL_ADDRESS_EVENTS}` says why")
+    return lines
+
+
+def to_document(status: ClusterStatus) -> Document:
+    """Convert a status to the output of `kybern status -o json`, which also has the outages as text in `problems`."""
+    fields = msgspec.to_builtins(status)
+    return {"cluster": status.cluster, "daemons": fields["daemons"], "problems": describe_outages(status), **fields}
+
+
+def from_json(output: str) -> ClusterStatus:
+    """Parse the output of `kybern status -o json` of any version.
+
+    Raises:
+        msgspec.MsgspecError: when the output is not a status.
+    """
+    document = msgspec.json.decode(output, type=dict)
+    if "nodes_known" not in document:
+        # Legacy (0.2.0): it reports alarms and unknown nodes only as text.
+        problems = msgspec.convert(document.get("problems"), list[str])
+        document["nodes_known"] = NODES_UNKNOWN not in problems
+        document["alarms"] = re.findall(r"^store: the alarm (.+?) is on", "\n".join(problems), re.MULTILINE)
+    return msgspec.convert(document, ClusterStatus)

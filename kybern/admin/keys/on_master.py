@@ -101,7 +101,7 @@ async def _restart(folder: Path, daemons: Sequence[str]) -> None:
 async def _until_masters_serve(folder: Path, excused: Collection[str] = ()) -> None:
     deadline = asyncio.get_running_loop().time() + _SERVING_TIMEOUT
     while problems := [
-        row.problem
+        row.description
         for row in (await gather_status(folder)).daemons
         if row.kind in ("store", "master") and row.name not in excused and row.state != "Serving"
     ]:

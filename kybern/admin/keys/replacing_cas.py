@@ -224,6 +224,6 @@ def _nodes_of(state: ClusterStatus) -> dict[str, bool]:
     Raises:
         UserError: when the Nodes are not known. All nodes would be left behind without a word.
     """
-    if NODES_UNKNOWN in state.problems:
+    if not state.nodes_known:
         raise UserError(NODES_UNKNOWN, "see `kybern cluster status`, then run the command again")
     return {row.name: row.ready for row in state.daemons if row.kind == "node"}

@@ -16,8 +16,6 @@ ANNOTATION = "kybern.io/findings"
 FEATURE = "Findings"
 UNREADABLE = reasons.REPORT_UNREADABLE
 MAX_FINDINGS = 32
-# Each of the `lines` of these findings is the path of a directory, whose name begins with its volume's name.
-LISTS_DIRECTORIES = frozenset({reasons.VOLUME_DIRECTORY_LEFT, reasons.VOLUME_DATA_SET_ASIDE})
 _MAX_DIRECTORIES = 50
 _MAX_TEXT_LENGTH = 600
 
@@ -62,7 +60,7 @@ def _namespace(finding: Finding) -> str:
 
 def _shortened(finding: Finding) -> Finding:
     step = Next(_text(finding.next.text), _text(finding.next.command))
-    paths = finding.lines[:_MAX_DIRECTORIES] if finding.reason in LISTS_DIRECTORIES else ()
+    paths = finding.lines[:_MAX_DIRECTORIES] if finding.reason in reasons.LISTS_DIRECTORIES else ()
     return replace(finding, cause=_text(finding.cause), next=step, lines=tuple(map(_text, paths)), affected=())
 
 

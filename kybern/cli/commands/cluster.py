@@ -15,6 +15,7 @@ from kybern.admin.fleet.inventory import DEFAULT_FILE, Inventory
 from kybern.admin.fleet.maintenance import Removal, Upgrade
 from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
+from kybern.admin.host.status_report import to_document
 from kybern.cli.commands.cluster_keys import encrypt, replace_ca
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.cli.util.backup_access import (
@@ -198,7 +199,9 @@ def status(
         Request(wanted, file, []), login, lambda request, reached: maintenance.status(request.inventory, reached)
     )
     if output == "json":
-        typer.echo(msgspec.json.encode({"machines": machines, "cluster": state}).decode())
+        typer.echo(
+            msgspec.json.encode({"machines": machines, "cluster": to_document(state) if state else None}).decode()
+        )
     else:
         rows = [(m.name, m.ssh, m.role, m.address, m.version, printable(m.problem) or "ok") for m in machines]
         typer.echo(render([("MACHINE", "SSH", "ROLE", "ADDRESS", "VERSION", "STATE"), *rows]))
@@ -207,7 +210,7 @@ def status(
                 say(line)
             typer.echo(f"\n{table(state)}\n\n{format_findings(state.findings, complete=state.complete)}")
     own = [f for f in state.findings if not (f.object and f.object.namespace)] if state else []
-    if state is None or state.problems or not is_healthy(own) or any(machine.problem for machine in machines):
+    if state is None or not state.is_serving or not is_healthy(own) or any(machine.problem for machine in machines):
         raise typer.Exit(1)
 
 

@@ -10,7 +10,7 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus, describe_outages, to_document
 from kybern.cli.util import compose_services
 from kybern.cli.util.checklist import checklist_for, format_checklist
 from kybern.cli.util.compose_services import ComposeOption, ProjectOption
@@ -58,22 +58,22 @@ def status(
         raise typer.BadParameter("services and --namespace need --compose or --project-name")
     if kubeconfig is not None or context or _has_only_a_kubeconfig(folder):
         report = report_for(load_access(kubeconfig, context, folder))
-        result = ClusterStatus("", [], [], findings=list(report.findings), complete=report.complete)
+        result = ClusterStatus("", [], findings=list(report.findings), complete=report.complete)
     else:
         from kybern.admin.host.status_findings import status_of_host  # noqa: PLC0415 - a laptop does without gRPC
 
         result = run_with_spinner("asking every daemon", status_of_host(folder.absolute()))
     if output == "json":
-        typer.echo(msgspec.json.encode(result).decode())
+        typer.echo(msgspec.json.encode(to_document(result)).decode())
     else:
         daemons = f"{table(result)}\n\n" if result.daemons else ""
         typer.echo(daemons + format_findings(result.findings, complete=result.complete))
     # Beside a critical finding, people need not be told twice.
-    for problem in result.problems if output == "json" or is_healthy(result.findings) else ():
+    for problem in describe_outages(result) if output == "json" or is_healthy(result.findings) else ():
         typer.echo(f"kybern: {problem}", err=True)
     # Scripts wait for this exit code, and one tenant's workload must not hold them up.
     counted = [f for f in result.findings if strict or not (f.object and (f.object.namespace or f.object.is_shared))]
-    if result.problems or not is_healthy(counted):
+    if not result.is_serving or not is_healthy(counted):
         raise typer.Exit(1)
 
 

@@ -156,7 +156,7 @@ def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
     step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
     if bad is not None:
         text = f"It reports: {_said(bad)}."
-        return broken(named, f"{bad.type} is {bad.status}", Finding(reasons.CONDITION_FAILS, text, step))
+        return broken(named, f"its condition {bad.type} is {bad.status}", Finding(reasons.CONDITION_FAILS, text, step))
     if (late := unattended(about, named)) is not None and "observedGeneration" in about.found:
         return late
     if good is not None and good.true:

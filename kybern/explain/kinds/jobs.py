@@ -63,10 +63,10 @@ def explain_job(world: ClusterState, job: AnyObject) -> Diagnosis:
     if refusal is not None and refusal.reason == "FailedCreate":
         return broken(about, "cannot create its pods", refused(refusal.message, home(world, job)))
     below = explain_pods(world, pods_of(world, job))
-    says = f"{count(int(status.get('active') or 0), 'pod')} at work, {status.get('failed', 0)} failed"
+    says = f"has {count(int(status.get('active') or 0), 'active pod')} and {status.get('failed', 0)} that failed"
     if any(v.state is State.BROKEN for v in below):
         return broken(about, says, *below)
-    return waiting(about, f"{says}, for {ago(job.metadata.creation_timestamp, world.now)}", *below)
+    return waiting(about, f"{says}, and was created {ago(job.metadata.creation_timestamp, world.now)} ago", *below)
 
 
 class _Known(dict[str, object]):

@@ -58,7 +58,7 @@ def is_lost(node: Node) -> bool:
 def published(node: Node) -> list[Finding]:
     """What a node's agent reports. Of a lost one's last report only its certificate counts, which may be the cause."""
     findings = node_findings.findings_of(node.name, node.metadata.annotations)
-    return [f for f in findings if f.reason.startswith("Certificate")] if is_lost(node) else findings
+    return [f for f in findings if f.reason in reasons.ABOUT_CERTIFICATE] if is_lost(node) else findings
 
 
 def _proxy_and_network(node: Node, verdict: Diagnosis) -> Diagnosis:

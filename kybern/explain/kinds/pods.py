@@ -11,6 +11,7 @@ from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, UNREACHABLE,
 from kybern.api.printers.pods import summarize
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Node, Pod
+from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.kinds import backups
 from kybern.explain.kinds.containers import configuration, container_problem
@@ -24,6 +25,8 @@ from kybern.findings import SCHEDULER, Finding, Next, Ref
 from kybern.formatting import ago, count, kubectl, ref, sentence, several
 from kybern.reasons import FindingReason
 
+# A pod's status names the resource only in this message, which is the same from a kubelet.
+_SCARCE_RESOURCE = r"low on resource: ([\w-]+)"
 _DEFAULT_SCHEDULER = "default-scheduler"
 # A pod that its node has not picked up after this time is not just slow.
 _UNTOUCHED = timedelta(seconds=30)
@@ -178,7 +181,9 @@ def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> 
         # A pod that exceeds a limit of its own is no victim of a disruption.
         if not _holds(pod, "DisruptionTarget"):
             step = edit(where, "Raise the limit that it has exceeded, or let it write less")
-        return broken(about, "was evicted", Finding(reasons.EVICTED, f"Its node evicted it: {message}.", step))
+        scarce = messages.search(_SCARCE_RESOURCE, message)
+        cause, details = f"Its node evicted it: {message}.", (scarce[1],) if scarce else ()
+        return broken(about, "was evicted", Finding(reasons.EVICTED, cause, step, details=details))
     if pod.status.message.startswith("Pod was rejected: "):
         cause = f"Node {pod.spec.node_name} rejected it: {message.partition(': ')[2]}."
         step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")

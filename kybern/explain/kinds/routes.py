@@ -62,13 +62,14 @@ def behind_firewalls(
         if finding.reason == reasons.INGRESS_PORT_CLOSED
     ]
     of_nodes = [finding for finding, _ in reports]
-    # A node's report has the closed ports only as words of its cause.
-    if sum(str(port) in finding.cause.removesuffix(".").split() for finding, port in reports) < len(addresses):
+    if sum(finding.has_detail(str(port)) for finding, port in reports) < len(addresses):
         return also(verdict, of_nodes)
     # The health checks pass this finding on to tenants, who may not read nodes.
     cause = f"Visitors cannot reach it, because the firewalls of all its nodes close the port for {protocol}."
     own = Finding(reasons.INGRESS_PORT_CLOSED, cause, Next("An administrator sees the rules to add", "kybern status"))
-    return broken(verdict.chain[0].object, "a firewall keeps its visitors out", *of_nodes, own, *verdict.findings)
+    return broken(
+        verdict.chain[0].object, "is behind a firewall that keeps its visitors out", *of_nodes, own, *verdict.findings
+    )
 
 
 def _is_stale(world: ClusterState, event: Event) -> bool:

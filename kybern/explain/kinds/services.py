@@ -55,7 +55,7 @@ def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
         says = f"none of its {count(len(pods), 'pod')} is ready"
         return (broken if any(v.state is State.BROKEN for v in below) else waiting)(about, says, *below)
     if wrong := _ports(world, service, ready):
-        return broken(about, f"{count(len(ready), 'ready pod')} behind it, and a port that leads nowhere", *wrong)
+        return broken(about, f"has {count(len(ready), 'ready pod')}, and a port that leads nowhere", *wrong)
     if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
         return _no_address(world, service, about)
     refused = next((c for c in service.status.conditions if c.type == PORTS_ERROR and c.true), None)
@@ -206,7 +206,7 @@ def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     """Fall back to EndpointSlices for users who cannot read pods."""
     number = ready_endpoints(world, service)
     if number:
-        return fine(about, f"{count(number, 'endpoint')} behind it")
+        return fine(about, f"has {count(number, 'endpoint')}")
     line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
     step = Next("Ask someone with access to check the pods", line)
     return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, "No ready pod is behind it.", step))

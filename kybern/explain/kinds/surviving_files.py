@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
+from kybern import reasons
 from kybern.api.helpers import node_findings
 from kybern.api.helpers.replication import is_replicated
 from kybern.api.resources import NODES
@@ -38,7 +39,7 @@ def places_of(world: ClusterState, claim: AnyObject) -> list[Place]:
         Place(node.name, path)
         for node in world.find(NODES, Node)
         for finding in node_findings.findings_of(node.name, node.metadata.annotations)
-        if finding.reason in node_findings.LISTS_DIRECTORIES
+        if finding.reason in reasons.LISTS_DIRECTORIES
         for path in map(PurePosixPath, finding.lines)
         if path.name.partition("_")[0] == claim.wanted.get("volumeName")
     ]

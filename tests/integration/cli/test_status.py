@@ -15,7 +15,7 @@ import pytest
 from kybern import findings, reasons
 from kybern.admin.fleet.upgrading import obstacles
 from kybern.admin.host.cluster_status import gather_status
-from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.host.status_report import ClusterStatus, describe_outages
 from kybern.bootstrap.bundles import encode_config, read_cluster
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
 from kybern.bootstrap.health_checks import health
@@ -119,7 +119,7 @@ async def test_status_of_a_healthy_cluster(first: Path, node: Path) -> None:
         "master m1": ("Serving", True),
         "node n1": ("Serving", False),
     }
-    assert cluster_status.problems == []
+    assert describe_outages(cluster_status) == []
     assert "revision 42, term 3" in table(cluster_status)
 
 
@@ -127,19 +127,19 @@ async def test_a_node_sees_masters_and_nodes_but_not_the_store(first: Path, node
     async with cluster(first, node):
         cluster_status = await gather_status(node)
     assert states(cluster_status) == {"master m1": ("Serving", True), "node n1": ("Serving", False)}
-    assert cluster_status.problems == []
+    assert describe_outages(cluster_status) == []
 
 
 async def test_a_store_without_a_leader_is_a_problem(first: Path, node: Path) -> None:
     async with cluster(first, node, leader=0):
         cluster_status = await gather_status(first)
-    assert cluster_status.problems == ["the store has no leader: nothing can be written"]
+    assert describe_outages(cluster_status) == ["the store has no leader: nothing can be written"]
 
 
 async def test_an_alarm_of_the_store_is_a_problem(first: Path, node: Path) -> None:
     async with cluster(first, node, errors=["memberID:7 alarm:NOSPACE "]):
         cluster_status = await gather_status(first)
-    assert cluster_status.problems == ["store: the alarm NOSPACE is on: `kybern store status` tells more"]
+    assert describe_outages(cluster_status) == ["store: the alarm NOSPACE is on: `kybern store status` tells more"]
 
 
 async def test_a_slow_daemon_is_not_down(first: Path) -> None:
@@ -171,7 +171,7 @@ async def test_an_agent_that_is_down_is_reported(first: Path, node: Path) -> Non
     async with cluster(first, node, agent=False):
         cluster_status = await gather_status(first)
     assert states(cluster_status)["node n1"] == ("Down", False)
-    assert cluster_status.problems == ["node n1: connection refused: the daemon does not run"]
+    assert describe_outages(cluster_status) == ["node n1: connection refused: the daemon does not run"]
 
 
 def test_status_reports_that_everything_is_down(first: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -255,6 +255,6 @@ async def test_status_with_only_a_kubeconfig(tmp_path: Path, capsys: pytest.Capt
 )
 def test_only_the_clusters_own_faults_stop_an_upgrade(reason: str, about: Ref, stops: bool) -> None:
     status = ClusterStatus(
-        "kybern", [], [], findings=[Finding(FindingReason(reason), "It is broken.", Next("Look"), about)]
+        "kybern", [], findings=[Finding(FindingReason(reason), "It is broken.", Next("Look"), about)]
     )
     assert obstacles(status) == (["It is broken"] if stops else [])

@@ -263,7 +263,13 @@ async def test_an_ingress_behind_a_firewall_is_a_finding_that_its_tenant_sees():
         await client.patch(resources.NODES, "n1", address, subresource="status")
         spec = {"ingressClassName": "kybern", "defaultBackend": {"service": {"name": "web", "port": {"number": 8080}}}}
         await client.create(resources.INGRESSES, {"metadata": {"name": "shop"}, "spec": spec}, NAMESPACE)
-        closed = Finding(reasons.INGRESS_PORT_CLOSED, "ufw closes port 80.", Next("Open it"), severity=Severity.WARNING)
+        closed = Finding(
+            reasons.INGRESS_PORT_CLOSED,
+            "ufw closes a port.",
+            Next("Open it"),
+            severity=Severity.WARNING,
+            details=("80",),
+        )
         for published, state, seen in (([closed], "Broken", [(closed.reason, shop)]), ([], "Fine", [])):
             await cluster.publish("n1", *published)
             await cluster.watch(28)

@@ -79,5 +79,5 @@ def test_status_shows_a_half_upgraded_cluster():
         DaemonRow("node", name, "", "Serving", version=v) for name, v in (("a", "0.1.0"), ("b", "0.2.0"), ("c", ""))
     ]
     assert "1 on 0.1.0, 1 on 0.2.0" in version_skew(row.version for row in rows)[0].cause
-    assert "0.2.0" in table(ClusterStatus("kybern", rows, []))
+    assert "0.2.0" in table(ClusterStatus("kybern", rows))
     assert version_skew(row.version for row in rows[1:]) == []

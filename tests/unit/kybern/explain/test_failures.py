@@ -160,7 +160,7 @@ async def test_a_ready_pod_that_has_just_crashed_is_not_called_unready() -> None
     ended = {"terminated": {"exitCode": 1, "finishedAt": THEN.isoformat()}}
     status = {"name": "c", "ready": True, "restartCount": 3, "state": {"running": {}}, "lastState": ended}
     explanation = await with_pod(READY | {"containerStatuses": [status]}).why("pod", "p")
-    assert explanation.summary.endswith("is not healthy: runs at the moment, restarted 3 times (1 of 1 ready).")
+    assert explanation.summary.endswith("is not healthy: it runs at the moment, restarted 3 times (1 of 1 ready).")
 
 
 @pytest.mark.parametrize(("error", "reason"), [("new words", "RegistryRateLimited"), ("earlier", "ImageNotPulled")])

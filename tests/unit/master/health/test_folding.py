@@ -12,8 +12,7 @@ PRESSURE = Finding(reasons.NODE_PRESSURE, "It has no memory.", STEP, Ref("Node",
 
 
 def evicted(resource):
-    cause = f"Its node evicted it: The node was low on resource: {resource}."
-    return Finding(reasons.EVICTED, cause, STEP, WEB, severity=Severity.WARNING)
+    return Finding(reasons.EVICTED, "It was evicted.", STEP, WEB, severity=Severity.WARNING, details=(resource,))
 
 
 @pytest.mark.parametrize(

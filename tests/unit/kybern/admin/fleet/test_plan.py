@@ -233,8 +233,11 @@ def test_an_upgrade_takes_masters_first_and_goes_on_where_it_stopped() -> None:
 
 
 def stores(*down: str) -> ClusterStatus:
-    rows = [DaemonRow("store", name, at, "Down" if name in down else "Serving") for name, at in MASTERS.items()]
-    return ClusterStatus("kybern", rows, [row.problem for row in rows if row.name in down])
+    rows = [
+        DaemonRow("store", name, at, "Down" if name in down else "Serving", leader=name == "m1")
+        for name, at in MASTERS.items()
+    ]
+    return ClusterStatus("kybern", rows)
 
 
 def test_the_machine_whose_upgrade_was_cut_off_does_not_block_its_end() -> None:
@@ -248,7 +251,7 @@ def test_a_replicated_volume_that_is_not_whole_stops_an_upgrade() -> None:
         Finding(FindingReason(reason), f"{reason}.", Next(""), claim)
         for reason in ("VolumeDegraded", "VolumeStepFailed")
     ]
-    assert upgrading.obstacles(ClusterStatus("c", [], [], findings=found)) == ["VolumeDegraded"]
+    assert upgrading.obstacles(ClusterStatus("c", [], findings=found)) == ["VolumeDegraded"]
 
 
 def test_a_master_is_not_drained_if_the_store_cannot_spare_it() -> None:
@@ -316,7 +319,7 @@ def test_a_node_becomes_a_master_also_after_an_interruption() -> None:
 
 
 def test_status_shows_a_removed_machine_that_has_come_back() -> None:
-    state = ClusterStatus("kybern", [DaemonRow("node", name, "10.0.0.5", "Serving") for name in ("m1", "m5")], [])
+    state = ClusterStatus("kybern", [DaemonRow("node", name, "10.0.0.5", "Serving") for name in ("m1", "m5")])
     (line,) = up.unlisted(state, ["m1"], Path("file"))
     assert line.startswith("m5 is in the cluster, but not in file.")
 
@@ -340,7 +343,7 @@ def test_a_node_that_missed_the_new_cas_is_not_in_another_cluster() -> None:
 
 
 def test_a_machine_that_was_taken_out_by_hand_does_not_come_back() -> None:
-    state = ClusterStatus("kybern", [DaemonRow("node", "m4", "10.0.0.4", "Down")], [])
+    state = ClusterStatus("kybern", [DaemonRow("node", "m4", "10.0.0.4", "Down")])
     plan.check_against(state, [plan.Machine("m4", Host("h"), bare(4))], ["m4"])
     with pytest.raises(RefusedError, match="m5: it has left the cluster"):
         plan.check_against(state, [plan.Machine("m5", Host("h"), bare(5))], ["m5"])

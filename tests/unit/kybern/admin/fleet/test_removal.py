@@ -100,7 +100,7 @@ def site(tmp_path, monkeypatch):
     monkeypatch.setattr(Shell, "ask", site.ask)
     monkeypatch.setattr(Shell, "change", site.change)
     monkeypatch.setattr(facts, "look", AsyncMock(side_effect=lambda shell, _: member(int(shell.name[1]))))
-    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [], [])))
+    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [])))
     monkeypatch.setattr(masters, "write_record", AsyncMock())
     monkeypatch.setattr(maintenance, "revoke_machine", AsyncMock())
     monkeypatch.setattr(maintenance, "_delete_node", AsyncMock())
@@ -178,7 +178,7 @@ async def test_the_majority_is_checked_again_after_the_volumes_have_moved(site, 
     def status(_):
         states = {"m1": "Serving", "m2": "Down" if site.changes else "Serving", "m4": "Serving"}
         rows = [DaemonRow("store", name, "", state) for name, state in states.items()]
-        return ClusterStatus("kybern", rows, [])
+        return ClusterStatus("kybern", rows)
 
     monkeypatch.setattr(masters, "status", AsyncMock(side_effect=status))
     with pytest.raises(UserError, match="no majority without m4; m4 stays in the cluster"):

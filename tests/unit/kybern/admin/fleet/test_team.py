@@ -65,7 +65,7 @@ class Team:
         self.members |= {int(step.machine.name[1]) for step in steps}
 
     async def status(self, *_):
-        return ClusterStatus("kybern", [DaemonRow("node", f"m{n}", "", "Serving") for n in self.members], [])
+        return ClusterStatus("kybern", [DaemonRow("node", f"m{n}", "", "Serving") for n in self.members])
 
     def config_set(self, *assignments):
         self.settings = parse_settings(assignments, self.settings)
@@ -115,13 +115,13 @@ def test_a_stale_file_does_not_bring_a_removed_machine_back(team, name, capsys):
 
 def test_a_mistyped_name_is_not_removed_while_a_machine_is_down(team, monkeypatch):
     down = DaemonRow("node", "m4", "", "Down")
-    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [down], [down.problem])))
+    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [down])))
     with pytest.raises(UserError, match="nor the cluster has a machine n4"):
         team.remove("n4")
 
 
 def test_no_daemon_is_restarted_for_its_configuration_during_reboots(team, monkeypatch):
-    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [], [], rebooting=True)))
+    monkeypatch.setattr(masters, "status", AsyncMock(return_value=ClusterStatus("kybern", [], rebooting=True)))
     cluster.up(file=team.ada)
     monkeypatch.setattr(configuring, "change_for", lambda *_: configuring.Change({"master.yaml": b""}, (), ("master",)))
     with pytest.raises(UserError, match="being rebooted"):

@@ -104,7 +104,7 @@ class Site:
     async def _status(self, *_: object) -> ClusterStatus:
         rows = [DaemonRow(kind, name, "", "Serving") for name in MASTERS for kind in ("store", "master")]
         rows += [DaemonRow("node", name, "", "Serving", ready=ready) for name, ready in self.ready.items()]
-        return ClusterStatus("kybern", rows, [])
+        return ClusterStatus("kybern", rows)
 
     async def _ask(self, master: Shell, step: on_master.Step, kind: Any, argument: object = None) -> Any:
         if step in ("delete-ways-in", "renew-token-secrets", "api-clients"):

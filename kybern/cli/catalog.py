@@ -10,9 +10,24 @@ SECTIONS = {
 }
 # The commands whose module has another name.
 MODULES = {"apply": "compose", "delete": "compose"}
+# The subcommands that have modules of their own: by group and name, the module and its function or `typer.Typer`.
+# The commands of a `typer.Typer` without a name are added to the group itself.
+SUBCOMMANDS = {
+    "backup": {
+        "run": ("backup_run", "run"),
+        "restore": ("backup_restore", "restore"),
+        "": ("backup_maintenance", "maintenance"),
+        "volume": ("backup_volume", "volume"),
+    },
+    "cluster": {
+        "reboot": ("cluster_reboot", "reboot"),
+        "replace-ca": ("cluster_keys", "replace_ca"),
+        "encrypt": ("cluster_keys", "encrypt"),
+    },
+}
 # Released spellings that help does not show: by group and name, the module and the function that they run.
 ALIASES = {
-    "backup": {"verify": ("store_compare", "compare_snapshot")},
+    "backup": {"verify": ("store", "compare_snapshot")},
     "volume": {
         "backup": ("backup_volume", "run_backup"),
         "list": ("backup_volume", "list_backups"),

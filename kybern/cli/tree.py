@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from importlib import import_module
 from typing import Any
 
@@ -9,7 +10,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from kybern.cli.arguments import HELP_OPTIONS
-from kybern.cli.catalog import ALIASES, MODULES, SECTIONS
+from kybern.cli.catalog import ALIASES, MODULES, SECTIONS, SUBCOMMANDS
 from kybern.cli.help import rendering
 from kybern.cli.util.options import global_options
 
@@ -44,12 +45,7 @@ def application(command: str = "") -> typer.Typer:
     )
     names = [name for section in SECTIONS.values() for name in section]
     for name in [command] if command in names else names:
-        implementation = _load(MODULES.get(name, name), name)
-        if isinstance(implementation, typer.Typer):
-            _add_aliases(implementation, name)
-            app.add_typer(implementation, name=name)
-        else:
-            app.command(name)(implementation)
+        _add(app, name, _assemble(name))
     _use_plain_help(app)
     return app
 
@@ -58,11 +54,22 @@ def _load(module: str, name: str) -> Any:
     return getattr(import_module(f"kybern.cli.commands.{module}"), name)
 
 
-def _add_aliases(group: typer.Typer, name: str) -> None:
-    registered = {command.name for command in group.registered_commands}
+def _add(group: typer.Typer, name: str, implementation: Any) -> None:
+    if isinstance(implementation, typer.Typer):
+        group.add_typer(implementation, name=name or None)
+    else:
+        group.command(name)(implementation)
+
+
+@cache
+def _assemble(name: str) -> Any:
+    """Import a top-level command, and give it its aliases and the subcommands from other modules, once."""
+    command = _load(MODULES.get(name, name), name)
+    for subcommand, (module, attribute) in SUBCOMMANDS.get(name, {}).items():
+        _add(command, subcommand, _load(module, attribute))
     for alias, (module, function) in ALIASES.get(name, {}).items():
-        if alias not in registered:
-            group.command(alias, hidden=True)(_load(module, function))
+        command.command(alias, hidden=True)(_load(module, function))
+    return command
 
 
 def _use_plain_help(app: typer.Typer) -> None:

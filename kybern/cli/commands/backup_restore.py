@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import tempfile
 from collections.abc import Iterator
@@ -15,16 +14,15 @@ import typer
 
 from kybern.admin.backups.backup_requests import take_over
 from kybern.admin.backups.restoring import cluster, namespace, progress
+from kybern.admin.backups.restoring.api_access import api_answers, read_system_secret, wait_for_record
 from kybern.admin.backups.restoring.source import Source
 from kybern.admin.host.identity import check_api_address, default_address, host_name
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.systemd import service_manager, start_command
-from kybern.api import resources
-from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups import drills, recovery
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups import drills
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.syntax import names
-from kybern.api.types import Secret, decode
 from kybern.backups.errors import BackupError
 from kybern.bootstrap import settings_editor
 from kybern.bootstrap.bundles import read_cluster
@@ -58,7 +56,6 @@ _FOR_CLUSTER = {
 _FOR_NAMESPACE = {"target": "--as", "kubeconfig": "--kubeconfig", "kube_context": "--context"}
 # They hold the cluster's own settings, passwords and heartbeats.
 _SYSTEM_NAMESPACES = ("kube-system", "kube-node-lease", "kube-public")
-_READY_TIMEOUT = 120.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +68,7 @@ class _Given:
     cache: Path
 
     def source(self, password: str = "", credentials: dict[str, bytes] | None = None) -> Source:
-        """With these, unless the user has named others."""
+        """Open the destination. The given password and credentials are defaults, which the user's options override."""
         check_destination(self.location)
         credentials = read_credentials(self.location, self.credentials, credentials)
         password = read_password(self.password_file, password)
@@ -179,9 +176,9 @@ def _complete(layout: Layout, daemons: list[str], backup: str, *, takes_over: bo
     context = f"{ADMIN_USER}@{read_cluster(layout.folder).cluster.name}-{local_master_name(layout.folder)}"
     api = ObjectsClient(load_access(layout.folder / "admin.kubeconfig", context, layout.folder))
     # Without systemd, somebody else may run them.
-    if fresh or "kybern-node" in daemons or not asyncio.run(_answers(api)):
+    if fresh or "kybern-node" in daemons or not asyncio.run(api_answers(api)):
         service_manager(layout).start(daemons)
-    record = asyncio.run(_wait_for_record(api))
+    record = asyncio.run(wait_for_record(api))
     if not record.backup.startswith(backup):
         hint = "`kybern reset` empties the machine for another one"
         raise UserError(f"--backup {backup}: this cluster was restored from backup {record.backup[:8]}", hint)
@@ -200,30 +197,6 @@ def _complete(layout: Layout, daemons: list[str], backup: str, *, takes_over: bo
         )
 
 
-async def _answers(api: ObjectsClient) -> bool:
-    try:
-        await api.get("/version", {}, 5.0)
-    except StatusError:
-        return False
-    return True
-
-
-async def _wait_for_record(api: ObjectsClient) -> recovery.Recovery:
-    deadline = asyncio.get_running_loop().time() + _READY_TIMEOUT
-    while True:
-        try:
-            if (record := await progress.read_record(api)) is None:
-                raise UserError(
-                    f"this cluster's ConfigMap kube-system/{recovery.RECOVERY} is gone: nothing to continue"
-                )
-        except StatusError as error:
-            if error.code < 500 or asyncio.get_running_loop().time() > deadline:
-                raise
-            await asyncio.sleep(1)
-        else:
-            return record
-
-
 async def _restore_namespace(api: ObjectsClient, given: _Given, source_name: str, target: str, backup: str) -> None:
     for option, name in (("--namespace", source_name), ("--as", target)):
         if problems := names.label(name):
@@ -238,8 +211,10 @@ async def _restore_namespace(api: ObjectsClient, given: _Given, source_name: str
         if foreign := given.location not in ("", location):
             source = given.source()
         else:
-            password = (await _secret(api, PASSWORD_SECRET)).get("password", b"").decode(errors="replace")
-            credentials = await _secret(api, own.get("credentials_secret", VolumeBackup().credentials_secret))
+            password = (await read_system_secret(api, PASSWORD_SECRET)).get("password", b"").decode(errors="replace")
+            credentials = await read_system_secret(
+                api, own.get("credentials_secret", VolumeBackup().credentials_secret)
+            )
             source = _Given(location, given.password_file, given.credentials, given.cache).source(password, credentials)
             foreign = source.password != password.strip()
         failures = await namespace.restore(api, source, namespace.Choice(source_name, target, backup, foreign), _tell)
@@ -250,13 +225,3 @@ async def _restore_namespace(api: ObjectsClient, given: _Given, source_name: str
     if failures:
         raise UserError(f"namespace {target} is restored only in part", "fix that, and type the command again")
     _tell(f"Namespace {target} is restored.")
-
-
-async def _secret(api: ObjectsClient, name: str) -> dict[str, bytes]:
-    try:
-        secret = decode(await api.read(resources.SECRETS, name, recovery.NAMESPACE), Secret)
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-        return {}
-    return {key: base64.b64decode(value) for key, value in secret.data.items()}

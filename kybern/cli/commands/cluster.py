@@ -16,8 +16,6 @@ from kybern.admin.fleet.maintenance import Removal, Upgrade
 from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
 from kybern.admin.host.status_report import to_document
-from kybern.cli.commands.cluster_keys import encrypt, replace_ca
-from kybern.cli.commands.cluster_reboot import reboot
 from kybern.cli.util.backup_access import (
     CredentialsOption,
     PasswordFileOption,
@@ -326,11 +324,6 @@ def destroy(
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
     work = partial(destroying.destroy, destroying.Ending(asking(wanted.name, yes=yes), keep_volumes), report=say)
     run(Request(wanted, file, kubeconfigs(kubeconfig), dry_run=dry_run), login, work, action="ending the cluster")
-
-
-cluster.command("reboot")(reboot)
-cluster.command("replace-ca")(replace_ca)
-cluster.command("encrypt")(encrypt)
 
 
 def _with(wanted: Inventory, assignments: list[str] | None, **options: str) -> Inventory:

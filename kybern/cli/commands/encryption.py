@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Annotated
 
@@ -12,40 +10,18 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.store.reencryption import RewriteSummary, scan_store
 from kybern.bootstrap import bundles
 from kybern.bootstrap.bundles import load_config
 from kybern.bootstrap.certificates import ENCRYPTION_FILE
 from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.options import FolderOption, ReadOnlyFolderOption
 from kybern.cli.util.tables import Output, OutputOption
-from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
-from kybern.client.etcd import EtcdClient
-from kybern.client.store import (
-    Compare,
-    KeyValue,
-    Put,
-    StoreClient,
-    StoreRefusedError,
-    StoreUnavailableError,
-    Target,
-    prefix_end,
-)
 from kybern.config import encryption as keys
 from kybern.config.models import MasterConfig
-from kybern.daemon import StartupError
 from kybern.errors import UserError
 
 encryption = typer.Typer(help="Encrypt data in the store.", no_args_is_help=True)
-
-_PAGE_SIZE = 500
-
-
-class RewriteSummary(msgspec.Struct):
-    """The number of objects for each key, and how many were rewritten."""
-
-    keys: Counter[str] = msgspec.field(default_factory=Counter)
-    rewritten: int = 0
-    problems: list[str] = []
 
 
 @encryption.command()
@@ -71,7 +47,7 @@ def enable(folder: FolderOption = CONFIG_DIR) -> None:
 @encryption.command()
 def status(output: OutputOption = "table", folder: ReadOnlyFolderOption = CONFIG_DIR) -> None:
     """Count the stored objects by the key that they are encrypted with."""
-    _print_summary(run_with_spinner("reading", _scan_store(_master_config(folder), rewrite=False)), output)
+    _print_summary(run_with_spinner("reading", scan_store(_master_config(folder), rewrite=False)), output)
 
 
 @encryption.command()
@@ -80,7 +56,7 @@ def rewrite(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be written.")] = False,
 ) -> None:
     """Rewrite what is stored in plain text, or with a key other than the first in the configuration."""
-    summary = run_with_spinner("writing", _scan_store(_master_config(folder), rewrite=not dry_run))
+    summary = run_with_spinner("writing", scan_store(_master_config(folder), rewrite=not dry_run))
     _print_summary(summary)
     typer.echo(f"{summary.rewritten} objects {'would be' if dry_run else 'were'} rewritten.")
 
@@ -100,51 +76,3 @@ def _master_config(folder: Path) -> MasterConfig:
     if config is None:
         raise UserError("this host is not a master", "run this on a master")
     return config
-
-
-async def _scan_store(config: MasterConfig, *, rewrite: bool) -> RewriteSummary:
-    try:
-        keyring = Keyring(keys.read(config.encryption) if config.encryption is not None else ())
-    except StartupError as error:
-        raise UserError(str(error)) from error
-    store = EtcdClient(config.store, config.store_tls)
-    try:
-        return await reencrypt(store, keyring, rewrite=rewrite)
-    except (StoreUnavailableError, StoreRefusedError) as error:
-        raise UserError(f"the store does not answer: {error}") from error
-    finally:
-        await store.close()
-
-
-async def reencrypt(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> RewriteSummary:
-    """Look at every stored object, and rewrite those that would be written differently today.
-
-    An object that changes meanwhile is skipped: that write already uses the current key.
-    """
-    summary = RewriteSummary()
-    async for pair in _objects(store):
-        plain = keyring.unseal(pair.key, pair.value)
-        if reason := problem(plain):
-            summary.problems.append(f"{pair.key.decode(errors='replace')}: {reason}")
-            summary.keys[sealed_with(pair.value)] += 1
-            continue
-        value = pair.value
-        if keyring.stale(pair.key, value):
-            summary.rewritten += 1
-            if rewrite:
-                value = keyring.seal(pair.key, plain)
-                unchanged = Compare(pair.key, Target.MOD_REVISION, pair.mod_revision)
-                await store.txn([unchanged], [Put(pair.key, value, pair.lease)])
-        summary.keys[sealed_with(value)] += 1
-    return summary
-
-
-async def _objects(store: StoreClient) -> AsyncIterator[KeyValue]:
-    start = REGISTRY
-    while True:
-        page = await store.range(start, prefix_end(REGISTRY), limit=_PAGE_SIZE)
-        for pair in page.items:
-            yield pair
-        if not page.more:
-            return
-        start = page.items[-1].key + b"\0"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -12,6 +11,7 @@ import typer
 from kybern.admin.host import discovery
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.remove_member import RemovalPlan, plan_removal
+from kybern.admin.host.store_membership import find_store_member, has_quorum, remaining_endpoints, update_peer_address
 from kybern.admin.host.systemd import service_manager
 from kybern.admin.store import etcd_admin, local_member
 from kybern.admin.store.etcd_admin import MemberRow, StoreEndpoints
@@ -26,7 +26,6 @@ from kybern.cli.util.tables import OutputOption
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
 from kybern.errors import UserError
-from kybern.rpc.credentials import channel_credentials
 
 master = typer.Typer(
     help="Remove a master, change its address, or recover from the loss of most of them.", no_args_is_help=True
@@ -69,7 +68,7 @@ def remove(
     folder = folder.absolute()
     plan = plan_removal(folder, name)
     member = None
-    if not files_only and (endpoints := _store_endpoints(plan)) is not None:
+    if not files_only and (endpoints := remaining_endpoints(plan)) is not None:
         members = run_with_spinner("asking the store", _members(endpoints))
         member = find_store_member(members, plan)
         if member is not None and not dry_run:
@@ -98,7 +97,7 @@ def recover(
     members, config = bundles.read_cluster(folder).members, load_config(folder / "store.yaml", StoreConfig)
     if config is None:
         raise UserError("this machine is not a master", "run this on a master that is left")
-    if run_with_spinner("looking for a majority", _has_quorum(config)):
+    if run_with_spinner("looking for a majority", has_quorum(config)):
         raise UserError(
             "the store has a majority, so there is nothing to recover; nothing was changed",
             "`kybern master remove NAME` takes a lost master out",
@@ -148,35 +147,11 @@ def set_address(
     others = ["kybern-master", *["kybern-node"] * (layout.folder / "node.yaml").exists()]
     services.stop([*others[::-1], "kybern-store"])
     services.start(["kybern-store"])
-    run_with_spinner("telling the store", _update_member(load(layout.folder / "store.yaml", StoreConfig)))
+    run_with_spinner("telling the store", update_peer_address(load(layout.folder / "store.yaml", StoreConfig)))
     services.start(others)
     typer.echo(f"The master {name} is running at {address}. Next:")
     typer.echo(f"  replace your copies of {layout.folder}/admin.kubeconfig")
     typer.echo("  run `kybern token create` here, then its command on each other node with --force")
-
-
-async def _update_member(config: StoreConfig) -> None:
-    """Masters that join later dial the address in the store's own list of members."""
-    endpoints = StoreEndpoints([config.client_address], config.tls)
-    member = await etcd_admin.find_member(endpoints, config.name)
-    if member.peer_address != config.peer_address:
-        await etcd_admin.update_member(endpoints, int(member.id, 16), config.peer_address)
-
-
-async def _has_quorum(config: StoreConfig) -> bool:
-    try:
-        await etcd_admin.members(
-            StoreEndpoints(sorted(config.clients.values()), config.tls, partial=True), linearizable=True
-        )
-    except UserError:
-        return False
-    return True
-
-
-def find_store_member(members: Sequence[MemberRow], plan: RemovalPlan) -> MemberRow | None:
-    """The store's member of a master; one that was added and never started has only an address."""
-    peer = f"{plan.address}:{plan.file.ports.peers}"
-    return next((m for m in members if m.name == plan.name or (not m.name and m.peer_address == peer)), None)
 
 
 def format_removal(removal: Removal, plan: RemovalPlan, folder: Path) -> str:
@@ -206,15 +181,6 @@ def format_removal(removal: Removal, plan: RemovalPlan, folder: Path) -> str:
         "  It still has the keys of the CAs: delete its /etc/kybern/pki.",
     ]
     return "\n".join(lines)
-
-
-def _store_endpoints(plan: RemovalPlan) -> StoreEndpoints | None:
-    """How to reach the store's other members; None on a host that has none."""
-    if plan.store is None:
-        return None
-    channel_credentials(plan.store.tls)
-    addresses = [address for n, address in sorted(plan.store.clients.items()) if n != plan.name]
-    return StoreEndpoints(addresses, plan.store.tls, partial=True)
 
 
 async def _members(endpoints: StoreEndpoints) -> list[MemberRow]:

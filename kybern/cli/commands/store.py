@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import tempfile
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,11 +15,15 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.store import etcd_admin, local_member, snapshot_files
+from kybern.admin.store.comparison import compare_with_live, newest_snapshot
 from kybern.admin.store.etcd_admin import MemberRow, StatusRow, StoreEndpoints
-from kybern.cli.commands.store_compare import compare_snapshot
+from kybern.admin.store.scratch_store import scratch_store
+from kybern.admin.store.snapshot_files import inspect
 from kybern.cli.util.confirmation import YesOption, confirm
+from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.console import run_with_spinner as _run
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, access_unless_on_master, call_api, rest_client
+from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import Output, OutputOption, format_size, render
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig, Tls
@@ -227,7 +232,35 @@ def snapshot_verify(file: FileArgument) -> None:
     typer.echo(f"{file}: whole, SHA-256 {checksum}")
 
 
-snapshot.command("compare")(compare_snapshot)
+@snapshot.command("compare")
+def compare_snapshot(
+    file: Annotated[Path | None, typer.Argument(help="A snapshot. Default: the newest one on this machine.")] = None,
+    output: OutputOption = "table",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Restore a snapshot into a temporary store on this machine, and compare all keys with the running store.
+
+    This changes nothing. Exits with 1 if something is missing from the snapshot.
+    """
+    config = load(folder.absolute() / "store.yaml", StoreConfig)
+    path = file.absolute() if file is not None else newest_snapshot(config)
+    info = inspect(path)
+    with (
+        tempfile.TemporaryDirectory(prefix="kybern-backup-") as scratch_dir,
+        scratch_store(path, Path(scratch_dir)) as scratch,
+    ):
+        result = run_with_spinner("comparing", compare_with_live(path, scratch, config))
+    if result.keys != info.keys:
+        raise UserError(f"{path} claims {info.keys} keys, but {result.keys} were restored")
+    if output == "json":
+        typer.echo(msgspec.json.encode(result).decode())
+    else:
+        typer.echo(
+            f"{path}: {format_size(info.size)}, revision {result.revision}, {result.keys} keys; it can be restored."
+        )
+        typer.echo(f"{result.same} keys are as in the store now, {result.changed} have changed since.")
+    if result.wrong:
+        raise UserError(f"{len(result.wrong)} keys are missing or wrong in the snapshot: {', '.join(result.wrong[:3])}")
 
 
 @snapshot.command("status")

@@ -14,9 +14,9 @@ import pytest
 from cryptography.x509 import SubjectAlternativeName
 
 from kybern.admin.host.discovery import fingerprint
+from kybern.admin.host.renewal import earliest_due_expiry
 from kybern.api import resources
 from kybern.bootstrap import membership, tokens
-from kybern.cli.commands.certs import earliest_due_expiry
 from kybern.cli.main import run
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock

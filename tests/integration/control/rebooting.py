@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
+from kybern.admin.reboots import request_and_follow
 from kybern.api import errors, resources
 from kybern.api.helpers import reboots
 from kybern.api.helpers.reboots import Request, State
-from kybern.cli.commands import cluster_reboot
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.config.live import LiveSettings
@@ -120,7 +120,9 @@ class Site:
     async def command(self, action: Any, *machines: str, force: bool = False) -> None:
         """`kybern cluster reboot`, until it ends."""
         client: Any = self
-        await cluster_reboot.run(client, Request(secrets.token_hex(4), action, machines, force) if action else None)
+        await request_and_follow(
+            client, Request(secrets.token_hex(4), action, machines, force) if action else None, print
+        )
 
     async def begin(self, *machines: str) -> None:
         """The same from a laptop that is closed as soon as the reboots have begun."""

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from kybern.admin.store.reencryption import reencrypt
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.cli.commands.encryption import reencrypt
 from kybern.client.encrypted import EncryptedStore, Keyring, problem
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put, prefix_end

@@ -69,7 +69,8 @@ async def test_a_cron_job_whose_last_finished_run_failed_while_the_next_is_at_wo
     [([], "Raise the limit"), ([{"type": "DisruptionTarget", "status": "True"}], "Give the node more room")],
 )
 async def test_an_eviction_is_for_the_pods_own_limit_or_for_the_nodes_sake(conditions: Any, advice: str) -> None:
-    status = {"phase": "Failed", "reason": "Evicted", "message": "too much", "conditions": conditions}
+    status = {"phase": "Failed", "reason": "Evicted", "message": "low on resource: memory.", "conditions": conditions}
     finding = (await with_pod(status).why("pod", "p")).finding
     assert finding is not None
     assert advice in finding.next.text
+    assert finding.has_detail("memory")

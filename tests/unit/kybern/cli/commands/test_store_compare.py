@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kybern.cli.commands.store_compare import compare
+from kybern.admin.store.comparison import compare
 from kybern.client.store import KeyValue
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 import yaml
 
+from kybern.admin.host.single_machine import without_node_ports
 from kybern.api.types import Service
-from kybern.cli.commands.up import exposure, without_node_ports
+from kybern.cli.commands.up import exposure
 from kybern.host import package_data
 
 

@@ -14,42 +14,45 @@ import msgspec
 import typer
 
 from kybern.admin.backups import backup_requests
+from kybern.admin.backups.repositories import (
+    describe_ownership,
+    find_backup,
+    list_repositories,
+    maintenance_records,
+    read_password_secret,
+    store_password,
+)
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.backup_state import Overview, Request, Tended
-from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET, Backup
+from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.syntax import names
 from kybern.api.types import Object, Secret, decode
 from kybern.backups import keys
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
 from kybern.backups.errors import BackupError
-from kybern.backups.keys import SYSTEM, Password
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
 from kybern.client.kubeconfig import KubeconfigError
-from kybern.client.objects import ObjectsClient, path
+from kybern.client.objects import ObjectsClient
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import count, printable
 
 T = TypeVar("T")
 
-tending = typer.Typer()
+maintenance = typer.Typer()
 
 OnlyOption = Annotated[str, typer.Option("--namespace", "-n", help="Only this namespace's. Default: all backups.")]
 
-_MAX_PARALLEL_LISTS = 4
 _MIN_PASSWORD_LENGTH = 16
-_MIN_ID_LENGTH = 4
 _TITLES = {CLUSTER: "the cluster's state", IMAGES: "pushed images", OWNER: "the owner's record"}
 
 
-@tending.command("list")
+@maintenance.command("list")
 def list_backups(
     every: Annotated[bool, typer.Option("--all", help="One line for each backup, not for each claim.")] = False,
     namespace: OnlyOption = "",
@@ -65,22 +68,22 @@ def list_backups(
 
     async def run(api: ObjectsClient) -> None:
         overview = await (_if_permitted(backup_requests.overview(api)) if namespace else backup_requests.overview(api))
-        listed, failures = await _read(api, _chosen(overview, namespace))
+        listed, failures = await list_repositories(api, _chosen(overview, namespace))
         if output == "json":
             typer.echo(msgspec.json.encode({**msgspec.to_builtins(overview or {}), "backups": listed}).decode())
         else:
             claims = [decode(item, Object) for item in (await api.list(PERSISTENT_VOLUME_CLAIMS, namespace)).items]
-            tended, now = await _if_permitted(_tended(api)), datetime.now(UTC)
+            tended, now = await _if_permitted(maintenance_records(api)), datetime.now(UTC)
             rows = _each_backup(listed, tended or {}, now) if every else _each_claim(listed, claims, tended, now)
             if overview is not None:
-                typer.echo(printable(f"{overview.destination} {_ownership(overview)}"))
+                typer.echo(printable(f"{overview.destination} {describe_ownership(overview)}"))
             typer.echo(render([[printable(cell) for cell in row] for row in rows]))
         _fail_for(failures)
 
     _call(run, kubeconfig, context, folder)
 
 
-@tending.command("check")
+@maintenance.command("check")
 def check(
     repair: Annotated[
         bool, typer.Option("--repair", help="Drop the data that cannot be read, so that backups store it again.")
@@ -100,7 +103,7 @@ def check(
         if not (chosen := _chosen(await backup_requests.overview(api), namespace)):
             raise UserError("there are no backups to check")
         # The owner's record holds no backups, and is worth a line only if a scheduled check has found damage there.
-        if not namespace and (record := (await _tended(api)).get(OWNER)) is not None and not record.sound:
+        if not namespace and (record := (await maintenance_records(api)).get(OWNER)) is not None and not record.sound:
             chosen.append(OWNER)
         requests = [Request("repair" if repair else "check", name) for name in chosen]
         failed = await _ask_each(api, requests, err=output == "json")
@@ -112,7 +115,7 @@ def check(
     _call(run, kubeconfig, context, folder)
 
 
-@tending.command("remove")
+@maintenance.command("remove")
 def remove(
     ids: Annotated[
         list[str] | None, typer.Argument(metavar="BACKUP...", help="Ids from `kybern backup list --all`.")
@@ -134,12 +137,14 @@ def remove(
     requests: list[Request] = []
 
     async def choose(api: ObjectsClient) -> None:
-        listed, failures = await _read(api, _chosen(await backup_requests.overview(api), namespace))
+        listed, failures = await list_repositories(api, _chosen(await backup_requests.overview(api), namespace))
         if namespace:
             _fail_for(failures)
         everything = [(name, backup) for name, backups in listed.items() for backup in backups]
         to_remove = (
-            [_with_id(everything, one) for one in ids] if ids else [e for e in everything if claim in ("", e[1].claim)]
+            [find_backup(everything, one) for one in ids]
+            if ids
+            else [e for e in everything if claim in ("", e[1].claim)]
         )
         if claim and not to_remove:
             raise UserError(printable(f"claim {claim} has no backup in namespace {namespace}"))
@@ -162,7 +167,7 @@ def remove(
         _call(run, kubeconfig, context, folder)
 
 
-@tending.command("password")
+@maintenance.command("password")
 def password(
     change: Annotated[bool, typer.Option("--change", help="Replace it with a new one, for old backups too.")] = False,
     file: Annotated[
@@ -184,11 +189,11 @@ def password(
     text = _own_password(file) if file is not None else keys.generate()
 
     async def run(api: ObjectsClient) -> None:
-        secret = await _secret(api)
+        secret = await read_password_secret(api)
         if secret is None and not lost:
             # The master says what is wrong, or makes the first password.
             await backup_requests.overview(api)
-            secret = await _secret(api)
+            secret = await read_password_secret(api)
         if change:
             await _change(api, secret, text, lost=lost)
         elif secret is not None:
@@ -197,7 +202,7 @@ def password(
     _call(run, kubeconfig, context, folder)
 
 
-@tending.command("take-over")
+@maintenance.command("take-over")
 def take_over(
     kubeconfig: KubeconfigOption = None, context: ContextOption = "", folder: ReadOnlyFolderOption = CONFIG_DIR
 ) -> None:
@@ -238,29 +243,10 @@ async def _if_permitted(reading: Awaitable[T]) -> T | None:
         return None
 
 
-async def _tended(api: ObjectsClient) -> dict[str, Tended]:
-    return backup_state.records(await backup_requests.state(api), backup_state.REPOSITORY, Tended)
-
-
 def _chosen(overview: Overview | None, namespace: str) -> list[str]:
     if namespace and (problems := names.label(namespace)):
         raise UserError(f"--namespace: {problems[0]}")
     return [namespace] if namespace or overview is None else [name for name in overview.repositories if name != OWNER]
-
-
-async def _read(api: ObjectsClient, repositories: Sequence[str]) -> tuple[dict[str, list[Backup]], dict[str, str]]:
-    """The backups by repository, and why the others cannot be listed."""
-    listed, failures, limit = {}, {}, asyncio.Semaphore(_MAX_PARALLEL_LISTS)
-
-    async def read(name: str) -> None:
-        async with limit:
-            try:
-                listed[name] = await backup_requests.backups_in(api, name)
-            except StatusError as error:
-                failures[name] = error.message
-
-    await asyncio.gather(*map(read, repositories))
-    return dict(sorted(listed.items())), failures
 
 
 def _fail_for(failures: Mapping[str, str]) -> None:
@@ -277,21 +263,6 @@ async def _ask_each(api: ObjectsClient, requests: Sequence[Request], *, err: boo
         if result.failed:
             failed[_title(request.repository)] = result.message
     return failed
-
-
-def _with_id(everything: Sequence[tuple[str, Backup]], prefix: str) -> tuple[str, Backup]:
-    matching = [entry for entry in everything if entry[1].id.startswith(prefix)]
-    if len(prefix) < _MIN_ID_LENGTH or len(matching) != 1:
-        problem = f"{prefix!r} is not the id of exactly one backup; nothing is removed"
-        raise UserError(problem, "`kybern backup list --all` shows them")
-    return matching[0]
-
-
-def _ownership(overview: Overview) -> str:
-    if overview.owner == overview.cluster:
-        return f"belongs to this cluster ({overview.cluster})"
-    owner = f"cluster {overview.owner}" if overview.owner else "no cluster yet"
-    return f"belongs to {owner}; this is cluster {overview.cluster}"
 
 
 def _age(time: datetime, now: datetime) -> str:
@@ -354,31 +325,8 @@ def _own_password(file: Path) -> str:
     return text
 
 
-async def _secret(api: ObjectsClient) -> Secret | None:
-    try:
-        return decode(await api.read(resources.SECRETS, PASSWORD_SECRET, SYSTEM), Secret)
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-        return None
-
-
 async def _change(api: ObjectsClient, secret: Secret | None, text: str, *, lost: bool) -> None:
-    """The Secret comes first, and keeps the old password: so the cluster can open every repository."""
-    previous = keys.password_of(secret).all if secret is not None else ()
-    if any(old.text == text for old in previous):
-        raise UserError("--from-file: this password has been used before")
-    overview = None if lost else await backup_requests.overview(api)
-    if overview is not None and overview.owner != overview.cluster:
-        raise UserError(
-            printable(f"{overview.destination} {_ownership(overview)}"), "only its owner changes the password"
-        )
-    document = keys.secret_of(Password(text, private=True, previous=previous))
-    if secret is None:
-        await api.ask("POST", path(resources.SECRETS, SYSTEM), {}, msgspec.json.encode(document))
-    else:
-        meta = document["metadata"] | {"resourceVersion": secret.metadata.resource_version}
-        await api.patch(resources.SECRETS, PASSWORD_SECRET, {"metadata": meta, "data": document["data"]}, SYSTEM)
+    overview = await store_password(api, secret, text, lost=lost)
     typer.echo("The new password follows. Keep a copy outside the cluster.", err=True)
     typer.echo(text)
     if overview is None:

@@ -9,7 +9,7 @@ import pytest
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.cli.commands import backup_tending
+from kybern.cli.commands import backup_maintenance
 
 
 class TenantsApi:
@@ -27,9 +27,9 @@ class TenantsApi:
 
 @pytest.mark.parametrize("output", ["table", "json"])
 def test_a_tenant_lists_the_backups_of_its_namespace_and_no_others(output, monkeypatch, capsys):
-    monkeypatch.setattr(backup_tending, "_call", lambda run, *_: asyncio.run(run(TenantsApi())))
-    backup_tending.list_backups(namespace="shop", output=output)
+    monkeypatch.setattr(backup_maintenance, "_call", lambda run, *_: asyncio.run(run(TenantsApi())))
+    backup_maintenance.list_backups(namespace="shop", output=output)
     printed = capsys.readouterr().out
     assert "f7d9fa22" in printed and "never" not in printed
     with pytest.raises(StatusError):
-        backup_tending.list_backups(output=output)
+        backup_maintenance.list_backups(output=output)

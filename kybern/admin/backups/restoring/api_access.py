@@ -1,0 +1,53 @@
+"""Waits for the API of the cluster that a restore writes to, and reads its Secrets."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+
+from kybern.admin.backups.restoring import progress
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import recovery
+from kybern.api.types import Secret, decode
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+
+_READY_TIMEOUT = 120.0
+
+
+async def api_answers(api: ObjectsClient) -> bool:
+    """Whether the API answers a request within five seconds."""
+    try:
+        await api.get("/version", {}, 5.0)
+    except StatusError:
+        return False
+    return True
+
+
+async def wait_for_record(api: ObjectsClient) -> recovery.Recovery:
+    """Wait until the restored master's API answers, and return the cluster's record of its restore."""
+    deadline = asyncio.get_running_loop().time() + _READY_TIMEOUT
+    while True:
+        try:
+            if (record := await progress.read_record(api)) is None:
+                raise UserError(
+                    f"this cluster's ConfigMap kube-system/{recovery.RECOVERY} is gone: nothing to continue"
+                )
+        except StatusError as error:
+            if error.code < 500 or asyncio.get_running_loop().time() > deadline:
+                raise
+            await asyncio.sleep(1)
+        else:
+            return record
+
+
+async def read_system_secret(api: ObjectsClient, name: str) -> dict[str, bytes]:
+    """Return the decoded data of a Secret in kube-system, which is empty if the Secret does not exist."""
+    try:
+        secret = decode(await api.read(resources.SECRETS, name, recovery.NAMESPACE), Secret)
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+        return {}
+    return {key: base64.b64decode(value) for key, value in secret.data.items()}

@@ -1,0 +1,87 @@
+"""The steps of `kybern up`: configures a cluster on one machine, and runs the example on it."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import yaml
+
+from kybern.admin.host.identity import default_address
+from kybern.admin.host.masters import grpc_addresses
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.types import Service
+from kybern.bootstrap import membership
+from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, check_name, parse_settings
+from kybern.client.grpc import GrpcClient
+from kybern.errors import UserError
+from kybern.host import package_data
+from kybern.pki import utc_now
+
+_EXAMPLE_TIMEOUT = 120.0
+_KINDS = {"Deployment": resources.DEPLOYMENTS, "Service": resources.SERVICES}
+
+
+def without_node_ports(document: dict[str, Any]) -> dict[str, Any]:
+    """An object of the example as `up` creates it: the machine's address may be a public one. Pure."""
+    if document["kind"] != "Service":
+        return document
+    ports = [{key: value for key, value in port.items() if key != "nodePort"} for port in document["spec"]["ports"]]
+    return {**document, "spec": {**document["spec"], "type": "ClusterIP", "ports": ports}}
+
+
+def configure_machine(layout: Layout, name: str, address: str, options: NodeOptions) -> None:
+    """Make this machine a master, unless it is one, and a node."""
+    now = utc_now()
+    if not (layout.folder / "cluster.yaml").exists():
+        host_address = address or default_address()
+        members = {check_name("--name", name): host_address}
+        file = ClusterFile(f"https://{host_address}:6443", members, parse_settings([]))
+        membership.init(file, name, layout, now)
+    membership.add_local_node(layout, options, now)
+
+
+async def deploy_example(folder: Path) -> tuple[Service, str]:
+    """Run the example; returns its Service, which an earlier run may have created, and what it answers."""
+    client = GrpcClient(grpc_addresses(folder), Layout(folder, folder).tls("admin", "ca"))
+    try:
+        for document in yaml.safe_load_all(package_data.example().read_text()):
+            await _create(client, without_node_ports(document))
+        service = msgspec.json.decode(await client.get(resources.SERVICES, "hello", "default"), type=Service)
+        deadline = asyncio.get_running_loop().time() + _EXAMPLE_TIMEOUT
+        while asyncio.get_running_loop().time() < deadline:
+            if (answer := await asyncio.to_thread(_get, service.spec.cluster_ip)).startswith("hello"):
+                return service, answer
+            await asyncio.sleep(0.2)
+        pods = await client.list(resources.PODS, "default", labels="app=hello")
+    finally:
+        await client.close()
+    states = {msgspec.json.decode(pod).get("status", {}).get("phase", "unknown") for pod in pods.items}
+    raise UserError(
+        f"the example does not answer after {_EXAMPLE_TIMEOUT:.0f} s; "
+        f"its pods are {', '.join(sorted(states)) or 'not there'}",
+        "`kubectl describe pods` says what they wait for",
+    )
+
+
+async def _create(client: GrpcClient, document: dict[str, Any]) -> None:
+    try:
+        await client.create(_KINDS[document["kind"]], document, "default")
+    except StatusError as error:
+        if error.reason != Reason.ALREADY_EXISTS:
+            raise UserError(f"the example is refused: {error}") from error
+
+
+def _get(address: str) -> str:
+    connection = http.client.HTTPConnection(address, timeout=2)
+    try:
+        connection.request("GET", "/", headers={"Connection": "close"})
+        return connection.getresponse().read(1000).decode(errors="replace").strip()
+    except (OSError, http.client.HTTPException):
+        return ""
+    finally:
+        connection.close()

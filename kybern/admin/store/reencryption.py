@@ -1,0 +1,84 @@
+"""Counts the stored objects by their encryption key, and rewrites them with the current key."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator
+
+import msgspec
+
+from kybern.client.encrypted import REGISTRY, Keyring, problem, sealed_with
+from kybern.client.etcd import EtcdClient
+from kybern.client.store import (
+    Compare,
+    KeyValue,
+    Put,
+    StoreClient,
+    StoreRefusedError,
+    StoreUnavailableError,
+    Target,
+    prefix_end,
+)
+from kybern.config import encryption as keys
+from kybern.config.models import MasterConfig
+from kybern.daemon import StartupError
+from kybern.errors import UserError
+
+_PAGE_SIZE = 500
+
+
+class RewriteSummary(msgspec.Struct):
+    """The number of objects for each key, and how many were rewritten."""
+
+    keys: Counter[str] = msgspec.field(default_factory=Counter)
+    rewritten: int = 0
+    problems: list[str] = []
+
+
+async def scan_store(config: MasterConfig, *, rewrite: bool) -> RewriteSummary:
+    """Connect to this master's store, and count or re-encrypt the stored objects."""
+    try:
+        keyring = Keyring(keys.read(config.encryption) if config.encryption is not None else ())
+    except StartupError as error:
+        raise UserError(str(error)) from error
+    store = EtcdClient(config.store, config.store_tls)
+    try:
+        return await reencrypt(store, keyring, rewrite=rewrite)
+    except (StoreUnavailableError, StoreRefusedError) as error:
+        raise UserError(f"the store does not answer: {error}") from error
+    finally:
+        await store.close()
+
+
+async def reencrypt(store: StoreClient, keyring: Keyring, *, rewrite: bool) -> RewriteSummary:
+    """Look at every stored object, and rewrite those that would be written differently today.
+
+    An object that changes meanwhile is skipped: that write already uses the current key.
+    """
+    summary = RewriteSummary()
+    async for pair in _objects(store):
+        plain = keyring.unseal(pair.key, pair.value)
+        if reason := problem(plain):
+            summary.problems.append(f"{pair.key.decode(errors='replace')}: {reason}")
+            summary.keys[sealed_with(pair.value)] += 1
+            continue
+        value = pair.value
+        if keyring.stale(pair.key, value):
+            summary.rewritten += 1
+            if rewrite:
+                value = keyring.seal(pair.key, plain)
+                unchanged = Compare(pair.key, Target.MOD_REVISION, pair.mod_revision)
+                await store.txn([unchanged], [Put(pair.key, value, pair.lease)])
+        summary.keys[sealed_with(value)] += 1
+    return summary
+
+
+async def _objects(store: StoreClient) -> AsyncIterator[KeyValue]:
+    start = REGISTRY
+    while True:
+        page = await store.range(start, prefix_end(REGISTRY), limit=_PAGE_SIZE)
+        for pair in page.items:
+            yield pair
+        if not page.more:
+            return
+        start = page.items[-1].key + b"\0"

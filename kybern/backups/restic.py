@@ -22,8 +22,10 @@ from kybern.errors import UserError
 from kybern.linux import memory_file
 from kybern.pb.v1 import node_agent_pb2 as pb
 
-# The timeout for calls that transfer no data. restic itself retries an unreachable server for much longer.
+# How long a call that transfers no data may wait for the destination. restic itself retries for much longer.
 OPEN_TIMEOUT = 45.0
+# How much longer than its timeout a call may take while restic computes, or waits for a processor.
+MAX_BUSY_TIME = 900.0
 CREDENTIALS = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _STOP_TIMEOUT = 5.0
 _PROGRESS_INTERVAL = 1.0
@@ -66,9 +68,6 @@ _SSH_OPTIONS = (
     "IdentitiesOnly=yes", "IdentityAgent=none", "PreferredAuthentications=publickey", "ConnectTimeout=20",
     "ServerAliveInterval=15", "ServerAliveCountMax=8",
 )  # fmt: skip
-
-# A callback that receives ssh's messages and the reasons for restic's retries, even if restic is cancelled.
-_Retried = Callable[[list[str]], None]
 
 
 class Confinement(Protocol):
@@ -276,38 +275,30 @@ class Restic:
 
     async def _checked(self, arguments: Sequence[str], timeout: float | None, options: Options) -> tuple[str, str]:
         """Run restic with a timeout, and return stdout and stderr. Raise BackupError unless restic succeeds."""
-        retries: list[str] = []
-        try:
-            async with asyncio.timeout(timeout):
-                code, output, errors = await self._run(arguments, options, retries.extend)
-        except TimeoutError:
-            problem = f"does not answer within {timeout:g} s"
-            if retries:
-                problem = f"cannot be used: {_with_remedy(retries[-1])}"
-            raise from_words(f"{self._repository.location} {problem}") from None
+        code, output, errors = await self._run(arguments, options, timeout)
         if code != 0:
             raise failure(errors or f"exit code {code}", code)
         return output, errors
 
     async def _run(
-        self, arguments: Sequence[str], options: Options, retried: _Retried | None = None
+        self, arguments: Sequence[str], options: Options, timeout: float | None = None
     ) -> tuple[int, str, str]:
         """Run restic and return its exit code, stdout and stderr.
 
         If the repository is locked, unlock and retry once.
         """
         try:
-            result = await self._run_once(arguments, options, retried)
+            result = await self._run_once(arguments, options, timeout)
             if result[0] == _LOCKED:
                 # `unlock` removes only stale locks. The retry is safe, because restic locks before it reads its input.
-                await self._run_once(["unlock"], {})
-                return await self._run_once(arguments, options, retried)
+                await self._run_once(["unlock"], {}, timeout)
+                return await self._run_once(arguments, options, timeout)
         except OSError as error:
             raise BackupError(f"restic cannot be run: {error}") from error
         return result
 
     async def _run_once(
-        self, arguments: Sequence[str], options: Options, retried: _Retried | None = None
+        self, arguments: Sequence[str], options: Options, timeout: float | None = None
     ) -> tuple[int, str, str]:
         """Run one restic process, and return its exit code, stdout and stderr.
 
@@ -334,10 +325,15 @@ class Restic:
                 stderr=errors, env=variables, cwd=options.get("cwd"), pass_fds=[inside.namespace] if inside else [],
             )  # fmt: skip
             try:
-                if not progress and (inside or arguments[0] == "backup"):
+                if timeout is None and not progress and (inside or arguments[0] == "backup"):
                     code = await stalls.wait(process)
                 else:
-                    code = await _wait(process, output, errors, progress)
+                    code = await _wait(process, output, errors, progress, timeout)
+            except TimeoutError:
+                problem = f"does not answer within {timeout:g} s"
+                if complaints := _complaints(ssh_log, errors):
+                    problem = f"cannot be used: {_with_remedy(complaints[-1])}"
+                raise from_words(f"{self._repository.location} {problem}") from None
             except _ConfigError as error:
                 raise BackupError(f"{self._repository.location} cannot be used: {error}") from None
             except BackupError as error:
@@ -345,8 +341,6 @@ class Restic:
                     raise from_words(f"{error}; restic's last complaint: {complaints[-1]}") from error
                 raise
             finally:
-                if retried is not None:
-                    retried(_complaints(ssh_log, errors))
                 await _stop(process)
             ssh_output = "".join(f"{SSH_SAYS}{line}\n" for line in _text(ssh_log, _MAX_STATUS_BYTES).splitlines())
             return code, _text(output, -1), ssh_output + _text(errors, _MAX_STDERR_BYTES) + _end_of_rest(errors)
@@ -409,14 +403,31 @@ async def _wait(
     output: IO[bytes],
     errors: IO[bytes],
     progress: Callable[[Progress], None] | None,
+    timeout: float | None,
 ) -> int:
-    """Wait for restic's exit code while reporting progress. Give up early on a configuration error."""
+    """Wait for restic's exit code while reporting progress. Give up early on a configuration error.
+
+    Opening a repository takes about a second of CPU time, which can be minutes on a starved machine. So only the time
+    in which restic sleeps counts towards `timeout`.
+
+    Raises:
+        TimeoutError: when restic has waited for `timeout` seconds.
+        BackupError: when restic is still busy `MAX_BUSY_TIME` after that.
+    """
+    elapsed = asleep = 0.0
     while process.returncode is None:
+        if timeout is not None and asleep >= timeout:
+            raise TimeoutError
+        if timeout is not None and elapsed >= timeout + MAX_BUSY_TIME:
+            raise BackupError(f"restic has not finished within {elapsed:g} s, because this machine is overloaded")
         if mistake := _config_error(_tail(errors)):
             raise _ConfigError(mistake)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_PROGRESS_INTERVAL):
                 await process.wait()
+        elapsed += _PROGRESS_INTERVAL
+        if timeout is not None and not stalls.is_runnable(process.pid):
+            asleep += _PROGRESS_INTERVAL
         if progress and (statuses := [m for m in _messages(_tail(output)) if m.message_type == "status"]):
             progress(Progress(statuses[-1].bytes_done or statuses[-1].bytes_restored, statuses[-1].total_bytes))
     return await process.wait()

@@ -17,7 +17,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 # restic must write a lock and an index before it can free anything.
 RESERVE_BYTES = 4 << 20
 # Writing a mark loads the whole index.
-_MARK_TIMEOUT = 600.0
+_MARK_TIMEOUT = 120.0
 # Ids per command; Linux limits the length of all arguments.
 _BATCH = 5000
 

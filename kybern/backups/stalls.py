@@ -25,6 +25,8 @@ _FIFO_WAITS = ("wait_for_partner", "fifo_open")
 async def wait(process: asyncio.subprocess.Process, timeout: float = STALL_TIMEOUT) -> int:
     """Wait for a process to end and return its exit code, unless the process stalls.
 
+    Time in which the process waits for a processor is not a stall.
+
     Raises:
         BackupError: when the process blocks on a FIFO, or has neither read, written nor computed for `timeout` seconds.
     """
@@ -41,10 +43,19 @@ async def wait(process: asyncio.subprocess.Process, timeout: float = STALL_TIMEO
             moved, computed = _work(proc)
             if moved - last[0] >= _MIN_BYTES or computed - last[1] >= _MIN_CPU_SECONDS:
                 last, idle = (moved, computed), 0.0
-            elif (idle := idle + interval) >= timeout:
+            elif not is_runnable(process.pid) and (idle := idle + interval) >= timeout:
                 raise BackupError(
                     f"nothing was read or written for {timeout:g} s: the volume's disk or the destination hangs"
                 )
+
+
+def is_runnable(pid: int) -> bool:
+    """Whether a thread of a process is running or waits for a processor, which includes being throttled."""
+    # Threads may end meanwhile.
+    with contextlib.suppress(OSError):
+        threads = Path(f"/proc/{pid}/task").iterdir()
+        return any((thread / "stat").read_bytes().rpartition(b") ")[2].startswith(b"R") for thread in threads)
+    return False
 
 
 def _waits_for_fifo(proc: Path) -> bool:

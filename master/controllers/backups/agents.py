@@ -9,6 +9,7 @@ import grpc.aio
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node
+from kybern.backups import restic
 from kybern.backups.errors import BackupError, NoRepositoryError, from_status
 from kybern.backups.steps import UNKNOWN_STEP, Step
 from kybern.pb.v1 import node_agent_pb2 as pb
@@ -24,16 +25,12 @@ _LENGTH_DELIMITED = 2
 _DEFAULT_PORT = 10250
 _SHORT_TIMEOUT = 60.0
 _DATA_TIMEOUT = 24 * 3600.0
-_SHORT_STEPS = (
-    Step.SNAPSHOTS,
-    Step.INIT,
-    Step.FIND,
-    Step.INSPECT,
-    Step.FIND_KEY,
-    Step.REPOSITORIES,
-    Step.LIST_FILES,
-    Step.WRITE_FILE,
-)
+# The agent itself reports a dead destination soon, and gives restic this long only on a starved machine.
+_RESTIC_TIMEOUT = restic.OPEN_TIMEOUT + restic.MAX_BUSY_TIME + _SHORT_TIMEOUT
+_TIMEOUTS = {
+    **dict.fromkeys((Step.FIND, Step.INSPECT, Step.REPOSITORIES, Step.LIST_FILES, Step.WRITE_FILE), _SHORT_TIMEOUT),
+    **dict.fromkeys((Step.SNAPSHOTS, Step.INIT, Step.FIND_KEY), _RESTIC_TIMEOUT),
+}
 # A busy node must not lose an hour's work to one late ping.
 _OPTIONS = [*PATIENT_OPTIONS, ("grpc.max_receive_message_length", 64 << 20)]
 _CONNECT_TIMEOUT = 10.0
@@ -71,7 +68,7 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
 
     `data` becomes the data of the request's piece.
     """
-    timeout = _SHORT_TIMEOUT if request.step in _SHORT_STEPS else _DATA_TIMEOUT
+    timeout = _TIMEOUTS.get(request.step, _DATA_TIMEOUT)
     call: grpc.aio.UnaryUnaryMultiCallable[bytes, pb.VolumeResponse]
     call = connection.channel.unary_unary(_METHOD, None, pb.VolumeResponse.FromString)
     try:

@@ -15,6 +15,7 @@ from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_transfers import Request, new_claim
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.backups import restic
 from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import agents
@@ -83,3 +84,11 @@ async def test_a_piece_of_any_size_reaches_the_node_with_the_rest_of_its_request
     await agents.ask_over(Mock(channel=Mock(unary_unary=lambda *_: call)), step, data)
     step.piece.data = data
     assert pb.VolumeRequest.FromString(call.call_args.args[0]) == step
+
+
+@pytest.mark.parametrize("step", ["INIT", "SNAPSHOTS", "FIND_KEY", "ADD_KEY", "REMOVE_KEY", "LOCKS", "UNLOCK"])
+async def test_a_master_waits_as_long_as_restic_may_take_on_a_starved_node(step: str) -> None:
+    call = AsyncMock()
+    request = pb.VolumeRequest(step=getattr(pb.VolumeRequest, step))
+    await agents.ask_over(Mock(channel=Mock(unary_unary=lambda *_: call)), request)
+    assert call.call_args.kwargs["timeout"] > restic.OPEN_TIMEOUT + restic.MAX_BUSY_TIME

@@ -29,6 +29,19 @@ async def test_a_process_that_hangs_is_noticed(tmp_path, command, timeout, words
         await process.wait()
 
 
+async def test_a_process_that_gets_little_cpu_time_does_not_hang(monkeypatch):
+    monkeypatch.setattr(stalls, "_MIN_CPU_SECONDS", 600)
+    script = "echo; while ((SECONDS < 2)); do :; done"
+    process = await asyncio.create_subprocess_exec("bash", "-c", script, stdout=asyncio.subprocess.PIPE)
+    assert process.stdout is not None
+    await process.stdout.readline()
+    monkeypatch.setattr(stalls, "_POLL_INTERVAL", 0.05)
+    try:
+        assert await stalls.wait(process, 0.5) == 0
+    finally:
+        await process.communicate()
+
+
 async def test_a_walk_that_hangs_is_given_up_and_ends_at_its_next_step():
     disk, ended = threading.Event(), threading.Event()
 

@@ -1,20 +1,17 @@
 """What the user reads when restic keeps retrying."""
 
-import asyncio
-
 import pytest
 
-from kybern.backups import restic
+from kybern.backups import restic, stalls
 from kybern.backups.errors import BackupError
 from kybern.pb.v1 import node_agent_pb2 as pb
-from tests.waiting import eventually_async
 
 
 @pytest.mark.parametrize(
     ("said", "message"),
     [
         ("Stat(<config/>) returned error, retrying after 1.2s: Access Denied.", "cannot be used: Access Denied"),
-        ("", "does not answer within 45 s"),
+        ("", "does not answer within 1 s"),
     ],
 )
 async def test_a_timeout_quotes_the_reason_of_the_last_retry(tmp_path, monkeypatch, said, message):
@@ -22,17 +19,22 @@ async def test_a_timeout_quotes_the_reason_of_the_last_retry(tmp_path, monkeypat
     program.write_text(f"#!/bin/sh\necho '{said}' >&2; touch {tmp_path}/said; exec sleep 300\n")
     program.chmod(0o755)
 
-    timeout, real = asyncio.timeout(None), asyncio.timeout
-    monkeypatch.setattr(asyncio, "timeout", lambda delay: timeout if delay == restic.OPEN_TIMEOUT else real(delay))
-
-    async def time_out(*_):
-        await eventually_async((tmp_path / "said").exists)
-        timeout.reschedule(0)
-        await asyncio.Event().wait()
-
     monkeypatch.setattr(restic, "_program", lambda: program)
-    monkeypatch.setattr(restic, "_wait", time_out)
+    monkeypatch.setattr(restic, "OPEN_TIMEOUT", 1.0)
+    is_runnable = stalls.is_runnable
+    monkeypatch.setattr(stalls, "is_runnable", lambda pid: not (tmp_path / "said").exists() or is_runnable(pid))
     with pytest.raises(BackupError, match=message):
+        await restic.Restic(pb.BackupRepository(location="/backup"), tmp_path).snapshots()
+
+
+async def test_time_in_which_restic_needs_the_processor_is_not_blamed_on_the_destination(tmp_path, monkeypatch):
+    program = tmp_path / "restic"
+    program.write_text("#!/bin/sh\nwhile :; do :; done\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(restic, "_program", lambda: program)
+    monkeypatch.setattr(restic, "OPEN_TIMEOUT", 2.0)
+    monkeypatch.setattr(restic, "MAX_BUSY_TIME", 1.0)
+    with pytest.raises(BackupError, match="has not finished within 3 s, because this machine is overloaded"):
         await restic.Restic(pb.BackupRepository(location="/backup"), tmp_path).snapshots()
 
 

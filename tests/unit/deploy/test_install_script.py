@@ -1,0 +1,31 @@
+"""The install script's advice when apt fails, with stand-ins for apt, Python and `id`."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+SCRIPT = Path(__file__).parents[3] / "deploy/install.sh"
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        ("E: Failed to fetch http://deb.example/a.deb  Temporary failure resolving", "DNS, network and apt sources"),
+        ("E: Unable to locate package python3-venv", "with the universe repository"),
+        ("E: Package python3-venv has no installation candidate", "with the universe repository"),
+        ("dpkg: error processing archive: No space left on device", "apt's reason is above"),
+    ],
+)
+def test_the_advice_fits_the_reason_of_apt(tmp_path: Path, error: str, advice: str) -> None:
+    programs = {"apt-get": f"echo '{error}'; exit 100", "python3": '[ "$2" != "import ensurepip" ]', "id": "echo 0"}
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    environment = {"PATH": f"{tmp_path}:{os.defpath}", "KYBERN_PREFIX": str(tmp_path / "prefix")}
+    result = subprocess.run([SCRIPT], env=environment, capture_output=True, text=True, check=False)
+    *_, reason, verdict = result.stderr.splitlines()
+    assert (result.returncode, reason) == (1, error)
+    assert verdict.startswith("install.sh: cannot install python3-venv: ")
+    assert advice in verdict

@@ -16,8 +16,6 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 
 # restic must write a lock and an index before it can free anything.
 RESERVE_BYTES = 4 << 20
-# Writing a mark loads the whole index.
-_MARK_TIMEOUT = 120.0
 # Ids per command; Linux limits the length of all arguments.
 _BATCH = 5000
 
@@ -39,7 +37,7 @@ async def read(restic: Restic) -> pb.VolumeResponse:
 async def write_mark(restic: Restic, tags: Sequence[str], time: datetime) -> str:
     """Write a mark, which is a snapshot that carries only tags, and return its id."""
     arguments = ("--stdin", "--stdin-filename=mark", f"--time={time.astimezone(UTC):%Y-%m-%d %H:%M:%S}")
-    return (await restic.save(*arguments, host=marks.HOST, tags=tags, stdin=b"\n", timeout=_MARK_TIMEOUT)).id
+    return (await restic.save(*arguments, host=marks.HOST, tags=tags, stdin=b"\n")).id
 
 
 async def remove(restic: Restic, ids: Sequence[str], reserve: Path | None = None) -> None:

@@ -17,6 +17,7 @@ import msgspec
 
 from kybern.backups import restic_program, stalls
 from kybern.backups.errors import WRONG_PASSWORD, BackupError, LockedError, NoRepositoryError, from_words
+from kybern.client import host_proxy
 from kybern.config.rules.volume_backup import is_bucket, is_sftp
 from kybern.errors import UserError
 from kybern.linux import memory_file
@@ -58,6 +59,7 @@ _CONFIG_ERRORS = {
     "bucket does not exist": "",
     "bucket is not valid": "",
     "token has expired": "",
+    "proxy authentication required": "check the login in this machine's https_proxy",
 }
 # A server that is starting may refuse a good key for a moment.
 _MAX_CONFIG_ERRORS = 3
@@ -199,7 +201,7 @@ class Restic:
     """
 
     def __init__(self, repository: pb.BackupRepository, cache: Path) -> None:
-        self._environment = environment(repository, cache, os.environ)
+        self._environment = environment(repository, cache, os.environ | host_proxy.variables())
         self._repository = repository
 
     async def run(
@@ -228,11 +230,9 @@ class Restic:
         except msgspec.DecodeError as error:
             raise BackupError(f"restic's list of snapshots cannot be read: {error}") from error
 
-    async def save(
-        self, *arguments: str, host: str, tags: Sequence[str], timeout: float | None = None, **options: Unpack[Options]
-    ) -> Saved:
+    async def save(self, *arguments: str, host: str, tags: Sequence[str], **options: Unpack[Options]) -> Saved:
         """Run `restic backup` on files that nobody changes, or on `--stdin`."""
-        output, errors = await self._checked([*_backup_command(host, tags, options), *arguments], timeout, options)
+        output, errors = await self._checked([*_backup_command(host, tags, options), *arguments], None, options)
         return _saved(output, errors)
 
     async def backup(
@@ -325,7 +325,7 @@ class Restic:
                 stderr=errors, env=variables, cwd=options.get("cwd"), pass_fds=[inside.namespace] if inside else [],
             )  # fmt: skip
             try:
-                if timeout is None and not progress and (inside or arguments[0] == "backup"):
+                if not progress and (inside or arguments[0] == "backup"):
                     code = await stalls.wait(process)
                 else:
                     code = await _wait(process, output, errors, progress, timeout)

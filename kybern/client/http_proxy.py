@@ -14,17 +14,18 @@ from yarl import URL
 
 def proxy_for(url: URL, environment: Mapping[str, str]) -> str | None:
     """The URL of the proxy for a request, or None for a direct connection. Pure."""
-    proxy = _variable(environment, f"{url.scheme}_proxy")
+    proxy = variable(environment, f"{url.scheme}_proxy")
     host = (url.host or "").lower()
     if not proxy or host == "localhost" or _in_network(host, "127.0.0.0/8") or _in_network(host, "::1"):
         return None
-    entries = (entry.strip().lower() for entry in _variable(environment, "no_proxy").split(","))
+    entries = (entry.strip().lower() for entry in variable(environment, "no_proxy").split(","))
     if any(_matches(entry, host, url.port) for entry in entries if entry):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
 
-def _variable(environment: Mapping[str, str], name: str) -> str:
+def variable(environment: Mapping[str, str], name: str) -> str:
+    """Return the value of a variable with a lower-case name. As in Go, its upper-case spelling comes first."""
     return environment.get(name.upper()) or environment.get(name, "")
 
 

@@ -18,6 +18,9 @@ _UNKNOWN_CA = re.compile(r"issuer|self.signed")
 _ADD_CA = "add its CA on every master with update-ca-certificates"
 _EXCEPTION = re.compile(r"Exception: (.+)")
 _CAUSES = {
+    "Tunnel connection failed: 407": "the proxy refuses the login",
+    "Tunnel connection failed": "the proxy does not connect to it",
+    "ProxyError": "the proxy cannot be reached",
     "WRONG_VERSION_NUMBER": "it does not speak TLS on this port",
     "STARTTLS extension not supported": "it offers no STARTTLS on this port",
     "AUTH extension not supported": "it offers no login; most servers do only with mailtos://",

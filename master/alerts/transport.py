@@ -14,6 +14,7 @@ import msgspec
 from yarl import URL
 
 from kybern import command
+from kybern.client import host_proxy
 from kybern.struct import Frozen
 from master.alerts.messages import Message
 
@@ -43,7 +44,7 @@ async def send(url: str, message: Message | None) -> Outcome:
     """
     request = msgspec.json.encode({"url": url, "message": message, "timeout": SEND_TIMEOUT}).decode()
     program = [sys.executable, "-P", "-m", "master.alerts.apprise_sender"]
-    environment = {**os.environ, REQUEST_VARIABLE: request}
+    environment = {**os.environ, **host_proxy.variables(), REQUEST_VARIABLE: request}
     # requests has a list of CAs of its own, which lacks those that were added to the host. Mail uses the host's list.
     if trusted := ssl.get_default_verify_paths().cafile:
         environment.setdefault("REQUESTS_CA_BUNDLE", trusted)
@@ -65,12 +66,16 @@ async def ping(url: str) -> str:
         if address.scheme not in ("http", "https") or not address.host:
             return "its URL must begin with https:// or http://"
         async with (
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(_PING_TIMEOUT), trust_env=True) as session,
-            session.get(address, allow_redirects=False) as response,
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(_PING_TIMEOUT)) as session,
+            session.get(address, proxy=host_proxy.proxy_for(address), allow_redirects=False) as response,
         ):
             return "" if response.status < 300 else f"it answers with HTTP status {response.status}"
     except aiohttp.ClientConnectorCertificateError as error:
         return f"its certificate is not trusted: {getattr(error.certificate_error, 'verify_message', 'it is invalid')}"
+    except aiohttp.ClientHttpProxyError as error:
+        return f"the proxy answers with HTTP status {error.status}"
+    except aiohttp.ClientProxyConnectionError as error:
+        return f"the proxy cannot be reached: {_system_reason(error.os_error)}"
     except ValueError:
         return "its URL is not valid"
     except TimeoutError:

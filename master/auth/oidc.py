@@ -19,6 +19,7 @@ from kybern import reasons
 from kybern.api import cel
 from kybern.api.cel import Budget, BudgetError, EvaluationError, Program
 from kybern.api.reporting import brief
+from kybern.client import host_proxy
 from kybern.clock import Clock
 from kybern.config.authentication import ClaimOrExpression, JwtAuthenticator
 from kybern.findings import Finding, Next, Ref, Severity
@@ -197,7 +198,14 @@ class _KeySet:
 
 
 async def _document(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
-    async with session.get(url) as response:
+    try:
+        response = await session.get(url, proxy=host_proxy.proxy_for(url))
+    except aiohttp.ClientHttpProxyError as error:
+        # The library's text has the proxy's URL, with its password.
+        raise ConnectionError(f"the proxy answers with HTTP {error.status}") from None
+    except aiohttp.ClientProxyConnectionError as error:
+        raise ConnectionError(f"the proxy cannot be reached: {error}") from error
+    async with response:
         response.raise_for_status()
         body = bytearray()
         async for chunk in response.content.iter_any():

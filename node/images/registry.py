@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import os
 import re
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -15,7 +14,7 @@ import msgspec
 from yarl import URL
 
 from kybern.api.helpers.pull_faults import PullFault
-from kybern.client.http_proxy import proxy_for
+from kybern.client.host_proxy import proxy_for
 from kybern.images.manifests import CHUNK_BYTES, INDEX_TYPES, MANIFEST_TYPES, digest_of
 from kybern.images.references import Reference
 from kybern.tls import context_trusting
@@ -142,7 +141,7 @@ class RegistrySource:
             headers = {"Accept": ", ".join((*MANIFEST_TYPES, *INDEX_TYPES, "*/*"))}
             if authorization and url.origin() == origin:
                 headers["Authorization"] = authorization
-            proxy = proxy_for(url, os.environ)
+            proxy = proxy_for(url)
             response = await self._session.get(url, headers=headers, proxy=proxy, allow_redirects=False)
             if response.status not in _REDIRECTS:
                 return response
@@ -206,6 +205,8 @@ async def _document(response: aiohttp.ClientResponse) -> bytes:
 
 def _describe(error: Exception) -> str:
     """Without URLs, which may be signed or hold a proxy's password."""
+    if isinstance(error, aiohttp.ClientProxyConnectionError):
+        return f"the proxy cannot be reached: {error.os_error.strerror or error.os_error}"
     if isinstance(error, aiohttp.ClientConnectorError):
         return str(error.os_error.strerror or error.os_error)
     if isinstance(error, aiohttp.ClientHttpProxyError):

@@ -103,7 +103,7 @@ class ClusterImages:
                     if is_mirror or endpoint.ca:
                         image = await self._relay(endpoint, attempt.login, reference)
                     else:
-                        image = await self._runtime.pull_image(text, attempt.login)
+                        image = await self._pull_with_runtime(endpoint, attempt.login, text)
                 except ContainerRuntimeError as failure:
                     if failure.unavailable or not (failures or is_mirror or attempt.note or endpoint.pull_secret):
                         raise
@@ -151,6 +151,24 @@ class ClusterImages:
                         _at(endpoint, attempt, failure, is_mirror=True) if failure.fault.reason != "Missing" else None
                     )
         return None
+
+    async def _pull_with_runtime(self, endpoint: pb.RegistryEndpoint, login: Login | None, text: str) -> Image:
+        """Let the runtime pull. It does not know the machine's proxy, so the agent fetches what it cannot reach."""
+        try:
+            return await self._runtime.pull_image(text, login)
+        except ContainerRuntimeError as failure:
+            from kybern.client.host_proxy import proxy_for  # noqa: PLC0415 - loaded at the first use
+
+            direct = classified(failure)
+            if failure.unavailable or direct.fault.reason != "Unreachable" or not proxy_for(endpoint.url):
+                raise
+        try:
+            return await self._relay(endpoint, login, parse(text))
+        except ContainerRuntimeError as failure:
+            if failure.unavailable:
+                raise
+            proxied = classified(failure)
+            raise joined([direct, proxied.noted("through the proxy: ", "", proxied.fault)]) from failure
 
     async def _relay(self, endpoint: pb.RegistryEndpoint, login: Login | None, reference: Reference) -> Image:
         from node.images import registry  # noqa: PLC0415 - loaded at the first use

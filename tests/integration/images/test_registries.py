@@ -10,9 +10,10 @@ from kybern.config.models import Cluster, ImageRegistry
 from node.agent.images.cluster import ClusterImages
 from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import ContainerRuntimeError
+from tests.proxies import set_environment_file
 
 
-async def attempts(world, image, own=None, **registries):
+async def attempts(world, image, own=None, runtime_says="no", **registries):
     """Where a pull goes and with whose login, if everybody refuses; and its error."""
     tried = []
 
@@ -22,7 +23,7 @@ async def attempts(world, image, own=None, **registries):
 
     async def pull_image(_, login):
         tried.append(("runtime", login and login["username"]))
-        raise ContainerRuntimeError("no")
+        raise ContainerRuntimeError(runtime_says)
 
     world.server.settings.set(Cluster(registries=registries))
     runtime = FakeRuntime(world.clock)
@@ -54,3 +55,13 @@ async def test_mirrors_come_first_and_each_host_gets_only_its_own_login(world):
     for key in ("ca_secret", "pull_secret"):
         _, error = await attempts(world, "r.io/a", **{"r.io": ImageRegistry(**{key: "gone"})})  # type: ignore[arg-type]
         assert f"{key}: there is no Secret kube-system/gone" in error
+
+
+async def test_the_agent_pulls_through_the_proxy_what_the_runtime_cannot_reach(world, monkeypatch, tmp_path):
+    set_environment_file(monkeypatch, tmp_path, "https_proxy=http://proxy.example\nno_proxy=near.example")
+    unreachable = "dial tcp: i/o timeout"
+    tried, error = await attempts(world, "far.example/web", "pod", unreachable)
+    assert tried == [("runtime", "pod"), ("https://far.example", "pod")]
+    assert error == f"{unreachable}; through the proxy: no"
+    assert (await attempts(world, "far.example/web", "pod", "denied"))[0] == [("runtime", "pod")]
+    assert (await attempts(world, "near.example/web", "pod", unreachable))[0] == [("runtime", "pod")]

@@ -20,6 +20,7 @@ from cryptography import x509
 from josepy import jwa, jwk
 from josepy.errors import Error as JoseError
 
+from kybern.client import host_proxy
 from kybern.config.models import Acme
 from master.controllers.network.acme import keys
 from master.controllers.network.acme.dns01.solver import Solver
@@ -44,6 +45,15 @@ class Certificate(NamedTuple):
     not_after: float
 
 
+class _ProxyAdapter(requests.adapters.HTTPAdapter):
+    """Sends a request through the machine's proxy, if there is one for its URL."""
+
+    def send(self, request: requests.PreparedRequest, *arguments: Any, **options: Any) -> requests.Response:
+        if proxy := host_proxy.proxy_for(request.url or ""):
+            options["proxies"] = {"all": proxy}
+        return super().send(request, *arguments, **options)
+
+
 class _Connection:
     """One sequence of requests: nonces and the last response are not shared between threads."""
 
@@ -54,6 +64,8 @@ class _Connection:
         # It is handed to requests, which takes a path too.
         self.network.verify_ssl = ca_file or True  # type: ignore[assignment]
         self.network.session.hooks["response"].append(self._note)
+        for scheme in ("http://", "https://"):
+            self.network.session.mount(scheme, _ProxyAdapter())
         self._last: requests.Response | None = None
         # Why the last validation has failed. Some CAs keep trying, so that the order only times out.
         self.complaint = ""
@@ -83,11 +95,11 @@ class _Connection:
             except requests.exceptions.SSLError as error:
                 raise AcmeError(_tls_problem(_innermost(error))) from error
             except requests.RequestException as error:
-                raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
+                raise self._error(_unreachable(error)) from error
             except (errors.Error, JoseError, AttributeError, LookupError, TypeError, ValueError) as error:
                 # The library turns some errors of the connection into a ValueError.
                 if isinstance(error.__context__, requests.ConnectionError):
-                    raise self._error(f"the CA cannot be reached: {_innermost(error)}") from error
+                    raise self._error(_unreachable(error.__context__)) from error
                 # An ACME server explains its refusals, so this is another server, or another path.
                 detail = "so check acme.directory" if self._status() in (401, 403, 404, 405) else repr(error)
                 raise self._error(f"the CA's answer is not understood: HTTP {self._status()}, {detail}") from error
@@ -236,6 +248,11 @@ def _tls_problem(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate of the CA's server is not trusted (see acme.ca): {error.verify_message}"
     return f"the CA's server does not speak TLS properly (see acme.directory): {error}"
+
+
+def _unreachable(error: requests.RequestException) -> str:
+    route = " through the proxy" if isinstance(error, requests.exceptions.ProxyError) else ""
+    return f"the CA cannot be reached{route}: {_innermost(error)}"
 
 
 def _innermost(error: BaseException) -> BaseException:

@@ -13,6 +13,7 @@ from typing import Literal
 import msgspec
 
 from kybern import command
+from kybern.client import host_proxy
 from kybern.config.models import AcmeDns
 from kybern.host import dns_library
 from master.controllers.network.acme.dns01.messages import Outcome, Record, Request
@@ -20,7 +21,7 @@ from master.controllers.network.acme.schedule import AcmeError
 
 TIMEOUT = 60.0
 # Of the master's environment. Providers' SDKs would take credentials and endpoints from the rest.
-_INHERITED = ("http_proxy", "https_proxy", "no_proxy", "requests_ca_bundle", "path", "pythonpath")
+_INHERITED = ("requests_ca_bundle", "path", "pythonpath")
 # Some providers ask tldextract, which has a list of its own and need not download one.
 _NO_DOWNLOAD = {"TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS": ""}
 
@@ -69,6 +70,7 @@ class Provider:
 
 async def _run(request: Request) -> list[Outcome]:
     env = {name: value for name, value in os.environ.items() if name.lower() in _INHERITED} | _NO_DOWNLOAD
+    env |= host_proxy.variables()
     worker = (sys.executable, "-P", "-m", f"{__package__}.worker")
     try:
         done = await command.run_async(

@@ -108,8 +108,8 @@ nav:
           - reference/ca-replacement.md
       - Upgrades:
           - reference/upgrade.md
-          - reference/upgrade-from-0.2.md
-          - reference/upgrade-from-0.1.md
+          - reference/upgrade-to-0.3.md
+          - changelog.md
           - compatibility.md
       - Applications:
           - reference/workloads.md

@@ -11,7 +11,13 @@ _INTRO = """\
 # Reasons of findings
 
 Every [finding](monitoring.md#findings) has one of these reasons. They do not change between releases, so scripts and
-alerting rules can match them. The finding itself has the details and the next step."""
+alerting rules can match them. The finding itself has the details and the next step. In this example, the reason is
+`MasterNotReady`:
+
+```text
+Critical: master/m3 (MasterNotReady)
+Cause: Master m3 runs, but refuses requests: it is starting, or does not reach the store.
+```"""
 # A comment, and the definitions that follow it.
 _ENTRY = re.compile(r"((?:^# .*\n)+)([^#]*)", re.MULTILINE)
 

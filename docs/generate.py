@@ -1,7 +1,7 @@
 """Writes docs/reference from the configuration models and the command-line parsers: `python -m docs.generate`.
 
 A setting's description is the comment directly above its field, and a command's is its help text. Also writes the
-list of the code for older versions, the findings' reasons and the help pages.
+list of the code for older versions, the findings' reasons, the help pages and the site's copy of the changelog.
 """
 
 from __future__ import annotations
@@ -58,7 +58,10 @@ _COMMANDS_INTRO = """\
 Every command takes `--help`, which also shows examples. `--kubeconfig`, `--context` and `-n` may come before the name
 of a command that takes them. `kybern` manages a cluster; systemd runs the daemons
 [`kybern-store`](#kybern-store-daemon), [`kybern-master`](#kybern-master-daemon) and
-[`kybern-node`](#kybern-node-daemon); [`kybern-lab`](#kybern-lab) runs a trial cluster on one machine."""
+[`kybern-node`](#kybern-node-daemon); [`kybern-lab`](#kybern-lab) runs a trial cluster on one machine. For example:
+
+    kybern backup --help
+    kybern -n shop why deployment/web"""
 _TYPE_NAMES: dict[type[types.Type], str] = {
     types.StrType: "string",
     types.BoolType: "boolean",
@@ -95,8 +98,15 @@ def pages() -> dict[Path, str]:
         REFERENCE / "commands.md": commands_page(),
         REFERENCE.with_name("design") / "legacy.md": legacy_page(),
         REFERENCE / "findings.md": f"{_NOTICE}\n\n{findings.page()}",
+        REFERENCE.with_name("changelog.md"): changelog_page(),
         help_pages.FILE: help_file(),
     }
+
+
+def changelog_page() -> str:
+    """A copy of CHANGELOG.md whose links work on the site, which can show only files in `docs`."""
+    text = (legacy.ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    return f"{_NOTICE}\n\n{text.replace('](docs/', '](')}"
 
 
 def help_file() -> str:

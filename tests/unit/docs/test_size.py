@@ -32,3 +32,11 @@ def test_a_fifth_of_the_guides_is_examples() -> None:
 def test_only_code_blocks_count_as_examples() -> None:
     page = "Type `this`:\n\n    one two\n    three\n\n- A list\n    goes on.\n\n```text\nfour\n\n    five\n```\n"
     assert words_in_examples(page) == 5
+
+
+def test_each_reference_topic_opens_with_an_example() -> None:
+    # These pages list requirements and results.
+    exempt = {"install.md", "conformance.md", "performance.md", "upgrade-to-0.3.md"}
+    pages = (ROOT / "docs/reference").glob("*.md")
+    before_the_tables = {page.name: page.read_text().partition("\n|")[0] for page in pages}
+    assert {name for name, text in before_the_tables.items() if not words_in_examples(text)} - exempt == set()

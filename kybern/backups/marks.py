@@ -62,6 +62,8 @@ class Listing:
     # Snapshots without a mark, and marks without a snapshot.
     leftovers: Sequence[str] = ()
     next_sequence: int = 1
+    # The path that each backup has saved, by the backup's id. An unknown path is empty.
+    paths: Mapping[str, str] = field(default_factory=dict)
 
     def snapshots_of(self, backups: Iterable[Backup]) -> list[str]:
         """Return the ids of the data snapshots and the marks of these backups."""
@@ -110,6 +112,7 @@ def sort_out(snapshots: Sequence[pb.VolumeBackup], cluster: str = "", *, damaged
         marked,
         [] if damaged else [snapshot.id for snapshot in snapshots if snapshot.id not in needed],
         1 + max((number(tags_of(snapshot), "sequence") for snapshot in snapshots), default=0),
+        {snapshot.id: snapshot.path for snapshot in data},
     )
 
 

@@ -16,6 +16,7 @@ from kybern.backups.errors import BackupError, LockedError, NoRepositoryError, W
 from kybern.backups.keys import Password
 from kybern.backups.marks import Listing
 from kybern.backups.steps import Step, Steps
+from kybern.config.rules.volume_backup import is_directory
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 # The repositories for which no node ever has a key. No namespace can have such a name.
@@ -39,7 +40,7 @@ class Key:
 
 @dataclass(slots=True)
 class Memory:
-    """A cache of the keys that open repositories, and of when their locks were first seen.
+    """A cache of the keys that open repositories, of their latest listings, and of when their locks were first seen.
 
     The cache saves calls of restic, each of which takes half a second just to check the password.
     """
@@ -47,6 +48,8 @@ class Memory:
     monotonic: Callable[[], float] = time.monotonic
     # The working key, by location, the user's password, and whether the steps run on this machine.
     keys: dict[tuple[str, Password, bool], Key] = field(default_factory=dict, repr=False)
+    # The latest listing of each repository, by location.
+    listings: dict[str, Listing] = field(default_factory=dict, repr=False)
     # By location and id: when a lock was first seen.
     locks: dict[str, dict[str, float]] = field(default_factory=dict)
 
@@ -174,7 +177,25 @@ class Repository:
     async def listing(self) -> Listing:
         """Read the repository's snapshots, classified as backups, marks and leftovers."""
         response = await self.step(Step.SNAPSHOTS)
-        return marks.sort_out(response.backups, self._link.cluster, damaged=response.damaged)
+        listing = marks.sort_out(response.backups, self._link.cluster, damaged=response.damaged)
+        self.cache_listing(listing)
+        return listing
+
+    def cache_listing(self, listing: Listing) -> None:
+        """Keep a listing in memory for `listing_with`."""
+        self._link.memory.listings[self.location] = listing
+
+    async def listing_with(self, backup_id: str) -> Listing:
+        """Return the cached listing if that has the backup with this full id, and otherwise read a new listing.
+
+        A completed backup never changes, but somebody may have removed it by hand. That is checked here for a
+        directory, and by the restoring node for a server.
+        """
+        cached = self._link.memory.listings.get(self.location, Listing())
+        is_cached = any(backup.id == backup_id for backup in cached.backups)
+        if is_cached and (not is_directory(self.location) or await self.has(backup_id)):
+            return cached
+        return await self.listing()
 
     async def backups(self) -> list[Backup]:
         """Return the repository's completed backups, oldest first."""

@@ -23,7 +23,8 @@ _BATCH = 5000
 def message_of(snapshot: Snapshot) -> pb.VolumeBackup:
     """Convert a restic snapshot to its protobuf message."""
     tags = [*(snapshot.tags or ()), *([f"original={snapshot.original}"] if snapshot.original else [])]
-    message = pb.VolumeBackup(id=snapshot.id, claim=snapshot.hostname, tags=tags)
+    path = snapshot.paths[0] if len(snapshot.paths) == 1 else ""
+    message = pb.VolumeBackup(id=snapshot.id, claim=snapshot.hostname, tags=tags, path=path)
     message.time.FromDatetime(snapshot.time)
     return message
 

@@ -95,7 +95,7 @@ class Reader:
         warnings += first.losses
         if mounted := await run_in_thread(lambda: _mounted_in(volume.path)):
             warnings.append(f"what is mounted in the volume is left out (such as {mounted!r})")
-        backup = pb.VolumeBackup(id=saved.id, claim=request.claim, tags=tags)
+        backup = pb.VolumeBackup(id=saved.id, claim=request.claim, tags=tags, path=str(volume.path))
         return pb.VolumeResponse(backups=[backup], changed=changed, warnings=warnings)
 
 

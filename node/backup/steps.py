@@ -17,6 +17,7 @@ from kybern.backups import legacy
 from kybern.backups.errors import BackupError, to_status
 from kybern.backups.marks import PARTIAL
 from kybern.backups.restic import Restic
+from kybern.backups.snapshots import message_of
 from kybern.backups.steps import RepositorySteps
 from kybern.clock import SystemClock
 from kybern.config.rules.volume_backup import is_directory
@@ -150,18 +151,16 @@ class VolumeSteps:
 
     async def _restore(self, request: pb.VolumeRequest) -> None:
         restic = self._restic(request)
-        snapshots = await restic.snapshots(request.backup)
-        if len(snapshots) != 1 or len(snapshots[0].paths) != 1:
-            raise BackupError(f"the repository has no backup {request.backup[:8]} of a volume")
+        snapshot = await snapshot_to_restore(restic, request)
         # Without the tag `ROOM`, the space needed is unknown, because the size may consist of holes.
-        size, room = (_number(snapshots[0].tags or (), prefix) for prefix in (SIZE, ROOM))
+        size, room = (_number(snapshot.tags, prefix) for prefix in (SIZE, ROOM))
         # No pod can reach the staging directory, but restic is confined because the snapshot has a pod's links and
         # device nodes.
         async with (
-            self._creating(request, snapshots[0].paths[0], size, room) as staging,
+            self._creating(request, snapshot.path, size, room) as staging,
             _confined(staging, writable=True) as target,
         ):
-            await restic.restore(snapshots[0].id, target)
+            await restic.restore(snapshot.id, target)
 
     async def _import(self, request: pb.VolumeRequest) -> None:
         async with self._creating(request, _IMPORTED) as staging:
@@ -261,6 +260,23 @@ class VolumeSteps:
         if not entry.claim or self._keeper is None or not self._keeper.retention:
             return None
         return Claim(entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name)
+
+
+async def snapshot_to_restore(restic: Restic, request: pb.VolumeRequest) -> pb.VolumeBackup:
+    """Return the id, path and tags of the snapshot that a RESTORE request names.
+
+    The master has checked that this node sees a repository in a directory. A server is always asked, because a listing
+    has a timeout, whereas a restore would retry an unreachable server for minutes.
+
+    Raises:
+        BackupError: when the repository does not answer, or has no such snapshot.
+    """
+    if request.snapshot.path and is_directory(request.repository.location):
+        return request.snapshot
+    snapshots = await restic.snapshots(request.backup)
+    if len(snapshots) != 1 or len(snapshots[0].paths) != 1:
+        raise BackupError(f"the repository has no backup {request.backup[:8]} of a volume")
+    return message_of(snapshots[0])
 
 
 @contextlib.asynccontextmanager

@@ -32,8 +32,9 @@ T = TypeVar("T")
 Progress = Callable[[int], object]
 
 _POLL_INTERVAL = 0.5
-# A Compose project imports many small volumes, one after the other.
-_IMPORT_POLL_INTERVAL = 0.05
+# A new request is polled often, and an older request at this share of its age, so a short request ends promptly.
+_MIN_POLL_INTERVAL = 0.05
+_POLL_SHARE = 0.02
 # Several nodes may be asked in turn.
 _LIST_TIMEOUT = 200.0
 # Seconds for which the API may be away, or a request unanswered, before the user is told.
@@ -265,10 +266,9 @@ class VolumeRequests:
         self, made: Mapping[str, Request], archive: Iterator[bytes] | None, progress: Progress
     ) -> dict[str, Result]:
         now = asyncio.get_running_loop().time
-        interval = _POLL_INTERVAL if archive is None else _IMPORT_POLL_INTERVAL
         began, told, results = now(), dict.fromkeys(made, ""), dict[str, Result]()
         while len(results) < len(made):
-            await asyncio.sleep(interval)
+            await asyncio.sleep(min(max((now() - began) * _POLL_SHARE, _MIN_POLL_INTERVAL), _POLL_INTERVAL))
             for name, request in made.items():
                 if name in results:
                     continue

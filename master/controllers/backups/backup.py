@@ -73,9 +73,9 @@ class VolumeRepository:
         """Where it is."""
         return self.repository.location
 
-    async def backups(self) -> list[Backup]:
-        """Its backups, oldest first."""
-        return await self.repository.backups()
+    async def listing_with(self, backup_id: str) -> Listing:
+        """Return a listing of the repository. It may be a cached listing if that has the backup with this full id."""
+        return await self.repository.listing_with(backup_id)
 
     async def ask(self, node: Node, step: Step.Step.ValueType, **fields: Any) -> pb.VolumeResponse:
         """Have a node do a step in it. This is the one place where a node that holds a volume gets a key."""
@@ -245,7 +245,15 @@ class Backups:
             warnings.append(f"no other node is ready to confirm that the backup outlives node {node.name}")
         notes = _notes(claim, warnings)
         backup, listing = await destination.commit(
-            repository, listing, snapshot.id, began, tags=snapshot.tags, host=claim.name, warnings=warnings, notes=notes
+            repository,
+            listing,
+            snapshot.id,
+            began,
+            tags=snapshot.tags,
+            host=claim.name,
+            path=snapshot.path,
+            warnings=warnings,
+            notes=notes,
         )
         warnings = list(backup.warnings)
         try:

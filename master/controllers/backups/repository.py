@@ -44,6 +44,8 @@ _ONLY_READS = f"so this cluster only reads it; set another destination, or run `
 # Seconds for which a successful ownership check covers further writes of the same operation.
 _OWNER_VALIDITY = 30.0
 _MAX_SAMPLES = 3
+# The API's listings and the controllers share the keys that they have found, because each search starts restic.
+_KEYS_OF_THIS_HOST = Memory().keys
 
 
 class Destinations:
@@ -60,7 +62,7 @@ class Destinations:
         self.clock = clock
         self.routes = Routes(client, ask, host or ThisHost())
         self.cache = self.routes.host.cache
-        self._memory = Memory(clock.monotonic)
+        self._memory = Memory(clock.monotonic, _KEYS_OF_THIS_HOST if host is None else {})
 
     async def open(self) -> OwnDestination:
         """Open the destination that the cluster's settings name."""
@@ -336,6 +338,7 @@ class OwnDestination(Destination):
         *,
         tags: Sequence[str],
         host: str,
+        path: str = "",
         warnings: Sequence[str] = (),
         notes: Notes | None = None,
     ) -> tuple[Backup, Listing]:
@@ -349,10 +352,16 @@ class OwnDestination(Destination):
             await self._opener.note({backup_state.USED: self.location})
             self._used = True
         mark = await repository.write_mark(marks.mark_tags(snapshot, self.cluster, listing.next_sequence, notes), began)
-        new = marks.sort_out([pb.VolumeBackup(id=snapshot, claim=host, tags=tags), mark], self.cluster)
-        return new.backups[0], Listing(
-            [*listing.backups, *new.backups], {**listing.marks, **new.marks}, listing.leftovers, new.next_sequence
+        new = marks.sort_out([pb.VolumeBackup(id=snapshot, claim=host, tags=tags, path=path), mark], self.cluster)
+        updated = Listing(
+            [*listing.backups, *new.backups],
+            {**listing.marks, **new.marks},
+            listing.leftovers,
+            new.next_sequence,
+            {**listing.paths, **new.paths},
         )
+        repository.cache_listing(updated)
+        return new.backups[0], updated
 
     async def tidy(
         self, repository: Repository, listing: Listing, settings: VolumeBackup, claims: Collection[str] = ()

@@ -24,14 +24,16 @@ from master.controllers.util.volumes import Item
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The backup from which a restore or move takes its files: a repository and the backup's id."""
+    """The backup from which a restore or move takes its files: a repository and a snapshot in it."""
 
     repository: VolumeRepository
-    id: str
+    snapshot: pb.VolumeBackup
 
     async def fill(self, node: Node, directory: pb.VolumeDirectory) -> None:
         """Have a node create a directory with the backup's files."""
-        await self.repository.ask(node, pb.VolumeRequest.RESTORE, directory=directory, backup=self.id)
+        await self.repository.ask(
+            node, pb.VolumeRequest.RESTORE, directory=directory, backup=self.snapshot.id, snapshot=self.snapshot
+        )
 
 
 class Sources:
@@ -54,14 +56,17 @@ class Sources:
             repository = await self._backups.repository(namespace)
         original = self._backups.caches.claims.get(Key(namespace, name))
         try:
-            listed = await repository.backups()
+            listing = await repository.listing_with(request.backup)
             await repository.check_seen_by(node)
-            backup = volume_backups.choose(listed, name, request.backup, original.uid if original is not None else "")
+            backup = volume_backups.choose(
+                listing.backups, name, request.backup, original.uid if original is not None else ""
+            )
         except LookupError as error:
             raise BackupError(f"{error}; `kybern backup volume list` shows the backups") from error
         except NoRepositoryError as error:
             raise BackupError(f"claim {name} has no backup: {error}") from error
-        return Source(repository, backup.id), backup
+        tags = [f"{key}={value}" for key, value in backup.tags.items()]
+        return Source(repository, pb.VolumeBackup(id=backup.id, tags=tags, path=listing.paths[backup.id])), backup
 
     async def _grant(self, claim: Item, request: Request) -> tuple[Grant, dict[str, bytes]]:
         """Read and verify the grant that a request names. Return the grant and the other data of its Secret.
@@ -90,4 +95,4 @@ class Sources:
     async def for_move(self, claim: Item) -> Source:
         """Back up a claim whose pods have stopped, and return the new backup as the source of a move."""
         last = await self._backups.run(claim, stopped=True)
-        return Source(await self._backups.repository(claim.namespace), last.id)
+        return Source(await self._backups.repository(claim.namespace), pb.VolumeBackup(id=last.id))

@@ -46,6 +46,8 @@ Progress = Callable[[Item, str], Awaitable[None]]
 Asked = Sequence[tuple[Item, Request]]
 
 _POLL_INTERVAL = 0.5
+# A look at the informers' caches sends no request.
+_CACHE_POLL_INTERVAL = 0.05
 _BIND_TIMEOUT = 30.0
 _COPIES_TIMEOUT = 120.0
 # Seconds that pods get to terminate, in addition to their grace period.
@@ -216,7 +218,7 @@ class Transfers:
         while transfer.new_for and self._controller.clock.monotonic() < deadline:
             if (latest := self._caches.claims.get(claim.key)) is None or is_bound(latest):
                 break
-            await asyncio.sleep(_POLL_INTERVAL / 10)
+            await asyncio.sleep(_CACHE_POLL_INTERVAL)
         return Outcome(f"the {request.action} is done: its data is on node {transfer.target.node}")
 
     async def is_undecided(self, claim: Item) -> bool:
@@ -465,15 +467,15 @@ class Transfers:
             for part in parts:
                 if self._live_node(part.old) is not None:
                     self._check_pods(part.claim)
-            pods = [pod for key in keys for pod in self._caches.pods_of(key) if pod.spec.node_name]
-            pods = pods or await self._switching.bound_pods(keys[0].namespace, keys)
+            cached = [pod for key in keys for pod in self._caches.pods_of(key) if pod.spec.node_name]
+            pods = cached or await self._switching.bound_pods(keys[0].namespace, keys)
             for pod in pods:
                 await self._switching.delete_pod(pod)
             if not pods and not any([state.in_use for part in parts if (state := await self._inspect_old(part))]):  # noqa: C419
                 return
             if clock.monotonic() > deadline:
                 raise BackupError(f"{f'pod {pods[0].name}' if pods else 'a deleted pod'} still uses the claim")
-            await asyncio.sleep(_POLL_INTERVAL)
+            await asyncio.sleep(_CACHE_POLL_INTERVAL if cached else _POLL_INTERVAL)
 
     async def _commit(self, parts: Sequence[_Part], states: Sequence[pb.VolumeResponse | None]) -> None:
         """Make the final checks, and switch the volumes to their new directories. `states` describe the old ones."""

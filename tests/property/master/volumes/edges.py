@@ -75,20 +75,22 @@ class FakeRestic:
     async def backup(self, volume, host, tags, *, read_all=False):
         files = {name: (volume.path / name).stat() for name in (*names_in(volume.path), ".")}
         await asyncio.sleep(_COPY_TIME)
-        backup = pb.VolumeBackup(id=self._repository._id(), claim=host, tags=tags)
+        backup = pb.VolumeBackup(id=self._repository._id(), claim=host, tags=tags, path=str(volume.path))
         backup.time.FromDatetime(self._clock.now())
         self._repository.snapshots.append((backup, files))
         return Saved(backup.id, "", len(files) - 1)
 
     async def snapshots(self, name):
-        self._files = {backup.id: files for backup, files in self._repository.snapshots}
-        return [Snapshot(name, self._clock.now(), ("/volume",))] if name in self._files else []
+        backups = (backup for backup, _ in self._repository.snapshots if backup.id == name)
+        return [Snapshot(name, self._clock.now(), (backup.path,)) for backup in backups]
 
     async def restore(self, name, target):
-        (target.path / "volume").mkdir()
+        backup, files = next(entry for entry in self._repository.snapshots if entry[0].id == name)
+        restored = target.path / backup.path.lstrip("/")
+        restored.mkdir(parents=True)
         await asyncio.sleep(_COPY_TIME)
-        for file, status in self._files[name].items():
-            path = target.path / "volume" / file
+        for file, status in files.items():
+            path = restored / file
             path.touch()
             path.chmod(status.st_mode)
             os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))

@@ -65,9 +65,14 @@ class FakeRepository:
         if locking and any(excluding or exclusive for exclusive in self.locks.values()):
             raise LockedError("restic: repository is already locked")
 
+    def _find(self, backup):
+        if backup and all(snapshot.id != backup for snapshot, _ in self.snapshots):
+            raise NoRepositoryError("there is no such snapshot")
+        return pb.VolumeResponse()
+
     def do(self, request):
         if request.step == Step.FIND:
-            return pb.VolumeResponse()
+            return self._find(request.backup)
         self._open(request)
         ids = []
         match request.step:
@@ -238,7 +243,7 @@ class Rig(World):
         if request.step == Step.BACK_UP:
             if not present:
                 raise BackupError("the volume's data is missing")
-            backup = pb.VolumeBackup(id=f"{next(self._ids):08}", claim=request.claim, tags=request.tags)
+            backup = pb.VolumeBackup(id=f"{next(self._ids):08}", claim=request.claim, tags=request.tags, path=path)
             backup.time.FromDatetime(self.clock.now())
             snapshots.append((backup, disk[path][1]))
             return pb.VolumeResponse(backups=[backup])

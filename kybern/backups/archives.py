@@ -78,7 +78,7 @@ class Reader:
         """Skip the rest of the current member, and return the next member's header, or None at the end."""
         async for _ in self.chunks():
             pass
-        block = (await self._exactly(self._padding + tarfile.BLOCKSIZE))[self._padding :]
+        block = (await self._read_exactly(self._padding + tarfile.BLOCKSIZE))[self._padding :]
         if not any(block):
             return None
         try:
@@ -91,11 +91,12 @@ class Reader:
     async def chunks(self) -> AsyncIterator[bytes]:
         """Yield the unread content of the current member in chunks."""
         while self._left:
-            chunk = await self._exactly(min(self._left, _CHUNK_BYTES))
+            chunk = await self._read_exactly(min(self._left, _CHUNK_BYTES))
             self._left -= len(chunk)
             yield chunk
 
-    async def _exactly(self, size: int) -> bytes:
+    async def _read_exactly(self, size: int) -> bytes:
+        """Read exactly `size` bytes of the archive. Raise BackupError if the archive ends before that."""
         data = bytearray()
         while len(data) < size:
             if not (piece := await asyncio.get_running_loop().sock_recv(self._source, size - len(data))):

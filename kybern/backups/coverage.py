@@ -12,9 +12,11 @@ from kybern.config.rules.volume_backup import NEVER
 
 
 def omission(claim: StorageObject, volume: StorageObject | None, pods: Sequence[Pod]) -> str | None:
-    """Why a claim is left out; empty if it has no data to lose, and None if it is backed up.
+    """Return why `kybern backup run` skips a claim, or None if the claim is backed up.
 
-    `pods` are those of its namespace, and matter only if the claim was deleted.
+    The reason is empty if the claim has no data to lose.
+
+    `pods` are the pods of the claim's namespace, and matter only if the claim was deleted.
     """
     ephemeral = claim.controller is not None and claim.controller.kind == "Pod"
     schedule = claim.metadata.annotations.get(volume_backups.SCHEDULE)

@@ -48,6 +48,7 @@ def renamed(encoded: str, source: str, target: str) -> str:
 
 
 def _unpack(encoded: str) -> Document:
+    """Decode a Helm release from base64, gzip and JSON. Raise ReleaseError if it is invalid or too large."""
     try:
         data = base64.b64decode(base64.b64decode(encoded))
         if data.startswith(_GZIP_MAGIC):

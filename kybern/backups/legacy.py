@@ -11,6 +11,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 
 
 async def _listing(restic: Restic) -> marks.Listing:
+    """Read a repository's snapshots, classified as backups, marks and leftovers."""
     return marks.sort_out((await snapshots.read(restic)).backups)
 
 

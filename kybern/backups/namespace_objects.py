@@ -48,6 +48,7 @@ def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
     by_uid = {stored.metadata.get("uid"): stored for stored in own}
 
     def rank(stored: Stored) -> tuple[int, int, bool]:
+        """Return an object's sort key in the order of creation: by resource, and dependents before their owners."""
         place = _CREATION_ORDER.index(stored.plural) if stored.plural in _CREATION_ORDER else len(_CREATION_ORDER)
         depth, above = 0, stored
         while depth < len(_CREATION_ORDER) and (owner := by_uid.get(above.controller.get("uid"))) is not None:
@@ -68,6 +69,7 @@ def left_out(objects: Sequence[Stored], namespace: str) -> dict[str, list[Stored
 
 
 def _why_left_out(stored: Stored) -> str:
+    """Return the reason, for the user, why an object is not restored, or an empty string if there is none to give."""
     if stored.plural in _TRANSIENT or (stored.plural == "pods" and stored.controller):
         return ""
     if stored.deleting:
@@ -203,6 +205,7 @@ def rewritten(stored: Stored, target: str, backup: str) -> Document:
 
 
 def _drop_job_uid(job: Document) -> None:
+    """Remove the generated selector and labels that contain a Job's old UID."""
     job["spec"].pop("selector", None)
     for meta in (job["metadata"], job["spec"]["template"].get("metadata") or {}):
         for label in _JOB_LABELS:
@@ -210,6 +213,7 @@ def _drop_job_uid(job: Document) -> None:
 
 
 def _rewrite_secret(secret: Document, source: str, target: str) -> None:
+    """Adapt a Secret in place: drop a service account's old token, or rename the namespace in a Helm release."""
     if secret.get("type") == "kubernetes.io/service-account-token":
         # The token belongs to a service account that no longer exists. A controller fills in a new token.
         secret.pop("data", None)
@@ -219,6 +223,7 @@ def _rewrite_secret(secret: Document, source: str, target: str) -> None:
 
 
 def _rename_subjects(binding: Document, source: str, target: str) -> None:
+    """Point a RoleBinding's service accounts of the namespace `source` to the namespace `target`, in place."""
     for subject in binding.get("subjects") or ():
         if subject.get("namespace") == source:
             subject["namespace"] = target

@@ -189,11 +189,13 @@ class NewCluster:
             self._put(volume, values)
 
     def _put(self, stored: Stored, annotations: Mapping[str, str | None] | None = None) -> None:
+        """Set an object's annotations, and write the object to the store's keys, encrypted if required."""
         annotate(stored.document, annotations or {})
         self.objects[stored.key] = stored
         self.keys[stored.key] = self.keyring.seal(stored.key, metadata.encode(stored.document))
 
     def _remove(self, key: bytes) -> None:
+        """Delete a key, and its object, from the state that is being restored."""
         self.keys.pop(key, None)
         self.objects.pop(key, None)
 
@@ -230,4 +232,5 @@ def own_labels(nodes: Iterable[Stored]) -> dict[str, dict[str, str]]:
 
 
 def _system_key(resource: Resource, name: str) -> bytes:
+    """Return the store's key of an object in kube-system."""
     return REGISTRY + f"{resource.plural}/{_SYSTEM}/{name}".encode()

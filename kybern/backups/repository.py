@@ -111,6 +111,7 @@ class Repository:
         return wanted if self._link.local else wanted[:1]
 
     def _access(self, key: Key) -> pb.BackupRepository:
+        """Return this repository's location and credentials, with the password of the given key."""
         access = pb.BackupRepository()
         access.CopyFrom(self._link.access)
         access.location, access.password, access.key_id = self.location, key.password, key.id

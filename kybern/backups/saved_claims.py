@@ -94,4 +94,5 @@ def _other_backups(claim: Stored, backups: Sequence[Backup]) -> str:
 
 
 def _dated(backup: Backup) -> str:
+    """Format a backup's short id and its time, for a message."""
     return f"backup {backup.short_id} of {backup.time:%Y-%m-%d %H:%M} UTC"

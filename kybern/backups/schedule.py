@@ -17,6 +17,7 @@ _MAX_GRACE = timedelta(hours=6)
 
 
 def _schedule_of(claim: Object, default: str) -> str:
+    """Return a claim's backup schedule: its own annotation, the default, or `NEVER` if it is not backed up."""
     # An ephemeral claim holds nothing worth keeping, and a claim with a hold is still waiting for its data.
     if volume_backups.is_going(claim) or VOLUME_HOLD in claim.metadata.annotations:
         return NEVER

@@ -61,6 +61,7 @@ async def remove(restic: Restic, ids: Sequence[str], reserve: Path | None = None
 
 
 async def _remove(restic: Restic, ids: Sequence[str], *options: str) -> None:
+    """Run `restic forget` on these snapshots, and then `restic prune` with these options."""
     for start in range(0, len(ids), _BATCH):
         await restic.run("forget", "--quiet", "--", *ids[start : start + _BATCH])
     # `forget --prune` is not used, because it does nothing when the snapshots are already gone.

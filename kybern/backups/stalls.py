@@ -59,6 +59,7 @@ def is_runnable(pid: int) -> bool:
 
 
 def _waits_for_fifo(proc: Path) -> bool:
+    """Whether a thread of a process is blocked in opening a FIFO."""
     return any(file.read_text() in _FIFO_WAITS for file in proc.glob("task/*/wchan"))
 
 

@@ -30,6 +30,8 @@ _ID = re.compile(r"\b[0-9a-f]{64}\b")
 
 
 class _Key(msgspec.Struct):
+    """An entry of `restic key list`."""
+
     id: str
     current: bool = False
 
@@ -64,19 +66,23 @@ class RepositorySteps:
         return await self._steps[request.step](request) or pb.VolumeResponse()
 
     def _restic(self, request: pb.VolumeRequest) -> Restic:
+        """Return a runner of restic for the request's repository."""
         return Restic(request.repository, self._cache)
 
     async def _init(self, request: pb.VolumeRequest) -> None:
+        """Create a restic repository, and its reserve file."""
         await self._restic(request).run("init", timeout=OPEN_TIMEOUT)
         # The reserve is created now, because the repository's first backup may fill the disk.
         await snapshots.keep_reserve(await _reserve(request))
 
     async def _mark(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Write a mark, which is a snapshot with only tags, and return its id."""
         mark = await snapshots.write_mark(self._restic(request), request.tags, request.time.ToDatetime(tzinfo=UTC))
         await snapshots.keep_reserve(await _reserve(request))
         return pb.VolumeResponse(ids=[mark])
 
     async def _prune(self, request: pb.VolumeRequest) -> None:
+        """Remove the requested snapshots, and the data that no snapshot refers to."""
         await snapshots.remove(self._restic(request), request.ids, await _reserve(request))
 
     async def _find_key(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
@@ -89,6 +95,7 @@ class RepositorySteps:
         return pb.VolumeResponse(ids=[key.id for key in sorted(keys, key=lambda key: not key.current)])
 
     async def _add_key(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Add a key for the request's new password to the repository, and return the key's id."""
         arguments = ("key", "add", "--user=kybern", "--new-password-file=/dev/stdin")
         output = await self._restic(request).run(*arguments, stdin=request.new_password.encode(), timeout=OPEN_TIMEOUT)
         return pb.VolumeResponse(ids=_ID.findall(output))
@@ -97,10 +104,12 @@ class RepositorySteps:
         await self._restic(request).run("key", "remove", "--", *request.ids, timeout=OPEN_TIMEOUT)
 
     async def _locks(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Return the ids of the repository's locks."""
         output = await self._restic(request).run("list", "locks", lock=False, timeout=OPEN_TIMEOUT)
         return pb.VolumeResponse(ids=_ID.findall(output))
 
     async def _unlock(self, request: pb.VolumeRequest) -> None:
+        """Remove all locks of the repository, even those that look alive."""
         await self._restic(request).run("unlock", "--remove-all", timeout=OPEN_TIMEOUT)
 
 
@@ -144,6 +153,7 @@ async def _find(request: pb.VolumeRequest) -> None:
 
 
 async def _repositories(request: pb.VolumeRequest) -> pb.VolumeResponse:
+    """Return the names of the restic repositories in a directory."""
     depth = ("-mindepth", "2", "-maxdepth", "2")
     result = await look("find", "-H", Path("/", request.repository.location), *depth, "-name", "config", "-print0")
     return pb.VolumeResponse(ids=sorted(Path(file).parent.name for file in result.stdout.split("\0") if file))

@@ -83,6 +83,7 @@ class Alerter:
 
     @property
     def _sending(self) -> bool:
+        """Whether this master is the elected sender of alerts at this moment."""
         return self._world.clock.monotonic() < self._sending_until
 
     def report(self) -> Report:
@@ -197,7 +198,8 @@ class Alerter:
         before = self._ledger.alerts
         after, _ = rules.step(before, self._timers, seen)
 
-        async def completed(finding: Finding) -> Finding:
+        async def with_log(finding: Finding) -> Finding:
+            """Add the container's log lines to a finding, if its alert is about to be sent."""
             if after.get(key := key_of(finding)) is before.get(key):
                 return finding
             with contextlib.suppress(TimeoutError):
@@ -205,7 +207,7 @@ class Alerter:
                     return replace(finding, lines=tuple(await self._world.output(finding)))
             return finding
 
-        return list(await asyncio.gather(*map(completed, seen.findings)))
+        return list(await asyncio.gather(*map(with_log, seen.findings)))
 
     async def _findings(self) -> Sequence[Finding]:
         """Run the health checks. If they fail or time out, return a finding about that failure."""
@@ -261,6 +263,7 @@ class Alerter:
                 next_at = now + HEARTBEAT_INTERVAL - rules.interval(setup.settings) / 2
 
     async def _save_to_store(self) -> None:
+        """Write the unsaved alerts to the store whenever they may have changed, until cancelled."""
         while True:
             await self._to_store.wait()
             self._to_store.clear()
@@ -269,12 +272,14 @@ class Alerter:
                 await self._ledger.save()
 
     async def _save_to_disk(self) -> None:
+        """Write the local copy of the alerts whenever they may have changed, until cancelled."""
         while True:
             await self._to_disk.wait()
             self._to_disk.clear()
             await self._world.copy.write(self._saved())
 
     def _saved(self) -> Saved:
+        """Return the present setup and alerts in the form that the local file holds."""
         return Saved(self._setup, dict(self._ledger.stored), dict(self._ledger.unsaved))
 
     async def _hand_over(self) -> None:
@@ -282,6 +287,7 @@ class Alerter:
         self._sending_until = -math.inf
 
         async def tell_the_store() -> None:
+            """Announce any planned absence, save the alerts and release the lock, if the store accepts writes."""
             if self._access >= Access.READS:
                 return
             if seconds := await self._world.absence(self._setup.settings.maintenance_timeout):

@@ -91,7 +91,7 @@ def load(url: str) -> Any:
 
 
 def _complete_mail(options: dict[str, Any]) -> None:
-    """Add the options that follow from the port and the login."""
+    """Add the mail options that a URL implies: TLS for port 465, and the login as the sender's address."""
     if str(options.get("port")) == _SMTP_TLS_PORT:
         options.setdefault("secure_mode", "ssl")
     # Apprise would put the server's name behind the @, and use that address as the sender and the default recipient.
@@ -101,6 +101,7 @@ def _complete_mail(options: dict[str, Any]) -> None:
 
 
 def _check_mail(plugin: Any) -> None:
+    """Raise RefusedError if a mail URL lacks a valid server or recipient, or has a login that is not ASCII."""
     if plugin is None or not plugin.smtp_host or not plugin.targets:
         raise RefusedError(f"its server, sender, recipient or mode is not valid; {_MAIL_FORM}")
     if plugin.password and not f"{plugin.user}{plugin.password}".isascii():
@@ -130,6 +131,7 @@ def deliver(plugin: Any, message: Mapping[str, str]) -> str:
 
 
 def _name_of(plugin: type) -> str:
+    """Return the name of an Apprise plugin's module, such as "email"."""
     return plugin.__module__.removeprefix("apprise.plugins.").partition(".")[0]
 
 

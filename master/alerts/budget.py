@@ -43,6 +43,7 @@ def admit(ripe: Iterable[Finding], alerts: Collection[Alert], now: datetime) -> 
     new, open_, new_in_all, open_in_all = Counter[_Group](), Counter[_Group](), Counter[bool](), Counter[bool]()
 
     def charge(finding: Finding, firings: int, *, is_open: bool) -> None:
+        """Count an alert's recent firings, and whether it is open, against its group's limits and the total limits."""
         group = _group(finding)
         new[group] += firings
         new_in_all[bool(group[0])] += firings

@@ -66,10 +66,10 @@ class Receiver:
     async def run(self) -> None:
         """Deliver until cancelled, or until the URL turns out to be refused."""
         while self._alerts() is None:
-            await self._woken()
+            await self._wait_for_wake()
         # A mistake in the URL must show now, not with the first alert.
         if (checked := await self._send(self.url, None)).refused:
-            self._fail(checked.problem)
+            self._record_failure(checked.problem)
             return
         backoff = Backoff(_MIN_RETRY_INTERVAL, _MAX_RETRY_INTERVAL)
         while True:
@@ -82,7 +82,7 @@ class Receiver:
                 self.problem = ""
             if not due and self._probe is None:
                 self._served.clear()
-                await self._woken()
+                await self._wait_for_wake()
             elif await (self._attempt_shielded(min(due, key=self._urgency)) if due else self._send_probe()):
                 self._probe = None
                 backoff.reset()
@@ -90,14 +90,17 @@ class Receiver:
                 await asyncio.sleep(backoff.next())
 
     async def _send_probe(self) -> bool:
+        """Send the test message for a new URL, and return whether it has arrived."""
         if problem := (await self._send(self.url, self._probe)).problem:
-            self._fail(problem)
+            self._record_failure(problem)
         return not problem
 
     def _due(self) -> list[Alert]:
+        """Return the alerts whose latest notice this receiver has not got yet."""
         return [alert for alert in self._alerts() or () if alert.is_due(self.name)]
 
-    async def _woken(self) -> None:
+    async def _wait_for_wake(self) -> None:
+        """Wait until `wake` is called."""
         await self._wake.wait()
         self._wake.clear()
 
@@ -129,7 +132,7 @@ class Receiver:
         message = message_of(alert, self._cluster, others)
         if problem := (await self._send(self.url, message)).problem:
             self._failures[alert.key] += 1
-            self._fail(problem)
+            self._record_failure(problem)
             return False
         log.info("sent to %s: %s", self.name, message.title)
         del self._failures[alert.key]
@@ -138,7 +141,8 @@ class Receiver:
             self._delivered(told, self.name)
         return True
 
-    def _fail(self, problem: str) -> None:
+    def _record_failure(self, problem: str) -> None:
+        """Remember why delivery fails, and log the reason if it is new."""
         if problem != self.problem:
             log.warning("receiver %s gets no alerts: %s", self.name, problem)
         self.problem = problem

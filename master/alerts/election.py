@@ -47,4 +47,5 @@ def sends(own: Report, others: Iterable[Report]) -> bool:
 
 
 def _rank(report: Report) -> tuple[Access, bool, str]:
+    """Return a master's sort key in an election without the lock. The master with the lowest key sends."""
     return report.access, not report.sending, report.name

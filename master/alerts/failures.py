@@ -38,6 +38,7 @@ def describe(logged: Iterable[str], redact: Callable[[str], str]) -> str:
     """Return the cause of a failed delivery from Apprise's log. Any quoted reply is passed through `redact`."""
 
     def quoting(cause: str, words: str) -> str:
+        """Append the receiver's own words to a cause, redacted and shortened."""
         words = "".join(filter(str.isprintable, " ".join(redact(words).split())))
         return f"{cause}: {words[:_MAX_QUOTE_LENGTH]}" if words else cause
 

@@ -90,6 +90,7 @@ class Ledger:
                 self._forgotten.discard(alert.key)
 
     def _version(self, key: str) -> int:
+        """Return the version of the alert with this key, or 0 if there is no such alert."""
         alert = self.unsaved.get(key) or self.stored.get(key)
         return 0 if alert is None else alert.version
 

@@ -76,17 +76,21 @@ def probe_message(cluster: str, master: str, *, drill: bool) -> Message:
 
 
 def _step(finding: Finding) -> str:
+    """Format a finding's next step, with its command on a separate line."""
     step = finding.next
     return f"{step.text}:\n{step.command}" if step.command else step.text
 
 
 def _named(about: Ref) -> str:
+    """Format an object's kind and name, with its namespace if it has one."""
     return f"{about} in {about.namespace}" if about.namespace else str(about)
 
 
 def _title(cluster: str, text: str) -> str:
+    """Format a message's title: the cluster's name and the text, shortened and without unsafe characters."""
     return f"[{_NOT_IN_TITLE.sub('_', cluster[:40])}] {_NOT_IN_TITLE.sub('_', text)}"[:_MAX_TITLE_LENGTH]
 
 
 def _time(moment: datetime) -> str:
+    """Format a time in UTC, to the minute."""
     return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M} UTC"

@@ -104,4 +104,5 @@ def one_line(text: str, max_bytes: int) -> str:
 
 
 def _short(about: Ref) -> Ref:
+    """Return a reference whose kind, name and namespace are truncated and printable."""
     return Ref(one_line(about.kind, 64), one_line(about.name, _MAX_NAME_BYTES), one_line(about.namespace, 64))

@@ -145,6 +145,7 @@ def step(alerts: Mapping[str, Alert], timers: Timers, seen: Round) -> tuple[dict
 
 
 def _is_open(alert: Alert | None) -> bool:
+    """Whether an alert exists and is not resolved."""
     return alert is not None and alert.phase is not Phase.RESOLVED
 
 

@@ -46,6 +46,7 @@ class AlertSwitch(alerts_pb2_grpc.AlertSendersServicer):
             await supervise("alerts", self._run_while_on)
 
     async def _run_while_on(self) -> None:
+        """Import and start the alerter, and run it until alerts are switched off."""
         from master.alerts import wiring  # noqa: PLC0415
 
         async with wiring.alerter(self._parts) as alerter:
@@ -59,6 +60,7 @@ class AlertSwitch(alerts_pb2_grpc.AlertSendersServicer):
     async def Describe(
         self, request: alerts_pb2.DescribeSenderRequest, context: Context
     ) -> alerts_pb2.DescribeSenderResponse:
+        """Answer another master's gRPC call with this master's report for the election of the sender."""
         if GROUP_MASTERS not in peer_identity(context).groups:
             await abort(context, StatusError(403, Reason.FORBIDDEN, "only a master asks who sends the alerts"))
         return alerts_pb2.DescribeSenderResponse(report=self._report())

@@ -82,6 +82,7 @@ def _setup(parts: MasterParts) -> Setup | None:
 
 
 def _node(parts: MasterParts, name: str) -> Node | None:
+    """Read a Node from the watch cache. Return None if it does not exist."""
     entry = parts.lookup.cached(resources.NODES, "", name)
     return None if entry is None else decode(entry.raw, Node)
 
@@ -107,6 +108,7 @@ class _OtherMasters:
         self._channels: dict[str, grpc.aio.Channel] = {}
 
     async def reports(self) -> list[Report]:
+        """Fetch the election reports of the other masters, leaving out those that do not answer."""
         config = self._parts.config
         own, port = split(config.grpc_address)
         hosts = {split(address)[0] for address in config.store} - {own, split(config.rest_address)[0]}
@@ -118,6 +120,7 @@ class _OtherMasters:
         return [report for report in reports if report is not None and report.name != config.name]
 
     async def _ask(self, address: str) -> Report | None:
+        """Fetch one master's election report. Return None if the master does not answer or has alerts off."""
         try:
             if address not in self._channels:
                 self._channels[address] = open_channel(address, self._parts.config.client_tls, RARE_KEEPALIVE_OPTIONS)

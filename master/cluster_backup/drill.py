@@ -1,4 +1,4 @@
-"""Says that the cluster is a drill, and gives back what was withheld once it has taken over.
+"""Reports that a restored cluster is a drill, and restores its withheld settings and volumes when it takes over.
 
 Writes the stored settings, and the claims and volumes that are outside the cluster.
 """
@@ -30,13 +30,16 @@ _SHOWN_SECONDS = 24 * 3600.0
 
 
 class Drill:
-    """Every step can be repeated, by any master."""
+    """Reports a restored cluster's drill as a finding, and lifts the drill's restrictions when it ends.
+
+    Any master can repeat any step.
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
 
     async def step(self) -> None:
-        """Report the drill, or carry out its end."""
+        """Report the finding while the drill lasts. After its end, release the volumes and apply withheld settings."""
         parts = self._parts
         record = recovery.recovery_of(parts.data(RECOVERY))
         if parts.settings.current.drill:
@@ -47,17 +50,18 @@ class Drill:
             return
         if record is not None and record.drill:
             await self._release_volumes()
-            await self._give_settings_back(record)
+            await self._apply_withheld_settings(record)
             stored = await parts.read(RECOVERY)
             ended = replace(recovery.recovery_of(stored.data) or record, drill=False, withheld={})
             await parts.write(RECOVERY, {recovery.RECORD: encode(ended)}, over=stored)
 
     async def _release_volumes(self) -> None:
+        """Remove the drill's holds from external volumes and their claims, and restore their reclaim policies."""
         client = self._parts.client
         release = {"metadata": {"annotations": {VOLUME_HOLD: None}}}
         for item in (await client.list(PERSISTENT_VOLUMES)).items:
             if policy := (volume := decode(item, StorageObject)).metadata.annotations.get(RECLAIM_POLICY):
-                # One whose claim was deleted during the drill keeps its data.
+                # A volume whose claim was deleted during the drill keeps its data.
                 bound = volume.status.get("phase") == "Bound"
                 spec = {"persistentVolumeReclaimPolicy": policy} if bound else {}
                 patch = {"metadata": {"annotations": {RECLAIM_POLICY: None}}, "spec": spec}
@@ -68,10 +72,11 @@ class Drill:
             if (claim := decode(item, Object)).metadata.annotations.get(VOLUME_HOLD) == recovery.SHARED:
                 await client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, release, claim.namespace)
 
-    async def _give_settings_back(self, record: Recovery) -> None:
+    async def _apply_withheld_settings(self, record: Recovery) -> None:
+        """Store the settings that were withheld during the drill, and report a finding for each that is refused."""
         for name, value in record.withheld.items():
             try:
-                await self._store({name: value})
+                await self._store_defaults({name: value})
             except StatusError as error:
                 if error.reason != Reason.INVALID:
                     raise
@@ -81,8 +86,8 @@ class Drill:
                 finding = Finding(reasons.SETTING_NOT_RESTORED, cause, step, CLUSTER, severity=Severity.WARNING)
                 problems().report(finding, ttl=_SHOWN_SECONDS)
 
-    async def _store(self, defaults: Document) -> None:
-        """What the administrator has set during the drill stays."""
+    async def _store_defaults(self, defaults: Document) -> None:
+        """Add values to the stored settings, without replacing what the administrator has set during the drill."""
         stored = await self._parts.read(settings.NAME)
         before = settings.parse(stored.data.get(settings.KEY, ""))
         if (after := defaults | before) != before:

@@ -35,7 +35,10 @@ _NODE_INTERVAL, _RETRY_INTERVAL = 1.0, 15.0
 
 
 def blobs_by_image(entries: Iterable[bytes]) -> dict[str, list[Blob]]:
-    """The blobs of the catalog's entries, by the names that users know; none of an entry that cannot be read. Pure."""
+    """Decode entries of the image catalog, and return each image's blobs by its name.
+
+    Unreadable entries are skipped. Pure.
+    """
     blobs = {}
     for entry in entries:
         with contextlib.suppress(ValueError):
@@ -45,15 +48,19 @@ def blobs_by_image(entries: Iterable[bytes]) -> dict[str, list[Blob]]:
 
 
 def _fingerprint(blobs: Iterable[Blob]) -> str:
+    """Return a hash that identifies a set of blobs."""
     return hashlib.sha256("".join(sorted(blob.digest for blob in blobs)).encode()).hexdigest()[:32]
 
 
 def _several(names: list[str]) -> str:
+    """Join up to five names with commas, and say how many more there are."""
     return ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
 
 
 async def back_up(parts: Parts, destination: OwnDestination, entries: Iterable[bytes]) -> tuple[str, list[str]]:
-    """See to a backup of these images; returns its id, if there is anything to keep, and what it lacks.
+    """Back up the blobs of the pushed images, unless the newest backup has them already.
+
+    Returns the backup's id, which is empty if there is nothing to save, and any warnings.
 
     Raises:
         BackupError, StatusError: when the destination or a node fails.
@@ -87,6 +94,7 @@ async def back_up(parts: Parts, destination: OwnDestination, entries: Iterable[b
 
 
 async def _archive(parts: Parts, sources: Mapping[Blob, Agent]) -> AsyncGenerator[bytes, None]:
+    """Fetch each blob from its node, verify its digest, and yield all blobs as a tar archive."""
     for blob in sorted(sources, key=lambda blob: blob.digest):
         yield archives.header(blob.digest, blob.size)
         digest, agent = hashlib.sha256(), sources[blob]
@@ -101,14 +109,14 @@ async def _archive(parts: Parts, sources: Mapping[Blob, Agent]) -> AsyncGenerato
 
 
 class ImageRecovery:
-    """Gives the first nodes of a restored cluster the blobs that its catalog names."""
+    """Restores the blobs of pushed images from the backups to the first nodes of a restored cluster."""
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._not_before = 0.0
 
     async def step(self) -> float | None:
-        """Restore what is missing, if this master is to; returns the seconds until the next attempt."""
+        """Restore the missing blobs, unless another master does. Return the seconds until the next attempt, or None."""
         parts = self._parts
         record = recovery.recovery_of(parts.data(RECOVERY))
         if record is None or not record.master:
@@ -121,15 +129,15 @@ class ImageRecovery:
             lost = await self._restore(record)
         except (BackupError, StatusError) as error:
             self._not_before = parts.clock.monotonic() + _RETRY_INTERVAL
-            await self._note(images_message=str(error), images_failed=True)
+            await self._update_record(images_message=str(error), images_failed=True)
             return _RETRY_INTERVAL
         text = f"no backup has all layers of {_several(lost)}: push again" if lost else "restored"
         restored = None if lost else parts.clock.now()
-        await self._note(master="", images_message=text, images_failed=bool(lost), images_restored=restored)
+        await self._update_record(master="", images_message=text, images_failed=bool(lost), images_restored=restored)
         return None
 
     async def _restore(self, record: Recovery) -> list[str]:
-        """Returns the images that stay incomplete."""
+        """Upload the missing blobs from the backups to nodes, and return the images that stay incomplete."""
         store = self._parts.images
         images, _ = await store.catalog.all()
         survey = await store.replicas.survey()
@@ -149,13 +157,14 @@ class ImageRecovery:
                 while missing and (entry := await archive.next()) is not None:
                     if (blob := Blob(entry.name, entry.size)) in missing:
                         megabytes = sum(blob.size for blob in missing) / 1e6
-                        await self._note(images_message=f"{megabytes:.0f} MB to go", images_failed=False)
+                        await self._update_record(images_message=f"{megabytes:.0f} MB to go", images_failed=False)
                         await store.replicas.upload(blob, archive.chunks())
                         missing.remove(blob)
         incomplete = (image for image in images if not missing.isdisjoint(manifests.blobs_of(image.variants)))
         return sorted(references.parse(image.name).familiar for image in incomplete)
 
-    async def _note(self, **changes: object) -> None:
+    async def _update_record(self, **changes: object) -> None:
+        """Change fields of the cluster's recovery record, and wait until the cache shows the change."""
         stored = await self._parts.read(RECOVERY)
         if (record := recovery.recovery_of(stored.data)) is not None and (new := replace(record, **changes)) != record:
             await self._parts.write(RECOVERY, {recovery.RECORD: encode(new)}, over=stored)

@@ -41,7 +41,10 @@ async def keep(
     pushed: ImageStore,
     dialer: AgentDialer,
 ) -> None:
-    """Work until cancelled. The caller restarts it when the settings `volume_backup` or `drill` change."""
+    """Run the cluster's backups, the restore of images and the drill's steps on this master, until cancelled.
+
+    The caller restarts this function when the settings `volume_backup` or `drill` change.
+    """
     clock, records = SystemClock(), Informer(client, kinds.CONFIG_MAPS, namespace=recovery.NAMESPACE)
     destinations = Destinations(client, settings, clock, over_grpc(dialer))
     parts = Parts(config, client, store, settings, clock, pushed, destinations, records)
@@ -57,7 +60,7 @@ async def keep(
 
 
 async def _repeat(parts: Parts, step: Callable[[], Awaitable[float | None]]) -> None:
-    """A step returns the seconds until it has more to do."""
+    """Run a step again whenever a ConfigMap in kube-system changes, or after the seconds that the step returns."""
     changed = asyncio.Event()
     parts.records.on_change(lambda old, new: changed.set())
     while True:

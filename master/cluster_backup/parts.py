@@ -1,4 +1,4 @@
-"""What the work on the cluster's backups uses of its master."""
+"""The components of a master that backups of the cluster depend on."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from master.storage.keys import MASTERS
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """`store` delivers values as they are stored; `records` follows the ConfigMaps of kube-system."""
+    """The components of a master that backups of the cluster use, with access to the ConfigMaps of kube-system.
+
+    `store` returns values without decrypting them, and `records` is the cache of those ConfigMaps.
+    """
 
     config: MasterConfig
     client: Client
@@ -39,11 +42,14 @@ class Parts:
         return record.data if record is not None else {}
 
     async def read(self, name: str) -> ConfigMap:
-        """A ConfigMap in kube-system, past the cache. Raises StatusError."""
+        """Read a ConfigMap in kube-system from the API, bypassing the cache. Raises StatusError."""
         return decode(await self.client.get(resources.CONFIG_MAPS, name, recovery.NAMESPACE), ConfigMap)
 
     async def write(self, name: str, data: Mapping[str, str], over: ConfigMap | None = None) -> None:
-        """Change keys of a ConfigMap in kube-system; with `over`, only if it is still that. Raises StatusError."""
+        """Set keys of a ConfigMap in kube-system; with `over`, only if it still has that version.
+
+        Raises StatusError.
+        """
         meta = {"resourceVersion": over.metadata.resource_version} if over is not None else {}
         await self.client.patch(resources.CONFIG_MAPS, name, {"metadata": meta, "data": data}, recovery.NAMESPACE)
 

@@ -1,4 +1,4 @@
-"""One backup of the cluster: the images, then the state, and last the mark that makes it count."""
+"""Makes one backup of the cluster: saves the images, then the state, and finally writes the mark that completes it."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def is_fit(parts: Parts) -> bool:
 
 
 async def back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> tuple[Backup, tuple[str, ...]]:
-    """Returns the backup, and what it lacks.
+    """Back up the cluster's state and pushed images. Return the backup, and warnings about what it lacks.
 
     Raises:
         BackupError: when there is no new backup.
@@ -50,6 +50,7 @@ async def back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> t
 
 
 async def _back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> tuple[Backup, tuple[str, ...]]:
+    """Read the store, save the images and the state with restic, commit the backup, and apply retention."""
     settings = parts.settings.current.volume_backup
     destination = await parts.destinations.open()
     files = await asyncio.to_thread(saved_files.collect, parts.config)
@@ -76,7 +77,7 @@ async def _back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> 
             try:
                 saved = await restic.save(*options, host=STATE_HOST, tags=[PARTIAL, *tags], stdin=archive.fileno())
             except NoSpaceError:
-                # So that the next attempt may find room.
+                # Expired backups are removed, so that the next attempt may find room.
                 await destination.tidy(repository, listing, settings)
                 raise
         backup, listing = await destination.commit(

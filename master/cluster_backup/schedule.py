@@ -37,7 +37,10 @@ FAILED = reasons.CLUSTER_BACKUP_FAILED
 
 
 def next_backup(status: Status, settings: VolumeBackup, created: datetime, now: datetime) -> datetime | None:
-    """When the next backup of a cluster that was created then is due; None for never. Pure."""
+    """Return when the next backup of the cluster is due, or None for never.
+
+    `created` is when the cluster was created. Pure.
+    """
     if settings.schedule == NEVER:
         return None
     if (last := status.attempted) is None:
@@ -50,7 +53,7 @@ def next_backup(status: Status, settings: VolumeBackup, created: datetime, now: 
 
 
 def claims_are_behind(claims: Iterable[Object], since: datetime) -> bool:
-    """Whether a claim on the common schedule has had no attempt since then. Pure."""
+    """Whether any claim on the default schedule has had no backup attempt since the given time. Pure."""
     for claim in claims:
         values = claim.metadata.annotations
         last = volume_backups.last_backup(values)
@@ -61,7 +64,7 @@ def claims_are_behind(claims: Iterable[Object], since: datetime) -> bool:
 
 
 def finding_of(status: Status, due: datetime | None, now: datetime) -> Finding | None:
-    """What is wrong with the cluster's backups. Pure."""
+    """Return a warning if the cluster's backup has failed, keeps restarting, is overdue or is incomplete. Pure."""
     age = format_age((now - status.succeeded).total_seconds()) if status.succeeded else ""
     good = f"The last good one is {age} old" if age else "None has succeeded"
     if status.error:
@@ -80,14 +83,17 @@ def finding_of(status: Status, due: datetime | None, now: datetime) -> Finding |
 
 
 class ClusterBackups:
-    """The master whose write of the status succeeds does the backup. If it dies, another one starts over."""
+    """Runs the scheduled and the requested backups of the cluster's state.
+
+    The first master to write the status does the backup. If that master dies, another master starts over.
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._created: datetime | None = None
 
     async def step(self) -> float | None:
-        """Back up if that is asked for or due; returns the seconds until it may be."""
+        """Back the cluster up if that is requested or due, and return the seconds until the next check."""
         parts, now = self._parts, self._parts.clock.now()
         record = parts.records.get(Key(recovery.NAMESPACE, BACKUPS))
         data = record.data if record is not None else {}
@@ -109,6 +115,7 @@ class ClusterBackups:
         return 0.0
 
     def _report(self, status: Status, due: datetime | None, request: str) -> None:
+        """Report or clear the finding about the cluster's backups."""
         is_wanted = due is not None or request not in ("", status.request)
         if is_wanted and (finding := finding_of(status, due, self._parts.clock.now())) and not self._is_explained():
             problems().report(finding)
@@ -121,6 +128,7 @@ class ClusterBackups:
         return known is not None and bool(known.problem or known.password_exposed or known.through_nodes)
 
     async def _due(self, status: Status, now: datetime) -> datetime | None:
+        """Return when the next scheduled backup is due; None in a drill, during a restore, or without a destination."""
         parts = self._parts
         if parts.settings.current.drill or _awaits_images(parts):
             return None
@@ -131,10 +139,12 @@ class ClusterBackups:
         return next_backup(status, settings, self._created, now) if settings.destination else None
 
     async def _claims_are_behind(self, due: datetime, now: datetime) -> bool:
+        """Whether the cluster's backup should wait for backups of claims that were due at the same time."""
         listed = await self._parts.client.list(PERSISTENT_VOLUME_CLAIMS)
         return due < now and claims_are_behind((decode(item, Object) for item in listed.items), due)
 
     async def _back_up(self, record: ConfigMap | None, status: Status, request: str) -> None:
+        """Claim the backup for this master by writing the status, run the backup, and record its outcome."""
         parts = self._parts
         begun = {recovery.STATUS: encode(status)}
         if record is None:
@@ -161,5 +171,6 @@ class ClusterBackups:
 
 
 def _awaits_images(parts: Parts) -> bool:
+    """Whether this is a restored cluster whose pushed images are not back yet."""
     record = recovery.recovery_of(parts.data(recovery.RECOVERY))
     return record is not None and bool(record.master)

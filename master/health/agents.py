@@ -38,19 +38,19 @@ class Agents(Protocol):
         ...
 
     async def output(self, namespace: str, pod: str) -> Sequence[str]:
-        """The lines that `kybern why` shows for a pod."""
+        """Fetch the last log lines of a pod's failing container, which `kybern why` also shows."""
         ...
 
 
 class Answers(Generic[K, V]):
     """A cache of the latest answer to each query to a node agent.
 
-    `lasts` takes an answer, or None if the query failed, and returns the seconds until the query is repeated.
+    `lifetime_of` takes an answer, or None if the query failed, and returns the seconds until the query is repeated.
     """
 
-    def __init__(self, clock: Clock, lasts: Callable[[V | None], float]) -> None:
+    def __init__(self, clock: Clock, lifetime_of: Callable[[V | None], float]) -> None:
         self._clock = clock
-        self._lasts = lasts
+        self._lasts = lifetime_of
         self._due: dict[K, float] = {}
         self.known: dict[K, V] = {}
 
@@ -65,7 +65,7 @@ class Answers(Generic[K, V]):
         due = sorted((q for q, at in self._due.items() if at <= now), key=self._due.__getitem__)[:_MAX_QUESTIONS]
         changed = set()
 
-        async def one(question: K) -> None:
+        async def refresh_answer(question: K) -> None:
             answer = None
             # A node that does not answer has a finding of its own.
             with contextlib.suppress(StatusError, TimeoutError):
@@ -76,5 +76,5 @@ class Answers(Generic[K, V]):
                 self.known[question] = answer
             self._due[question] = now + self._lasts(answer)
 
-        await asyncio.gather(*map(one, due))
+        await asyncio.gather(*map(refresh_answer, due))
         return changed

@@ -54,6 +54,7 @@ class CachedState:
         return ClusterState(self._registry, now, facts, self._answer, quotes=False)
 
     def _answer(self, question: Query) -> Answer:
+        """Answer a query from the watch cache. Logs are not available here, and give an empty answer."""
         try:
             if isinstance(question, Get):
                 return self._get(question)
@@ -64,6 +65,7 @@ class CachedState:
         return self._listening(question) if isinstance(question, Ports) else ()
 
     def _get(self, question: Get) -> Answer:
+        """Return one object's JSON from the watch cache, or None if the object does not exist."""
         cache = self._cacher.of(question.resource)
         entry = cache.get(question.namespace, question.name)
         if entry is None:
@@ -71,6 +73,7 @@ class CachedState:
         return entry.raw if entry is not None else None
 
     def _find(self, question: Find) -> Answer:
+        """Return the JSON of the cached objects that match a query. Long lists are cut, and pods are only sampled."""
         resource = question.resource
         if resource == resources.EVENTS:
             uid = question.fields.partition("=")[2]

@@ -72,6 +72,7 @@ def _blocks_eviction(budget: AnyObject, pod: Pod) -> bool:
 
 
 def _finding(budget: AnyObject, pod: Pod) -> Finding:
+    """Return the warning that a budget keeps a pod on its cordoned node for good."""
     about, pods = ref(budget, POD_DISRUPTION_BUDGETS.kind), count(budget.found["expectedPods"], "pod")
     cause = (
         f"Node {pod.spec.node_name} is cordoned and cannot be drained: the budget {budget.name} requires "

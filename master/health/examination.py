@@ -56,7 +56,7 @@ class Result:
 
     findings: tuple[Finding, ...] = ()
     # The top-level owner, which is the object that users edit, such as a pod's Deployment.
-    home: Ref | None = None
+    workload: Ref | None = None
     # The other objects whose faults affect the examined object.
     suffers_from: tuple[Ref, ...] = ()
     # The pod that was examined, and the query for listening ports to send to a node before the next examination.
@@ -197,8 +197,8 @@ def joined(results: Sequence[Result]) -> Iterator[Finding]:
     """Merge the results into one finding for each cause, which lists the affected Services and Ingresses."""
     sufferers: dict[Ref | None, list[Ref]] = {}
     for result in results:
-        for about in result.suffers_from if result.home is not None else ():
-            sufferers.setdefault(about, []).append(result.home or about)
+        for about in result.suffers_from if result.workload is not None else ():
+            sufferers.setdefault(about, []).append(result.workload or about)
     for finding in merged(finding for result in results for finding in result.findings):
         further = [ref for about in (finding.object, *finding.affected) for ref in sufferers.get(about, ())]
         yield replace(finding, affected=(*finding.affected, *further)) if further else finding

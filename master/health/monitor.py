@@ -44,18 +44,21 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-# However many ask, the checks run once in this many seconds.
+# The checks run at most once in this many seconds, however many callers there are.
 _MAX_AGE = 3.0
-# Seconds between two questions about a node's settings: while they differ, and otherwise. Any change of a Node, as
-# when its agent restarts, asks anew.
+# Seconds between two queries for a node's settings: while they differ from the master's, and otherwise. Any change of
+# a Node, as when its agent restarts, causes a new query.
 _DIFFERING_INTERVAL, _SETTINGS_INTERVAL = 10.0, 600.0
 # Kinds whose faults show only in the objects that need them.
 _KNOWN_BY_USE = frozenset({"Secret", "ConfigMap", "ResourceQuota"})
 _SERVED_BY_NODES = frozenset({"Ingress", "Gateway"})
 
 
-class _Recent(Generic[T]):
-    """A value that is computed by one caller at a time, and shared while it is young."""
+class _CachedValue(Generic[T]):
+    """A cache for the result of an async function.
+
+    The result lasts a few seconds, and only one caller at a time recomputes it.
+    """
 
     def __init__(self, compute: Callable[[], Awaitable[T]], clock: Clock) -> None:
         self._compute = compute
@@ -64,9 +67,12 @@ class _Recent(Generic[T]):
         self._at = -math.inf
         self._value: T | None = None
 
-    async def get(self, *, hurried: bool = False) -> T:
-        """Who is `hurried` takes the earlier value instead of waiting for another caller."""
-        if hurried and self._lock.locked() and self._value is not None:
+    async def get(self, *, allow_stale: bool = False) -> T:
+        """Return the cached value, and recompute it if it is too old.
+
+        With `allow_stale`, return the previous value instead of waiting for another caller's computation.
+        """
+        if allow_stale and self._lock.locked() and self._value is not None:
             return self._value
         async with self._lock:
             if self._value is None or self._clock.monotonic() - self._at > _MAX_AGE:
@@ -76,30 +82,33 @@ class _Recent(Generic[T]):
 
 
 class HealthMonitor:
-    """Does nothing until it is asked. `gather` asks the masters and the store; without `agents`, no node is asked."""
+    """Runs all health checks of the cluster on demand, and serves their findings.
+
+    `gather` queries the masters and the store. No node is queried until `agents` is set.
+    """
 
     def __init__(self, server: ApiServer, gather: Callable[[], Awaitable[ControlPlane]]) -> None:
         self._server = server
         clock = self._clock = server.clock
         self.agents: Agents | None = None
-        self._plane = _Recent(gather, clock)
-        self._findings = _Recent(self._check, clock)
+        self._plane = _CachedValue(gather, clock)
+        self._findings = _CachedValue(self._check, clock)
         self._nodes = Digest(lambda entry: nodes.facts_of(entry.raw, clock.now()))
         self._claims = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._volumes = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._replicated = Digest(volumes.replicated)
-        self._backups = _Recent(self._backup_findings, clock)
+        self._backups = _CachedValue(self._backup_findings, clock)
         self._reading = asyncio.Lock()
         self._objects = ObjectChecks(server.cacher, server.registry, clock)
         self._drains = DrainCheck(server.cacher)
         self._differences: Answers[tuple[str, int, bytes], list[str]] = Answers(
             clock, lambda names: _SETTINGS_INTERVAL if names == [] else _DIFFERING_INTERVAL
         )
-        # The last that were made from a cache that followed the store.
+        # The latest result of the object checks from a cache that was in sync with the store.
         self._outcome = Outcome()
 
     async def findings(self) -> list[Finding]:
-        """All that is wrong, one finding for each cause, the worst first. It never raises.
+        """Return all findings of the cluster, one for each cause, the most severe first. This method never raises.
 
         Without the store, the findings about objects are the last known ones.
         """
@@ -112,27 +121,27 @@ class HealthMonitor:
             StatusError: 503 when this master cannot tell what the user may see.
         """
         report = await visible(await self._findings.get(), user, self._server.authorizer, self._server.registry)
-        # Only now: a tenant gets the cause as it was put for their own namespace.
+        # Merging comes after filtering, so that a tenant gets the wording for their own namespace.
         return replace(report, findings=tuple(across_namespaces(report.findings)))
 
     async def completed(self, explanation: Explanation, user: User) -> Explanation:
-        """An explanation with what masters and nodes report about its object, as far as the user may see that."""
+        """Add to an explanation the findings of masters and nodes about its object that the user may see."""
         try:
-            reported = await self._reported(await self._plane.get(hurried=True))
+            reported = await self._daemon_findings(await self._plane.get(allow_stale=True))
             if explanation.object.kind == "PersistentVolumeClaim":
-                reported += await self._backups.get(hurried=True)
+                reported += await self._backups.get(allow_stale=True)
             if explanation.object.kind in _KNOWN_BY_USE:
-                reported += [f for f in await self._findings.get(hurried=True) if f.object == explanation.object]
+                reported += [f for f in await self._findings.get(allow_stale=True) if f.object == explanation.object]
             # Only the nodes tell of their firewalls, and a tenant's explanation was made without them.
             if explanation.object.kind in _SERVED_BY_NODES and explanation.unseen:
                 closed = (reasons.INGRESS_PORT_CLOSED, explanation.object)
-                reported += [f for f in await self._findings.get(hurried=True) if f.key == closed]
+                reported += [f for f in await self._findings.get(allow_stale=True) if f.key == closed]
         except Exception:
             log.exception("cannot collect the daemons' findings")
-            reported = [_failed(explanation.object)]
+            reported = [_check_failed(explanation.object)]
         about = explanation.object
         if explanation.finding is not None:
-            first, *others = self._during_restore([explanation.finding, *explanation.others])
+            first, *others = self._corrected_for_restore([explanation.finding, *explanation.others])
             explanation = replace(explanation, finding=first, others=tuple(others))
         # A fault of a node that the user may not see still concerns their object; a mere warning does not.
         own = [
@@ -146,7 +155,7 @@ class HealthMonitor:
         return with_reported(explanation, [replace(finding, affected=()) for finding in report.findings])
 
     async def output(self, finding: Finding) -> tuple[str, ...]:
-        """What the container behind a finding has written last; findings themselves have no log."""
+        """Fetch the last log lines of the container that a finding is about, or return the finding's own lines."""
         pod = self._objects.samples.get(finding.key)
         if pod is not None and self.agents is not None:
             with contextlib.suppress(StatusError):
@@ -159,77 +168,85 @@ class HealthMonitor:
         return self._server.settings.current
 
     async def plane(self) -> ControlPlane:
-        """What the masters and the store's members have said within the last seconds."""
+        """Return the state of the masters and of the store's members, which is at most a few seconds old."""
         return await self._plane.get()
 
     async def control_plane(self) -> bytes:
-        """The page `/kybern/v1/control-plane`."""
+        """Return the JSON for `/kybern/v1/control-plane`: a summary of each component of the control plane."""
         components = control_plane_status.components(await self._plane.get(), self._clock.now())
         return msgspec.json.encode({"components": components})
 
     async def _check(self) -> list[Finding]:
-        # Side by side, since both wait for other hosts.
+        """Run all health checks once, and fold symptoms into their causes. A failed check becomes a finding."""
+        # The two checks run concurrently, because both wait for other hosts.
         plane, objects = await asyncio.gather(self._plane.get(), self._check_objects(), return_exceptions=True)
         failures = [failure for failure in (plane, objects) if isinstance(failure, BaseException)]
         found = list(self._outcome.findings)
         try:
             if not isinstance(plane, BaseException):
-                found += map(self._lifted, await self._reported(plane))
-                found += self._skew(plane)
+                found += map(self._attributed_to_workload, await self._daemon_findings(plane))
+                found += self._version_skew(plane)
             hosts = plane.hosts if not isinstance(plane, BaseException) else {}
             found = nodes.folded(
-                self._during_restore(found), list(self._nodes.kept.values()), self._outcome.stranded, hosts
+                self._corrected_for_restore(found), list(self._nodes.kept.values()), self._outcome.stranded, hosts
             )
         except Exception as error:
             failures.append(error)
         for failure in failures:
             log.error("a health check has failed", exc_info=failure)
-        return merged([*found, _failed(CLUSTER)]) if failures else found
+        return merged([*found, _check_failed(CLUSTER)]) if failures else found
 
-    def _during_restore(self, findings: Sequence[Finding]) -> list[Finding]:
+    def _corrected_for_restore(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Replace the findings about missing pushed images if a restored cluster is still getting its images back."""
         entry = self._server.lookup.cached(resources.CONFIG_MAPS, recovery.NAMESPACE, recovery.RECOVERY)
         record = recovery.recovery_of(decode(entry.raw, ConfigMap).data) if entry is not None else None
         now = self._clock.now()
         return [restores.corrected(finding, record, now) for finding in findings]
 
-    async def _reported(self, plane: ControlPlane) -> list[Finding]:
-        """What the daemons say themselves."""
+    async def _daemon_findings(self, plane: ControlPlane) -> list[Finding]:
+        """Return the findings from the daemons' own reports: on the control plane, nodes and replicated volumes."""
         now = self._clock.now()
         facts = await self._node_facts()
         of_volumes = volumes.findings(self._replicated.kept.values(), {node.name for node in facts if node.ready})
         return [*control_plane.findings(plane, now), *nodes.findings(facts, now), *of_volumes]
 
     async def _node_facts(self) -> list[NodeFacts]:
+        """Refresh the summaries of nodes and replicated volumes from the watch cache, and return those of the nodes."""
         async with self._reading:
             if self._server.cacher.ready:
                 await self._nodes.refresh(self._server.cacher.of(resources.NODES).entries)
                 await self._replicated.refresh(self._server.cacher.of(PERSISTENT_VOLUMES).entries)
             return list(self._nodes.kept.values())
 
-    def _lifted(self, finding: Finding) -> Finding:
-        """A daemon's finding about a pod counts for its workload."""
+    def _attributed_to_workload(self, finding: Finding) -> Finding:
+        """Attribute a finding about a pod to the pod's workload. Other findings are returned unchanged."""
         if finding.object is None or finding.object.kind != "Pod":
             return finding
-        return replace(finding, object=self._objects.home_of(finding.object))
+        return replace(finding, object=self._objects.workload_of(finding.object))
 
     async def _check_objects(self) -> None:
+        """Check the API objects, the nodes' settings, backups and drains, and keep the result in `_outcome`."""
         if not self._server.ready():
             # In a cache that has stopped, everything would look overdue. The control plane's findings say why.
             return
         facts = await self._node_facts()
         down = {node.name for node in facts if not node.ready}
-        outcome, differing = await asyncio.gather(self._objects.check(down, self.agents), self._node_settings(facts))
+        outcome, differing = await asyncio.gather(
+            self._objects.check(down, self.agents), self._check_node_settings(facts)
+        )
         outcome.findings += [*differing, *await self._backups.get()]
         outcome.findings += await self._drains.findings([node.name for node in facts if node.cordoned and node.ready])
         self._outcome = outcome
 
-    def _skew(self, plane: ControlPlane) -> list[Finding]:
+    def _version_skew(self, plane: ControlPlane) -> list[Finding]:
+        """Return a finding if masters, store members and nodes run different versions of Kybern."""
         of_nodes = (node.version for node in self._nodes.kept.values() if not node.lost)
         # Only Kybern's store has a version of its own.
         of_members = (status.version for status in plane.answering.values())
         return control_plane.version_skew([*(report.version for report in plane.reports), *of_members, *of_nodes])
 
-    async def _node_settings(self, facts: Sequence[NodeFacts]) -> list[Finding]:
+    async def _check_node_settings(self, facts: Sequence[NodeFacts]) -> list[Finding]:
+        """Query the agents' settings, and return a finding for each node whose settings differ from this master's."""
         if (agents := self.agents) is None:
             return []
         own = msgspec.json.encode(self._server.settings.current)
@@ -244,6 +261,7 @@ class HealthMonitor:
         return [f for (name, _, _), names in known for f in control_plane.settings_differ(Ref("Node", name), names)]
 
     async def _backup_findings(self) -> list[Finding]:
+        """Return the findings about volume backups and their destination, from the watch cache."""
         server, configured = self._server, self._server.settings.current.volume_backup
         if not configured.destination or not server.ready():
             return []
@@ -257,6 +275,7 @@ class HealthMonitor:
         return await offload.run(work, objects=len(claims) + len(all_volumes))
 
 
-def _failed(about: Ref) -> Finding:
+def _check_failed(about: Ref) -> Finding:
+    """Return the finding which says that a health check has crashed."""
     step = Next("The log of the master that was asked says why", "journalctl -u kybern-master")
     return not_checked(about, "A health check has failed, so there may be more findings.", step)

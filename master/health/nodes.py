@@ -15,15 +15,21 @@ from kybern.struct import replace
 from kybern.version import from_git_version
 
 
-class _Info(View):
+class _NodeInfo(View):
+    """The part of a Node's `status.nodeInfo` that has the agent's version."""
+
     kubelet_version: str = ""
 
 
 class _Status(View):
-    node_info: _Info = _Info()
+    """The part of a Node's status that leads to the agent's version."""
+
+    node_info: _NodeInfo = _NodeInfo()
 
 
-class _Versioned(View):
+class _NodeVersion(View):
+    """A view of a Node that decodes only the agent's version."""
+
     status: _Status = _Status()
 
 
@@ -44,7 +50,7 @@ class NodeFacts:
 
 def facts_of(raw: bytes, now: datetime) -> NodeFacts:
     """Decode a Node's JSON document into the summary that the health checks keep."""
-    node, version = decode(raw, Node), decode(raw, _Versioned).status.node_info.kubelet_version
+    node, version = decode(raw, Node), decode(raw, _NodeVersion).status.node_info.kubelet_version
     troubled = node if published(node) or node_health(node, now).findings else None
     version = from_git_version(version) if "+kybern" in version else ""
     return NodeFacts(

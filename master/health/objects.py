@@ -56,6 +56,8 @@ _Group = tuple[str, str, str, str]
 
 
 class _Event(Object):
+    """The fields of an Event that the health checks read."""
+
     involved_object: ObjectReference = ObjectReference()
     reason: str = ""
     type: str = ""
@@ -102,14 +104,14 @@ class ObjectChecks:
         await self._refresh()
         now = self._clock.now()
         state = CachedState(
-            self._cacher, self._registry, self._events_by_uid(), self._digests[PODS].kept, self._listening
+            self._cacher, self._registry, self._events_by_uid(), self._digests[PODS].kept, self._cached_ports
         )
         subjects, stranded, young = await self._subjects(down, now)
         self._examined = {group: known for group, known in self._examined.items() if group in subjects}
         new = _round_robin((group for group in subjects if group not in self._examined), self._examined)
         await self._examine(state, subjects, new, _BUDGET_NEW, now)
         began = self._clock.monotonic()
-        oldest_first = sorted((g for g, known in self._examined.items() if known.at < began - 1), key=self._age)
+        oldest_first = sorted((g for g, known in self._examined.items() if known.at < began - 1), key=self._examined_at)
         await self._examine(state, subjects, _round_robin(oldest_first), _BUDGET_AGAIN, now)
         if agents is not None:
             asking = {group: known.result.ports for group, known in self._examined.items() if known.result.ports}
@@ -123,15 +125,17 @@ class ObjectChecks:
         outcome.findings += self._carried_over({owners[_owner_key(subject)] for subject in young})
         return outcome
 
-    def home_of(self, pod: Ref) -> Ref:
-        """The workload of a pod."""
-        state = CachedState(self._cacher, self._registry, {}, (), self._listening)
+    def workload_of(self, pod: Ref) -> Ref:
+        """Return the workload that owns a pod, such as its Deployment."""
+        state = CachedState(self._cacher, self._registry, {}, (), self._cached_ports)
         return examination.workload_of_pod(state.world(self._clock.now()), pod)
 
-    def _age(self, group: _Group) -> float:
+    def _examined_at(self, group: _Group) -> float:
+        """Return the monotonic time at which a group was last examined."""
         return self._examined[group].at
 
-    def _listening(self, question: Ports) -> Answer:
+    def _cached_ports(self, question: Ports) -> Answer:
+        """Return a pod's listening ports as its node last reported them, or None if they are unknown."""
         return self._ports.known.get(question)
 
     async def _refresh(self) -> None:
@@ -144,6 +148,7 @@ class ObjectChecks:
         await self._events.refresh(self._cacher.of(EVENTS).entries)
 
     def _suspect(self, resource: Resource, entry: Entry) -> tuple[str, str, Suspect] | None:
+        """Return a cached object's namespace, name and `Suspect`, or None if the object needs no examination."""
         suspect = suspects.of_object(resource, entry.raw, self._clock.now())
         return (entry.namespace, entry.name, suspect) if suspect is not None else None
 
@@ -161,7 +166,7 @@ class ObjectChecks:
         subjects: dict[_Group, Subject] = {}
         stranded: dict[tuple[str, str, str], Subject] = {}
         young: dict[tuple[str, str], Subject] = {}
-        failing = {home.namespace for home in self._earlier}
+        failing = {workload.namespace for workload in self._earlier}
         for resource, digest in self._digests.items():
             is_pod = resource == PODS
             for number, (namespace, name, suspect) in enumerate(_without_older_runs(digest.kept.values())):
@@ -243,17 +248,20 @@ class ObjectChecks:
         current: dict[Ref, list[Finding]] = defaultdict(list)
         samples = {}
         for known in self._examined.values():
-            if known.result.pod is not None and known.result.home is not None:
+            if known.result.pod is not None and known.result.workload is not None:
                 for finding in known.result.findings:
                     samples[finding.key] = known.result.pod
                     if finding.severity is Severity.CRITICAL:
-                        current[known.result.home].append(finding)
+                        current[known.result.workload].append(finding)
         kept = {
-            home: (at, findings)
-            for home, (at, findings) in self._earlier.items()
-            if home not in current and home in unsettled and now - at < _CARRY_OVER_TIMEOUT
+            workload: (at, findings)
+            for workload, (at, findings) in self._earlier.items()
+            if workload not in current and workload in unsettled and now - at < _CARRY_OVER_TIMEOUT
         }
-        self._earlier, self.samples = kept | {home: (now, findings) for home, findings in current.items()}, samples
+        self._earlier, self.samples = (
+            kept | {workload: (now, findings) for workload, findings in current.items()},
+            samples,
+        )
         return [finding for _, findings in kept.values() for finding in findings]
 
 

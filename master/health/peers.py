@@ -1,4 +1,4 @@
-"""Asks the masters and the store's members how they are, and serves kybern.v1.MasterHealth for the other masters."""
+"""Queries the health of all masters and store members, and serves kybern.v1.MasterHealth to the other masters."""
 
 from __future__ import annotations
 
@@ -48,7 +48,10 @@ _X509_V_ERR_CERT_HAS_EXPIRED = 10
 
 
 class Peers(health_pb2_grpc.MasterHealthServicer):
-    """Asks only when it is asked. In an API worker, `in_main` is false: its own master is asked like the others."""
+    """Collects the health reports of all masters and store members on demand, and serves this master's report.
+
+    In an API worker, `in_main` is false, and the worker's own master is queried over gRPC like the others.
+    """
 
     def __init__(
         self,
@@ -75,26 +78,30 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         self._registered: Mapping[str, str] = {}
 
     def serve(self, server: RpcServer) -> None:
-        """Add the service to a server that has not started."""
+        """Register the MasterHealth service with a gRPC server that has not started yet."""
         health_pb2_grpc.add_MasterHealthServicer_to_server(self, server.services)
 
     @override
     async def Report(
         self, request: pb.HealthReportRequest, context: grpc.aio.ServicerContext[Any, Any]
     ) -> pb.HealthReportResponse:
+        """Answer another master's gRPC call with this master's health report and its current time."""
         if pki.GROUP_MASTERS not in peer_identity(context).groups:
             await abort(context, errors.StatusError(403, errors.Reason.FORBIDDEN, "only a master asks for this report"))
         report = msgspec.json.encode(await self._own_report())
         return pb.HealthReportResponse(report=report, time=self._server.clock.now().timestamp())
 
     async def gather(self) -> ControlPlane:
-        """The state of all; it takes up to `REQUEST_TIMEOUT`, and twice that when they have changed."""
+        """Query all masters and store members, and return their state.
+
+        This takes up to `REQUEST_TIMEOUT`, or twice as long if the answers reveal a change of the membership.
+        """
         asked = self._members, self._hosts()
-        plane = await self._ask()
-        return plane if asked == (self._members, self._hosts()) else await self._ask()
+        plane = await self._query_all()
+        return plane if asked == (self._members, self._hosts()) else await self._query_all()
 
     async def revocations(self) -> bytes:
-        """The `RevocationStatus` as JSON."""
+        """Ask all masters which credential revocations they enforce, and return a `RevocationStatus` as JSON."""
         plane = await self.gather()
         answers = {name: report.revocations for name, report in plane.masters.items() if report is not None}
         status = RevocationStatus(
@@ -107,19 +114,23 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         return msgspec.json.encode(status)
 
     def _hosts(self) -> dict[str, str]:
-        """Each master has a member of the store with its name, unless the store is an outside etcd."""
+        """Return the host address of each known master, by name.
+
+        Each master has a store member of the same name, unless the store is an external etcd.
+        """
         own = {self._config.name: split(self._config.grpc_address)[0]}
         members = self._members if self._config.name in self._members else {}
         return {name: split(address)[0] for name, address in members.items()} | dict(self._registered) | own
 
-    async def _ask(self) -> ControlPlane:
+    async def _query_all(self) -> ControlPlane:
+        """Query the known store members and masters once, concurrently, and combine their answers."""
         members, hosts = self._members, self._hosts()
         statuses, answers, registered = await asyncio.gather(
-            asyncio.gather(*map(self._member, members.values())),
-            asyncio.gather(*(self._master(name, host) for name, host in hosts.items())),
+            asyncio.gather(*map(self._query_member, members.values())),
+            asyncio.gather(*(self._query_master(name, host) for name, host in hosts.items())),
             self._live_masters(),
         )
-        self._learn([status for status in statuses if status is not None and status.members])
+        self._update_members([status for status in statuses if status is not None and status.members])
         masters, clocks = {}, {}
         for name, (report, offset) in zip(hosts, answers, strict=True):
             # Legacy (0.2.0): its masters cannot say whether they are ready. Nor can one that is not trusted.
@@ -131,20 +142,25 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         by_name = dict(zip(members, statuses, strict=True))
         return ControlPlane(masters, by_name, self._learners, registered, hosts, clocks, self._leader(hosts))
 
-    def _learn(self, statuses: list[StoreStatus]) -> None:
-        """A member without a leader may have an old list, which is only better than none."""
+    def _update_members(self, statuses: list[StoreStatus]) -> None:
+        """Update the known voters and learners of the store from the most current member's answer.
+
+        A member without a leader may have an outdated list, which is used only if no list is known yet.
+        """
         best = max(statuses, key=lambda status: (bool(status.leader), status.term, status.revision), default=None)
         if best is not None and (best.leader or not self._named):
             self._members = {member.name: member.address for member in best.members if not member.learner}
             self._learners = {member.id: member.name for member in best.members if member.learner}
             self._named = True
 
-    async def _member(self, address: str) -> StoreStatus | None:
+    async def _query_member(self, address: str) -> StoreStatus | None:
+        """Fetch the status of one store member. Return None if the member does not answer."""
         with contextlib.suppress(StartupError):
             return await health_checks.store_status(address, self._config.store_tls, thorough=True) if address else None
         return None
 
     async def _live_masters(self) -> frozenset[str]:
+        """Return the names of the masters that are registered in the store, or none if the store does not answer."""
         with contextlib.suppress(StoreUnavailableError, StoreRefusedError, TimeoutError):
             async with asyncio.timeout(_STORE_TIMEOUT):
                 page = await self._store.range(keys.MASTERS, prefix_end(keys.MASTERS))
@@ -154,8 +170,11 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
             return frozenset(self._registered)
         return frozenset()
 
-    async def _master(self, name: str, host: str) -> tuple[MasterReport | None, float]:
-        """Its report, and by how many seconds its clock is certainly ahead; NaN if that is not known."""
+    async def _query_master(self, name: str, host: str) -> tuple[MasterReport | None, float]:
+        """Fetch a master's health report, and the least number of seconds by which its clock is ahead.
+
+        The report is None if the master does not answer, and the offset is NaN if it is unknown.
+        """
         config, clock = self._config, self._server.clock
         if name == config.name and self._in_main:
             return await self._own_report(), 0.0
@@ -184,6 +203,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         return report, response.time - min(max(response.time, before), after)
 
     def _leader(self, names: Mapping[str, str]) -> str | None:
+        """Return the name of the master that holds the controllers' Lease, or None while the cache is not ready."""
         if not self._server.ready():
             return None
         entry = self._server.lookup.cached(resources.LEASES, *health_checks.CONTROLLERS_LEASE)
@@ -191,6 +211,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
         return health_checks.holder_name(holder, names) or holder
 
     async def _own_report(self) -> MasterReport:
+        """Build this master's health report: readiness, version, findings, certificates and settings."""
         findings, certificates = self._problems.current(), list[Certificate]()
         try:
             async with asyncio.timeout(_STORE_TIMEOUT):
@@ -241,7 +262,9 @@ async def has_expired(host: str, port: int, ca: Path) -> bool:
 
 
 def _certificates(config: MasterConfig) -> list[Certificate]:
-    def of(path: Path, *, is_ca: bool) -> Certificate:
+    """Read the validity periods of this master's certificates and CAs from their files."""
+
+    def read_validity(path: Path, *, is_ca: bool) -> Certificate:
         # While a CA is replaced, its file has the old one and the new one.
         chain = pki.load_certificates(path)
         certificate = max(chain, key=lambda one: one.not_valid_after_utc) if is_ca else chain[0]
@@ -249,4 +272,7 @@ def _certificates(config: MasterConfig) -> list[Certificate]:
 
     all_tls = (config.tls, config.store_tls, config.client_tls)
     own = {tls.cert for tls in all_tls} | set(config.tls.cert.parent.glob("admin.crt"))
-    return [*(of(path, is_ca=False) for path in own), *(of(path, is_ca=True) for path in {tls.ca for tls in all_tls})]
+    return [
+        *(read_validity(path, is_ca=False) for path in own),
+        *(read_validity(path, is_ca=True) for path in {tls.ca for tls in all_tls}),
+    ]

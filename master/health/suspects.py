@@ -66,21 +66,29 @@ class Suspect:
 
 
 class _Restarts(View):
+    """A view of a container's status that has only the restart count."""
+
     restart_count: int = 0
 
 
-class _Flag(View):
+class _ShortCondition(View):
+    """A view of a pod's condition that has only its type and status."""
+
     type: str = ""
     status: str = ""
 
 
 class _Deletion(View):
+    """A view of an object's metadata that has only the deletion timestamp."""
+
     deletion_timestamp: str = ""
 
 
 class _PodStatus(View):
+    """The fields of a pod's status that show whether the pod is healthy."""
+
     phase: str = ""
-    conditions: tuple[_Flag, ...] = ()
+    conditions: tuple[_ShortCondition, ...] = ()
     container_statuses: tuple[_Restarts, ...] = ()
     init_container_statuses: tuple[_Restarts, ...] = ()
 
@@ -92,7 +100,7 @@ class _PodAtAGlance(View):
     status: _PodStatus = _PodStatus()
 
 
-_READY = _Flag("Ready", "True")
+_READY = _ShortCondition("Ready", "True")
 
 
 def of_pod(raw: bytes, now: datetime) -> Suspect | None:
@@ -173,16 +181,22 @@ def _starting(pod: Pod) -> Iterator[tuple[datetime | None, timedelta]]:
 
 
 class _Conversion(View):
+    """The conversion strategy in the spec of a CustomResourceDefinition."""
+
     strategy: str = ""
 
 
 class _Spec(View):
+    """The fields that the rules for suspects read from the spec of any kind."""
+
     replicas: int = 1
     suspend: bool = False
     conversion: _Conversion = _Conversion()
 
 
 class _Status(View):
+    """The fields that the rules for suspects read from the status of any kind."""
+
     phase: str = ""
     conditions: tuple[Condition, ...] = ()
     observed_generation: int = 0

@@ -44,6 +44,7 @@ async def visible(findings: Iterable[Finding], user: User, authorizer: Authorize
         return allowed(AccessRequest(user, "get", resource, namespace, about.name))
 
     def shown(finding: Finding) -> Iterator[Finding]:
+        """Yield a finding as the user may see it: in full, as notices on the affected objects, or not at all."""
         about, affected = finding.object, tuple(filter(may_see, finding.affected))
         if about is None:
             return

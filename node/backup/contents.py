@@ -134,6 +134,7 @@ def measure(
 
 
 def _entries(root: Path | int, tick: Tick) -> Iterator[tuple[tree.Entry, os.stat_result]]:
+    """Yield each entry of a directory tree with its `lstat`, skipping entries that have vanished."""
     with closing(tree.walk(root)) as entries:
         for entry in entries:
             tick()
@@ -164,6 +165,7 @@ def _path(entry: tree.Entry) -> str:
 
 
 def _path_length(entry: tree.Entry) -> float:
+    """Return the bytes in an entry's absolute path, or infinity if the path is too long for the kernel."""
     try:
         return len(os.readlink(b"/proc/self/fd/%d" % entry.parent)) + len(os.fsencode(entry.name))  # noqa: PTH115
     except OSError as error:
@@ -173,6 +175,7 @@ def _path_length(entry: tree.Entry) -> float:
 
 
 def _attribute_names(path: str) -> list[str]:
+    """Return the names of a file's extended attributes, except for those that describe the host or file system."""
     try:
         return [name for name in os.listxattr(path, follow_symlinks=False) if not name.startswith(_LOCAL_ATTRIBUTES)]
     except OSError as error:
@@ -236,10 +239,12 @@ def digest(root: int, tick: Tick = lambda: None) -> str:
 
 
 def _hash(*parts: object) -> int:
+    """Return the SHA-256 of some values as an integer."""
     return int.from_bytes(hashlib.sha256(repr(parts).encode()).digest())
 
 
 def _metadata(path: str, status: os.stat_result) -> tuple[object, ...]:
+    """Return the metadata that the digest covers: mode, owner, modification time and extended attributes."""
     attributes = sorted((os.fsencode(n), os.getxattr(path, n, follow_symlinks=False)) for n in _attribute_names(path))
     return status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns, attributes
 

@@ -116,6 +116,7 @@ class Freezing:
 
 
 def _is_frozen(freezer: processes.Freezer) -> bool:
+    """Whether all processes of a cgroup have been frozen."""
     try:
         return freezer.frozen in freezer.state.read_text()
     except OSError as error:

@@ -140,6 +140,7 @@ class Hooks:
         session.result()
 
     def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Start a task for a backup's hooks, and keep track of it so that `close` can wait for it."""
         task = spawn(work, name="backup hooks", expected=_ERRORS)
         self._sessions.add(task)
         task.add_done_callback(self._sessions.discard)
@@ -224,6 +225,7 @@ class Hooks:
             await self._blocking(lambda: processes.kill_orphans(container_id, pids))
 
     def _file(self, pod_uid: str) -> Path:
+        """Return the path of the file that records a pod's pending post-hook."""
         return below(self._folder, FileName(f"{pod_uid}.json"))
 
     async def _run_pending(self, owed: _PendingHook, *, pre_may_run: bool) -> None:
@@ -249,6 +251,7 @@ class Hooks:
         await self._forget(owed.pod.uid)
 
     async def _run_post_hook(self, owed: _PendingHook) -> None:
+        """Run a post-hook in its container. Raise _NotRunningError if the pod exists but the container does not run."""
         if container_id := await running_id(self._runtime, owed.pod.uid, owed.container):
             await self._run("post-hook", owed.command, owed, container_id)
         elif await self._runtime.sandboxes(owed.pod.uid):

@@ -50,6 +50,7 @@ def freezer_of(membership: str, container_id: str, root: Path = cgroups.CGROUPS)
 
 
 def _membership(process: Path) -> str:
+    """Read the list of a process's cgroups from /proc."""
     return (process / "cgroup").read_text(errors="replace")
 
 
@@ -65,6 +66,8 @@ def of_container(container_id: str) -> dict[Path, Freezer]:
 
 @dataclass(frozen=True, slots=True)
 class _Status:
+    """A process's parent, session and start time, from /proc/PID/stat."""
+
     parent: int
     session: int
     # By CLOCK_BOOTTIME, rounded down to a tick.
@@ -72,6 +75,7 @@ class _Status:
 
 
 def _live_processes(container_id: str) -> dict[int, _Status]:
+    """Return the status of each of a container's processes by PID, without zombies."""
     statuses, tick = {}, 1 / os.sysconf("SC_CLK_TCK")
     for process in of_container(container_id):
         with contextlib.suppress(OSError):

@@ -57,6 +57,7 @@ class Reader:
         pausing = [hook for hook in request.hooks if hook.pause]
 
         async def measure(frozen: Collection[str] = (), *, since_ns: int = 0, audit: bool = False) -> Contents:
+            """Scan the volume's files, and note on the node's disk if any of them is mapped for writing."""
             mapped = await contents.watched(lambda _: processes.mapped_files(tuple(frozen)))
             since = since_ns or time.time_ns()
             found = await contents.watched(

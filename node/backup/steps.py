@@ -99,9 +99,14 @@ class VolumeSteps:
             raise to_status(error) from error
 
     def _restic(self, request: pb.VolumeRequest) -> Restic:
+        """Return a runner of restic for the request's repository."""
         return Restic(request.repository, self._cache)
 
     async def _inspect(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Report a directory's state: whether it is present, has files, is confirmed and is in use.
+
+        If the request says so, first record that the directory is in effect as its volume's data.
+        """
         path = _path(request)
 
         def inspect() -> pb.VolumeResponse:
@@ -120,9 +125,11 @@ class VolumeSteps:
         return await self._prober.run(path, inspect)
 
     def _in_use(self, path: Path) -> bool:
+        """Whether a pod on this node has mounted the directory, or something in it."""
         return any(use.path and Path(use.path).is_relative_to(path) for use in read_uses(self._data_dir / "pods"))
 
     async def _check_present(self, request: pb.VolumeRequest) -> None:
+        """Raise BackupError unless the requested directory exists with the expected identity."""
         if reason := (await self._inspect(request)).missing:
             raise BackupError(f"the volume's data is missing: {request.directory.path} {reason}")
 
@@ -143,6 +150,7 @@ class VolumeSteps:
         return response
 
     async def _digest(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Hash a volume's contents and metadata, and list what a backup would not preserve."""
         await self._check_present(request)
         async with _confined(_path(request)) as volume:
             found = await contents.watched(lambda tick: contents.measure(volume.directory, tick, audit=True))
@@ -150,6 +158,7 @@ class VolumeSteps:
         return pb.VolumeResponse(digest=digest, warnings=found.losses)
 
     async def _restore(self, request: pb.VolumeRequest) -> None:
+        """Create a new volume directory from a restic snapshot."""
         restic = self._restic(request)
         snapshot = await snapshot_to_restore(restic, request)
         # Without the tag `ROOM`, the space needed is unknown, because the size may consist of holes.
@@ -163,18 +172,22 @@ class VolumeSteps:
             await restic.restore(snapshot.id, target)
 
     async def _import(self, request: pb.VolumeRequest) -> None:
+        """Create a new volume directory from the tar archive that is uploaded during this call."""
         async with self._creating(request, _IMPORTED) as staging:
             await self._prober.run(staging, lambda: directories.make_open(staging / _IMPORTED))
             async with _confined(staging / _IMPORTED, writable=True) as target:
                 await self._imports.unpack(request.directory.identity, target)
 
     async def _receive(self, request: pb.VolumeRequest) -> None:
+        """Pass one piece of an uploaded archive to the running import."""
         await self._imports.receive(request.directory.identity, request.piece)
 
     async def _list_files(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Return the path and the digest of each file in a small volume."""
         return pb.VolumeResponse(files=await self._within(request, single_files.digests, writable=False))
 
     async def _write_file(self, request: pb.VolumeRequest) -> None:
+        """Write one piece of an uploaded file into a volume."""
         await self._within(request, lambda root: single_files.write(root, request.file, request.piece), writable=True)
 
     async def _within(self, request: pb.VolumeRequest, work: Callable[[int], T], *, writable: bool) -> T:
@@ -221,6 +234,7 @@ class VolumeSteps:
             raise
 
     async def _remove(self, request: pb.VolumeRequest) -> None:
+        """Delete a directory that no pod uses, or move it to the trash if it is set aside or was overwritten."""
         if (state := await self._inspect(request)).in_use:
             raise BackupError(f"a pod still uses {request.directory.path}")
         path, reason, claim = _path(request), Removal.UNVERIFIED, None
@@ -281,6 +295,7 @@ async def snapshot_to_restore(restic: Restic, request: pb.VolumeRequest) -> pb.V
 
 @contextlib.asynccontextmanager
 async def _confined(path: Path, *, writable: bool = False) -> AsyncIterator[Confinement]:
+    """Yield a mount namespace in which links cannot lead out of a directory. Fail if its file system hangs."""
     async with contextlib.AsyncExitStack() as stack:
         try:
             async with asyncio.timeout(PROBE_TIMEOUT):
@@ -291,11 +306,13 @@ async def _confined(path: Path, *, writable: bool = False) -> AsyncIterator[Conf
 
 
 def _number(tags: Sequence[str], prefix: str) -> int:
+    """Return the number in the first tag with this prefix, or 0 if there is none."""
     texts = (tag.removeprefix(prefix) for tag in tags if tag.startswith(prefix))
     return next((int(text) for text in texts if text.isdecimal()), 0)
 
 
 def _path(request: pb.VolumeRequest) -> Path:
+    """Return the path of the request's directory. Raise BackupError unless it is absolute and free of `..`."""
     path = Path(request.directory.path)
     if not path.is_absolute() or ".." in path.parts or not path.name:
         raise BackupError(f"{request.directory.path!r} is not the path of a volume")
@@ -303,4 +320,5 @@ def _path(request: pb.VolumeRequest) -> Path:
 
 
 def _device(path: Path) -> int:
+    """Return the device number of the file system that holds a path."""
     return path.stat().st_dev

@@ -91,6 +91,7 @@ class TrashSteps:
             await asyncio.wait([export.task])
 
     async def _find(self, name: str) -> Entry:
+        """Return the trash entry of this name. Raise BackupError if there is none."""
         entries, failures = await self._keeper.entries()
         for entry in entries:
             if entry.folder.name == name:
@@ -112,6 +113,7 @@ class _Export:
         self.task.add_done_callback(lambda _: self._ready.set())
 
     async def read(self, offset: int) -> bytes:
+        """Return the archive's piece at an offset, which must be that of the current or of the next piece."""
         if self._piece and offset == self._offset + len(self._piece) and not self.task.done():
             self._offset, self._piece = offset, None
             self._ready.clear()
@@ -122,6 +124,7 @@ class _Export:
         return self._piece
 
     async def _run(self) -> None:
+        """Run tar to its end, and then record either the end of the archive or the error."""
         last = None
         try:
             # The messages are kept in memory, because the disk may be full.
@@ -158,6 +161,7 @@ class _Export:
 
 
 async def _next_piece(stream: asyncio.StreamReader) -> bytes:
+    """Read the next piece of tar's output. The last piece is shorter, and an empty piece marks the end."""
     try:
         return await stream.readexactly(PIECE_BYTES)
     except asyncio.IncompleteReadError as end:
@@ -175,6 +179,7 @@ def _command(entry: Entry) -> list[str]:
 
 
 def _message_of(entry: Entry) -> pb.TrashEntry:
+    """Convert a trash entry to its protobuf message."""
     message = pb.TrashEntry(name=entry.folder.name, path=str(entry.data))
     if (record := entry.record) is not None:
         message.reason = record.reason.value

@@ -20,12 +20,13 @@ _JOIN_AGAIN = Next("Run this on a master, and the printed command on the node wi
 
 
 async def look(tls: Tls, clock: Clock, blocking: Blocking) -> list[Finding]:
-    """What is wrong with the certificate."""
-    # A renewal replaces one file after the other, so a failure gets a second look.
+    """Return a finding if the node's certificate is unusable or expires soon."""
+    # A renewal replaces one file after the other, so a failed check is repeated once.
     return await blocking(partial(_findings, tls, clock.now())) and await blocking(partial(_findings, tls, clock.now()))
 
 
 def _findings(tls: Tls, now: datetime) -> list[Finding]:
+    """Read the certificate's files once, and return a finding if they are unusable or expire soon. Blocks."""
     try:
         pki.check_files(tls.cert, tls.key, tls.ca, now)
         certificate = pki.load_certificates(tls.cert)[0]

@@ -31,7 +31,10 @@ from node.netstack import NetworkStack
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Looks every `interval` seconds. What it finds counts after `after` seconds, unless a later look ends it."""
+    """A periodic health check of the node.
+
+    `look` runs every `interval` seconds, and a finding is reported once it has lasted for `after` seconds.
+    """
 
     name: str
     look: Callable[[], Awaitable[Sequence[Finding]]]
@@ -42,7 +45,10 @@ class Check:
 def checks_of(
     config: NodeConfig, clock: Clock, agent: Agent, failover: Failover, stack: NetworkStack | None
 ) -> list[Check]:
-    """All checks of a node. The intervals are multiples of each other, so that an idle agent wakes rarely."""
+    """Build the list of a node's health checks.
+
+    The intervals are multiples of each other, so that an idle agent wakes rarely.
+    """
 
     def informers() -> list[Informer[Any]]:
         return [agent.pods, *(stack.followed if stack is not None else ())] if agent.registration.uid else []
@@ -75,7 +81,7 @@ def checks_of(
         ]
     if replicator is not None:
         strays = StrayCopyCheck(replicator, root, agent.context.blocking)
-        # By then their devices are gone.
+        # The delay lets the agent remove the devices of such copies first.
         checks.append(Check("copies of volumes", strays.look, 30, after=75))
         # A new device has its cache on for a moment.
         checks.append(Check("write caches", partial(write_caches, replicator), 10, after=15))
@@ -91,7 +97,10 @@ def checks_of(
 
 
 async def run(checks: Sequence[Check], on_change: Callable[[], None]) -> None:
-    """Look until cancelled. Each check runs by itself: one that hangs or crashes holds up no other."""
+    """Run each health check periodically in its own task, until cancelled.
+
+    A check that hangs or crashes delays no other check.
+    """
     async with asyncio.TaskGroup() as tasks:
         for check in checks:
             name = f"the check of {check.name}"
@@ -99,6 +108,7 @@ async def run(checks: Sequence[Check], on_change: Callable[[], None]) -> None:
 
 
 async def _repeat(check: Check, findings: FindingSet, on_change: Callable[[], None]) -> None:
+    """Run one check at its interval for ever, and call `on_change` whenever its findings change."""
     while True:
         if findings.replace(await check.look()):
             on_change()

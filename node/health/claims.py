@@ -1,4 +1,4 @@
-"""Compares the claims that are directories with their sizes, which nothing enforces. Walks their files, sparingly."""
+"""Compares the disk usage of directory volumes with the size of their claims, which nothing enforces."""
 
 from __future__ import annotations
 
@@ -24,25 +24,31 @@ from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
 from node.volumes.persistent import CLAIMS
 
-# The share of a processor that walking may take. With many files, the looks become rare.
+# The share of a processor that scanning may take. With many files, scans become rare.
 _DUTY_CYCLE = 0.001
 # Further files of a claim are not counted.
 MAX_FILES = 100_000
 
 
 class ClaimSizeCheck:
-    """A claim with a file system of its own is left to `VolumeCheck`."""
+    """The health check for directory volumes that approach or exceed the size of their claims.
+
+    `VolumeCheck` covers the claims that have a file system of their own.
+    """
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
         self._node = agent.context
-        # By path. Claims only grow, so one is read again only when it seems too small.
+        # By path. Claims only grow, so a claim is read again only when it seems too small.
         self._claimed: dict[Path, int] = {}
         self._findings: dict[Ref, Finding] = {}
         self._next_walk = -math.inf
 
     async def look(self) -> list[Finding]:
-        """The claims in use that were nearly full, or more than that, at the last walk."""
+        """Return a warning for each claim in use that is nearly full or overfull.
+
+        Scan the files again if that is due.
+        """
         claims = {claim: path for claim, (path, written) in claims_in_use(self._agent).items() if written}
         if self._node.clock.monotonic() >= self._next_walk:
             self._claimed = {path: self._claimed[path] for path in claims.values() if path in self._claimed}
@@ -52,12 +58,12 @@ class ClaimSizeCheck:
         return list(self._findings.values())
 
     async def _measure(self, claim: Ref, path: Path) -> float:
-        """Returns the seconds of CPU time that it took."""
+        """Measure one claim's disk usage and update its finding. Return the seconds of CPU time that the scan took."""
         volumes, seconds = self._node.volumes, 0.0
         try:
             if is_replicated(path) or await volumes.probe(path, lambda: path.is_mount() or not path.is_dir()):
                 return 0.0
-            used, seconds = await self._node.blocking(partial(_walk, path))
+            used, seconds = await self._node.blocking(partial(_disk_usage, path))
             if _is_filling(used, self._claimed.get(path, 0)):
                 document = await self._node.read(CLAIMS, claim.name, claim.namespace) or {}
                 self._claimed[path] = quantity.whole(document.get("status", {}).get("capacity", {}).get("storage"))
@@ -77,10 +83,12 @@ class ClaimSizeCheck:
 
 
 def _is_filling(used: int, claimed: int) -> bool:
+    """Whether the used bytes are close enough to the claimed size, or beyond it, to deserve a warning."""
     return used > claimed * (1 - WARNING_SHARE)
 
 
-def _walk(path: Path) -> tuple[int, float]:
+def _disk_usage(path: Path) -> tuple[int, float]:
+    """Return the bytes that a directory's files use, and the seconds of CPU time that counting took. Blocks."""
     started = time.thread_time()
     with closing(tree.usage_steps(path)) as steps:
         used = sum(amount for amount, _ in islice(steps, MAX_FILES))

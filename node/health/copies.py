@@ -18,7 +18,10 @@ from node.volumes.replicated.replicator import Replicator
 
 
 class StrayCopyCheck:
-    """Finds copies that no volume names and nothing removes, in `root` and wherever this agent has seen a copy."""
+    """The health check for leftover copies of replicated volumes, which no PersistentVolume refers to.
+
+    It searches `root`, and every folder in which this agent has seen a copy.
+    """
 
     def __init__(self, replicator: Replicator, root: Path, blocking: Blocking) -> None:
         self._replicator = replicator
@@ -26,7 +29,7 @@ class StrayCopyCheck:
         self._blocking = blocking
 
     async def look(self) -> list[Finding]:
-        """One finding for all of them."""
+        """Return one warning that lists all leftover copies on this node, or no finding if there are none."""
         if not self._replicator.volumes.has_synced:
             return []
         present = [folder for root in self._roots for folder in await self._blocking(partial(_copies_in, root))]
@@ -43,7 +46,7 @@ class StrayCopyCheck:
 
 
 async def write_caches(replicator: Replicator) -> list[Finding]:
-    """One finding for all devices that have a write cache, and whose file systems still send flushes."""
+    """Return one warning that lists the replicated volumes which can hang, because their devices get flushes."""
     if not (volumes := await replicator.taking_flushes()):
         return []
     names = several(sorted(claim_key(volume) or volume.name for volume in volumes))
@@ -59,6 +62,7 @@ async def write_caches(replicator: Replicator) -> list[Finding]:
 
 
 def _copies_in(root: Path) -> list[Path]:
+    """List the folders in `root` that hold a copy of a replicated volume. Blocks."""
     try:
         # The directory of a local volume has its namespace in between.
         return [f.parent for f in root.glob(f"pvc-*{FOLDER_SUFFIX}/data") if f.parent.name.count("_") == 1]

@@ -11,7 +11,10 @@ from node.findings import warning
 
 
 async def look(node: str, counts: Callable[[], Mapping[str, tuple[int, int]]]) -> list[Finding]:
-    """A finding for the devices that no pod can get. `counts` gives all and the healthy ones, by resource."""
+    """Return a warning if device plugins have unhealthy devices on this node.
+
+    `counts` returns the total and the healthy number of devices for each resource.
+    """
     lost = [f"{total - good} of {total} {name}" for name, (total, good) in sorted(counts().items()) if good < total]
     if not lost:
         return []

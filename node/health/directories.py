@@ -31,7 +31,10 @@ _DIRECTORY = "pvc-*_*_*"
 
 
 class StrayDirectoryCheck:
-    """Finds directories that no volume names, in `root` and wherever this agent has seen a volume of its node."""
+    """The health check for leftover volume directories, which no PersistentVolume refers to.
+
+    It searches `root`, and every folder in which this agent has seen a volume of its node.
+    """
 
     def __init__(
         self, client: Client, node: str, placement: Placement, root: Path, replicator: Replicator | None = None
@@ -45,13 +48,17 @@ class StrayDirectoryCheck:
         self._findings: list[Finding] = []
 
     async def look(self) -> list[Finding]:
-        """One finding for all of them. Other checks report a disk or an API that fails; the last result stands."""
+        """Return one warning that lists all leftover directories, or no finding if there are none.
+
+        If the disk or the API fails, the previous result is returned; other checks report those failures.
+        """
         with suppress(OSError, StatusError):
             strays = await self._strays()
             self._findings = [_finding(strays)] if strays else []
         return self._findings
 
     async def _strays(self) -> list[Path]:
+        """Return the volume directories on this node that neither a PersistentVolume nor a pod refers to."""
         if (replicator := self._replicator) is not None:
             # No volume's path leads into the file system of a conversion that was called off.
             for volume, record in replicator.records():
@@ -71,7 +78,10 @@ class StrayDirectoryCheck:
 
 
 def _directories_in(folder: Path) -> list[Path]:
-    """The directories with files that are or were a volume's own. A directory that is renamed loses its identity."""
+    """List the non-empty directories in a folder that are or were in use as a volume.
+
+    A renamed directory has lost its identity, and is left out.
+    """
     return [
         path
         for path in folder.glob(_DIRECTORY)
@@ -80,6 +90,7 @@ def _directories_in(folder: Path) -> list[Path]:
 
 
 def _finding(strays: Sequence[Path]) -> Finding:
+    """Return the warning about leftover directories, with the command that imports their files."""
     cause = (
         f"The node has directories that no volume names any more: {several([str(path) for path in strays])}. "
         "If the store or the cluster was restored, they may have a claim's newest data."

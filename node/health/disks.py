@@ -31,15 +31,17 @@ HANG_TIMEOUT = 45.0
 _TEST_FILE = "write-test"
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 _BROKEN = (errno.EROFS, errno.EIO, errno.EUCLEAN, errno.EBADMSG, errno.ESTALE)
-# These blame only the agent's own folder: it need not see the runtime's.
+# These errors count only for the agent's own folder, because the agent need not have access to the runtime's folders.
 _CLOSED = (errno.EPERM, errno.EACCES, errno.ENOENT)
 
 
 def try_folder(folder: Path, *, own: bool, write: bool) -> Space:
-    """The folder's file system, if it takes writes. With `write`, one byte goes to the device. Blocks.
+    """Test that a folder's file system accepts writes, and return its free space.
+
+    With `write`, one byte is really written to the device. Blocks.
 
     Raises:
-        OSError: when it takes none.
+        OSError: when the file system accepts no writes.
     """
     space = space_of(folder)
     if space.read_only:
@@ -58,7 +60,7 @@ def try_folder(folder: Path, *, own: bool, write: bool) -> Space:
 
 
 class DiskCheck:
-    """Looks at the agent's data directory, the runtime's images, and the logs that a CRI runtime writes."""
+    """The health check for the disks with the agent's data, the runtime's images and a CRI runtime's logs."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -72,11 +74,14 @@ class DiskCheck:
 
     @property
     def devices(self) -> set[int]:
-        """The file systems that this check covers."""
+        """The device numbers of the file systems that this check covers."""
         return {space.device for space in self._spaces.values()}
 
     async def look(self) -> list[Finding]:
-        """Findings for a disk that takes no writes. One that is only full keeps the node ready: evictions free it."""
+        """Test each disk, tell the agent the result, and return a finding if a disk accepts no writes.
+
+        A disk that is merely full keeps the node ready, because evictions free space.
+        """
         now = self._node.clock.monotonic()
         pending = any(worker.pod.status.phase == "Pending" for worker in self._agent.workers)
         write = now - self._written_at >= (_PENDING_WRITE_INTERVAL if pending else WRITE_INTERVAL)
@@ -111,7 +116,10 @@ class DiskCheck:
         )
 
     async def shortages(self) -> list[Finding]:
-        """A finding for the disks that were filling up at the last look."""
+        """Return a finding if disks were short of space or inodes at the last test.
+
+        A new shortage also starts the removal of unused images.
+        """
         by_device = {space.device: (folder, space) for folder, space in reversed(self._spaces.items())}
         short = [(folder, s) for folder, space in by_device.values() if (s := shortage_of(space, self._thresholds))]
         if short and not self._short:
@@ -127,6 +135,7 @@ class DiskCheck:
         return [Finding(reasons.DISK_FILLING, cause, step, severity=worst.severity)]
 
     async def _folders(self) -> list[Path]:
+        """Return the folders to test: the agent's data directory, and the runtime's folders for images and logs."""
         config = self._node.config
         if self._images is None and self._agent.runtime_ready.is_set():
             try:

@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 async def look(proxy_ports: Callable[[], Sequence[int]], balancers: Callable[[], Sequence[str]]) -> list[Finding]:
-    """A finding if the firewall closes one of the ports on which the proxy listens, also to its load balancers."""
+    """Return a warning if the host's firewall blocks a port of the Ingress proxy, even for its load balancers."""
     if not (ports := proxy_ports()) or not (closed := await asyncio.to_thread(closed_ports, ports, balancers())):
         return []
     firewall = await asyncio.to_thread(firewalls.active)
@@ -64,6 +64,7 @@ def _input_tables() -> list[list[Any]]:
 
 
 def _nft_list(*subject: str) -> list[Any]:
+    """Run `nft --json list` and return its entries, or an empty list if that fails."""
     # --terse leaves out the elements of named sets, of which a block list has many thousands.
     output = _output_of("nft", "--json", "--terse", "list", *subject)
     try:
@@ -73,7 +74,10 @@ def _nft_list(*subject: str) -> list[Any]:
 
 
 def _output_of(*words: str) -> str:
-    """Empty if the program fails. A host may lack either program, and a broken one has a finding of its own."""
+    """Run a program and return its output, or an empty string if it fails.
+
+    A host may lack nft or iptables, and a broken program has a finding of its own.
+    """
     try:
         return command.run(words).stdout
     except command.CommandError as error:

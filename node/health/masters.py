@@ -18,7 +18,9 @@ MAX_CLOCK_SKEW = 10.0
 
 
 class MasterCheck:
-    """A node without a master finds nothing: the masters report it as lost.
+    """The health check for a node's view of its master: stale watches, undecodable objects and clock skew.
+
+    A node without a master reports nothing, because the masters report it as lost.
 
     Legacy (0.2.0): its masters send nothing that a node could compare with its own.
     """
@@ -35,20 +37,25 @@ class MasterCheck:
         return self._failover.legacy or self._stream() is not None
 
     async def look(self) -> list[Finding]:
-        """What is wrong now."""
+        """Return the findings about stale watches, undecodable objects and clock skew; none while disconnected."""
         stream = self._stream()
         if stream is None:
             self._before = 0, {}
             return []
         informers = self._informers()
-        return [*self._deafness(stream, informers), *_unreadable(informers), *_skew(stream)]
+        return [*self._stale_watches(stream, informers), *_unreadable(informers), *_clock_skew(stream)]
 
     def _stream(self) -> MasterStream | None:
+        """Return the heartbeat stream to the node's master, or None if no master answers."""
         stream = self._failover.stream
         return stream if stream is not None and stream.state in (State.ON_TIME, State.LATE) else None
 
-    def _deafness(self, stream: MasterStream, informers: Sequence[Informer[Any]]) -> Iterator[Finding]:
-        """Each side is compared with what the other had a look ago, since changes are under way all the time."""
+    def _stale_watches(self, stream: MasterStream, informers: Sequence[Informer[Any]]) -> Iterator[Finding]:
+        """Yield a finding if informers fail, or do not keep up with the master's revision.
+
+        Each side is compared with the other side's revision at the previous check, because changes are always in
+        flight.
+        """
         (master, own), self._before = self._before, (stream.revision, {i: i.revision for i in informers})
         reasons = {}
         for informer in (i for i in informers if i in own and not i.unserved):
@@ -68,6 +75,7 @@ class MasterCheck:
 
 
 def _unreadable(informers: Iterable[Informer[Any]]) -> Iterator[Finding]:
+    """Yield a warning if the informers have received objects that this version cannot decode."""
     names = sorted(f"{i.kind.resource.plural} {key}" for i in informers for key in i.undecodable)
     if names:
         cause = f"The node ignores the changes to {several(names)}, which its version cannot read."
@@ -75,7 +83,8 @@ def _unreadable(informers: Iterable[Informer[Any]]) -> Iterator[Finding]:
         yield warning(OBJECT_UNREADABLE, cause, step)
 
 
-def _skew(stream: MasterStream) -> Iterator[Finding]:
+def _clock_skew(stream: MasterStream) -> Iterator[Finding]:
+    """Yield a warning if the node's clock differs too much from its master's."""
     seconds = abs(stream.clock_lead)
     if seconds > MAX_CLOCK_SKEW:
         amount = f"{seconds:.0f} s" if seconds < 120 else f"{seconds / 60:.0f} min"

@@ -59,7 +59,7 @@ _PROTOCOLS = {
 
 
 class Reach(enum.IntEnum):
-    """Which packets get to a peer."""
+    """The result of probing a peer: no packets arrive, only small packets, or packets of the full MTU too."""
 
     NONE = 0
     SMALL = 1
@@ -69,7 +69,9 @@ class Reach(enum.IntEnum):
 def reach(
     peers: Sequence[Peer], *, gateway: IPv4Address | None, ipv6: Ipv6Ranges | None = None, relayed: Collection[str] = ()
 ) -> dict[Peer, Reach]:
-    """Try the peers: from a pod, or from the node with the address of its pods' `gateway`.
+    """Send probe packets to the peers' pod networks, and return which sizes arrive at each peer.
+
+    The packets start in a pod, or on the node if the address of its pods' `gateway` is given.
 
     With `ipv6`, all addresses stand for their counterparts in it. `relayed` names the peers that are one hop further.
     """
@@ -103,7 +105,10 @@ def _exchange(
     ipv6: Ipv6Ranges | None,
     relayed: Collection[str],
 ) -> dict[Peer, Reach]:
+    """Send one round of probe packets, and return the best result of each peer that sent an ICMP reply."""
+
     def translated(address: IPv4Address) -> _Address:
+        """Return the IPv6 counterpart of an address when IPv6 is probed, and otherwise the address itself."""
         return (ipv6.address(address) if ipv6 is not None else None) or address
 
     protocol = _PROTOCOLS[4 if ipv6 is None else 6]
@@ -130,6 +135,7 @@ def _exchange(
 
 
 def _send(sock: socket.socket, protocol: _Protocol, target: _Address, kind: Reach, gateway: _Address | None) -> None:
+    """Send one UDP probe that may not be fragmented: of the full MTU for `Reach.ALL`, and otherwise empty."""
     sock.setsockopt(protocol.level, protocol.receive_errors, 1)
     sock.setsockopt(protocol.level, protocol.mtu_discover, _PMTUDISC_DO)
     if gateway is not None:
@@ -139,6 +145,7 @@ def _send(sock: socket.socket, protocol: _Protocol, target: _Address, kind: Reac
 
 
 def _has_arrived(sock: socket.socket, protocol: _Protocol, peer_addresses: Sequence[_Address]) -> bool:
+    """Whether the socket's ICMP error shows that a probe has reached the peer, or that path MTU discovery works."""
     try:
         _, messages, _, _ = sock.recvmsg(1, 512, socket.MSG_ERRQUEUE)
     except OSError:

@@ -41,19 +41,19 @@ _SEE_RULES = "sudo nft list ruleset"
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What packets from one place have reached."""
+    """The result of probing from one pod or from the node: which peers were reached, and whether DNS answered."""
 
     peers: Mapping[Peer, Reach]
     dns: bool
 
     @property
     def complete(self) -> bool:
-        """Whether that is everything."""
+        """Whether the cluster DNS has answered, and packets of all sizes have reached every peer."""
         return self.dns and all(reach is Reach.ALL for reach in self.peers.values())
 
 
 def peers_to_try(nodes: Iterable[Node], settings: NetworkSettings, silent: Collection[str] = ()) -> list[Peer]:
-    """The ready nodes that follow this one in a ring of all names, and as many whose agents are `silent`. Pure."""
+    """Choose the nodes to probe: the next few ready nodes in a ring of all names, and a few that are `silent`. Pure."""
     ring = sorted(nodes, key=lambda node: (node.name < settings.node, node.name))
     if settings.by_cni or not ring or ring[0].name != settings.node or not _takes_part(ring[0]):
         return []
@@ -63,6 +63,7 @@ def peers_to_try(nodes: Iterable[Node], settings: NetworkSettings, silent: Colle
 
 
 def _takes_part(node: Node) -> bool:
+    """Whether a node is probed: it is ready, is not being deleted, and is not marked as isolated."""
     return node.ready and not node.deleting and node.metadata.annotations.get(ISOLATED) != "true"
 
 
@@ -73,9 +74,11 @@ def findings_of(
     pod: Key | None,
     sealed: Collection[str] = (),
 ) -> Iterator[Finding]:
-    """What the outcomes mean. `pod` is one of those that were tried; any that gets through clears the node. Pure.
+    """Yield the findings about DNS and pod traffic that follow from the probes' results.
 
-    `sealed` names the peers that NAT lies in front of.
+    `pod` names one of the probing pods. The node counts as healthy if any pod gets through. Pure.
+
+    `sealed` names the peers that are behind NAT.
     """
     outcomes = from_pods or [from_node]
     if not any(outcome.dns for outcome in outcomes):
@@ -91,16 +94,19 @@ def findings_of(
     for kind in (Reach.NONE, Reach.SMALL):
         lost = [peer for peer, reach in reached.items() if reach is kind and peer.name not in blocked]
         if len(lost) == len(reached) > 1:
-            yield _between(kind, settings.node, [peer.name for peer in lost], _to_open(settings, lost, sealed))
+            yield _packet_loss(
+                kind, settings.node, [peer.name for peer in lost], _firewall_advice(settings, lost, sealed)
+            )
             continue
         # All nodes blame the same one, so that one cause is one finding. Of only two, neither can tell which it is.
         for peer in lost:
             blamed = peer.name if len(reached) > 1 else max(peer.name, settings.node)
             other = settings.node if blamed == peer.name else peer.name
-            yield _between(kind, blamed, [other], _to_open(settings, [peer], sealed))
+            yield _packet_loss(kind, blamed, [other], _firewall_advice(settings, [peer], sealed))
 
 
-def _between(kind: Reach, blamed: str, others: Sequence[str], to_open: Next) -> Finding:
+def _packet_loss(kind: Reach, blamed: str, others: Sequence[str], to_open: Next) -> Finding:
+    """Return the finding that all packets, or only large packets, get lost between one node and some others."""
     pods = f"the pods of node {blamed} and those of {several(others)}"
     if kind is Reach.SMALL:
         cause = f"Large packets get lost between {pods}, so connections hang: the network's MTU is below the hosts'."
@@ -109,7 +115,8 @@ def _between(kind: Reach, blamed: str, others: Sequence[str], to_open: Next) -> 
     return Finding(reasons.POD_NETWORK_BROKEN, f"No packets get through between {pods}.", to_open, Ref("Node", blamed))
 
 
-def _to_open(settings: NetworkSettings, peers: Sequence[Peer], sealed: Collection[str]) -> Next:
+def _firewall_advice(settings: NetworkSettings, peers: Sequence[Peer], sealed: Collection[str]) -> Next:
+    """Return the advice on which ports or packets to allow between nodes, for the cluster's pod transport."""
     direct, vxlan = f"packets from {settings.pods}", f"UDP port {settings.vxlan_port}"
     wireguard = f"UDP port {settings.wireguard_port}"
     if all(peer.name in sealed for peer in peers):
@@ -125,13 +132,16 @@ def _to_open(settings: NetworkSettings, peers: Sequence[Peer], sealed: Collectio
 
 
 def _of_ipv6(finding: Finding, ipv6: Ipv6Ranges) -> Finding:
-    """What gets lost although IPv4 takes the same way."""
+    """Reword a finding about the pod network for the case that only IPv6 packets get lost."""
     step = Next(f"On these nodes, look for a firewall rule that drops packets of {ipv6.pods}, or ICMPv6", _SEE_RULES)
     return replace(finding, cause=f"{finding.cause} This concerns only IPv6.", next=step)
 
 
 def with_firewalld_step(finding: Finding, settings: NetworkSettings) -> Finding:
-    """The finding on a node with firewalld, which filters the packets of pods whatever our own rules accept. Pure."""
+    """Replace the advice of a finding about blocked pod traffic with the command for firewalld.
+
+    firewalld filters the packets of pods whatever Kybern's own rules accept. Pure.
+    """
     if finding.reason not in (reasons.POD_TRAFFIC_BLOCKED, reasons.CLUSTER_DNS_UNREACHABLE):
         return finding
     ranges = [str(settings.pods), *([str(settings.ipv6.pods)] if settings.ipv6 is not None else [])]
@@ -140,7 +150,10 @@ def with_firewalld_step(finding: Finding, settings: NetworkSettings) -> Finding:
 
 
 class PodNetworkCheck:
-    """`namespaces` lists the pods to send from. Unless `connected`, the node cannot know which peers are up."""
+    """The health check that probes the cluster DNS and other nodes' pod networks from this node's pods.
+
+    `namespaces` lists the pods to send from. Unless the node is `connected`, it cannot know which peers are up.
+    """
 
     def __init__(
         self, stack: NetworkStack, namespaces: Callable[[], Iterable[tuple[Key, Path]]], connected: Callable[[], bool]
@@ -152,7 +165,7 @@ class PodNetworkCheck:
         self._name = labels_of(f"kubernetes.default.svc.{stack.settings.domain}")
 
     async def look(self) -> list[Finding]:
-        """What does not get through now."""
+        """Probe the cluster DNS and a few other nodes, and return a finding for each kind of failure."""
         await self._stack.ready()
         nodes = self._stack.informers.nodes
         own = peers_of(filter(None, [nodes.get(Key("", self._settings.node))]), "", self._settings.pods)
@@ -164,42 +177,51 @@ class PodNetworkCheck:
         # A CNI plugin may have policies of its own.
         pods = () if self._settings.by_cni else self._namespaces()
         open_pods = (entry for entry in pods if not self._stack.policies.restricts(entry[0].namespace))
-        return await asyncio.to_thread(self._try_all, peers, list(islice(open_pods, _MAX_PODS)), own[0].pods[1])
+        return await asyncio.to_thread(self._probe_all, peers, list(islice(open_pods, _MAX_PODS)), own[0].pods[1])
 
-    def _try_all(self, peers: Sequence[Peer], pods: Sequence[tuple[Key, Path]], gateway: IPv4Address) -> list[Finding]:
-        found, ipv6 = self._try_family(peers, pods, gateway, None), self._settings.ipv6
+    def _probe_all(
+        self, peers: Sequence[Peer], pods: Sequence[tuple[Key, Path]], gateway: IPv4Address
+    ) -> list[Finding]:
+        """Probe over IPv4 and, if that works, over IPv6, and return the findings. Blocks."""
+        found, ipv6 = self._probe_family(peers, pods, gateway, None), self._settings.ipv6
         if not found and ipv6 is not None:
-            found = [_of_ipv6(finding, ipv6) for finding in self._try_family(peers, pods, gateway, ipv6)]
+            found = [_of_ipv6(finding, ipv6) for finding in self._probe_family(peers, pods, gateway, ipv6)]
         if found and firewalls.active() == firewalls.FIREWALLD:
             return [with_firewalld_step(finding, self._settings) for finding in found]
         return found
 
-    def _try_family(
+    def _probe_family(
         self, peers: Sequence[Peer], pods: Sequence[tuple[Key, Path]], gateway: IPv4Address, ipv6: Ipv6Ranges | None
     ) -> list[Finding]:
+        """Probe with one IP version from the pods and, unless a pod gets through, from the node.
+
+        Return the findings.
+        """
         from_pods: dict[Key, Outcome] = {}
         for key, namespace in pods:
-            if (outcome := self._try_in(namespace, peers, ipv6)) is not None:
+            if (outcome := self._probe_from_pod(namespace, peers, ipv6)) is not None:
                 if outcome.complete:
                     return []
                 from_pods[key] = outcome
-        from_node = self._try(peers, gateway, ipv6)
+        from_node = self._probe(peers, gateway, ipv6)
         sealed = {plan.peer.name for plan in self._stack.paths.plans if plan.sealed}
         first = next(iter(from_pods), None)
         return list(findings_of(self._settings, list(from_pods.values()), from_node, first, sealed))
 
-    def _try_in(self, namespace: Path, peers: Sequence[Peer], ipv6: Ipv6Ranges | None) -> Outcome | None:
+    def _probe_from_pod(self, namespace: Path, peers: Sequence[Peer], ipv6: Ipv6Ranges | None) -> Outcome | None:
+        """Probe from inside a pod's network namespace. Return None if the pod has ended."""
         try:
             descriptor = os.open(namespace, os.O_RDONLY | os.O_CLOEXEC)
         except (FileNotFoundError, ProcessLookupError):
             # The pod has just ended.
             return None
         try:
-            return in_namespace(descriptor, partial(self._try, peers, None, ipv6))
+            return in_namespace(descriptor, partial(self._probe, peers, None, ipv6))
         finally:
             os.close(descriptor)
 
-    def _try(self, peers: Sequence[Peer], gateway: IPv4Address | None, ipv6: Ipv6Ranges | None) -> Outcome:
+    def _probe(self, peers: Sequence[Peer], gateway: IPv4Address | None, ipv6: Ipv6Ranges | None) -> Outcome:
+        """Probe the peers and the cluster DNS from the calling thread's network namespace."""
         relayed = {plan.peer.name for plan in self._stack.paths.plans if plan.path and plan.path.via}
         reached = packets.reach(peers, gateway=gateway, ipv6=ipv6, relayed=relayed)
         # The cluster DNS has only an IPv4 address.

@@ -1,4 +1,4 @@
-"""What the checks need to know about the node's pods, and the pods that the node fails to get rid of."""
+"""The health checks of the node's pods: failing removals, paused containers, and settings that have no effect."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _NETWORK_CAPABILITIES = frozenset({"ALL", "NET_ADMIN", "SYS_ADMIN"})
 
 
 async def look(workers: Iterable[PodWorker], clock: Clock) -> list[Finding]:
-    """A finding for the containers, sandboxes and volumes whose removal keeps failing."""
+    """Return a warning if the node keeps failing to stop or remove a pod's containers, sandbox or volumes."""
     recently = clock.now() - _MAX_RETRY_DELAY
     stuck = {
         str(worker.pod.key): failure.message
@@ -43,13 +43,13 @@ async def look(workers: Iterable[PodWorker], clock: Clock) -> list[Finding]:
 
 
 async def omitted(agent: Agent) -> list[Finding]:
-    """What the running containers do without."""
+    """Return the findings about settings of running containers that the node could not apply."""
     containers = (c for worker in agent.workers for c in agent.context.pleg.seen(worker.pod.uid).containers)
     return [finding for container in containers if is_live(container) for finding in omissions.findings_of(container)]
 
 
 async def paused(agent: Agent) -> list[Finding]:
-    """The containers that somebody other than a backup has frozen. They count as running."""
+    """Return a finding for each container that was paused by hand, and not by a backup."""
     node = agent.context
     pods = (worker.pod for worker in agent.workers if not node.pauses.is_paused(worker.pod.uid))
     return [
@@ -66,12 +66,12 @@ async def paused(agent: Agent) -> list[Finding]:
 
 
 async def pulls(agent: Agent) -> list[Finding]:
-    """What pulls do without."""
+    """Return the image manager's findings about what image pulls could not use, such as a pull secret."""
     return await agent.context.images.findings(agent.pods.all())
 
 
 def plain_namespaces(agent: Agent) -> Iterator[tuple[Key, Path]]:
-    """The network namespaces of the running pods whose network is as the node has made it."""
+    """Yield the network namespaces of the running pods that cannot have changed their network, for use in probes."""
     pleg = agent.context.pleg
     for pod in agent.pods.all():
         if pod.status.phase == "Running" and not pod.deleting and _has_plain_network(pod):
@@ -81,7 +81,7 @@ def plain_namespaces(agent: Agent) -> Iterator[tuple[Key, Path]]:
 
 
 def _has_plain_network(pod: Pod) -> bool:
-    """What a pod has done to its own network says nothing about the node's."""
+    """Whether a pod has no privileges, sysctls, runtime class or bandwidth limits that could alter its network."""
     spec = pod.spec
     if spec.runtime_class_name or spec.security_context.sysctls or {INGRESS, EGRESS} & pod.metadata.annotations.keys():
         return False

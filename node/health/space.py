@@ -21,7 +21,7 @@ _BYTES_FACTOR, _INODES_FACTOR = 1.5, 3.0
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """A file system. One without a fixed number of inodes has 0 of them."""
+    """The free and total bytes and inodes of a file system. The inode counts are 0 if there is no fixed number."""
 
     device: int
     free_bytes: int
@@ -33,19 +33,21 @@ class Space:
 
 @dataclass(frozen=True, slots=True)
 class Shortage:
-    """`text` continues a sentence about the file system."""
+    """A file system's lack of space or inodes. `text` is a predicate such as "has 5 % of its 10 GiB free"."""
 
     text: str
     severity: Severity
     of_inodes: bool
 
     def command(self, path: Path) -> str:
-        """What shows it on the host."""
+        """Return the `df` command line that shows the shortage on the host."""
         return f"sudo df {'-i' if self.of_inodes else '-h'} {shlex.quote(str(path))}"
 
 
 def space_of(path: Path) -> Space:
-    """The file system that holds a path. Blocks, and writes nothing to one without errors.
+    """Measure the free space of the file system that holds a path.
+
+    Blocks, and writes nothing unless the file system has recorded errors.
 
     Raises:
         OSError: when it cannot be read.
@@ -53,12 +55,12 @@ def space_of(path: Path) -> Space:
     status = os.statvfs(path)
     free, total = status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize
     device = path.stat().st_dev
-    read_only = bool(status.f_flag & os.ST_RDONLY) or _has_given_up(path, device)
+    read_only = bool(status.f_flag & os.ST_RDONLY) or _refuses_writes_after_error(path, device)
     return Space(device, free, total, status.f_favail, status.f_files, read_only)
 
 
-def _has_given_up(folder: Path, device: int) -> bool:
-    """After an error, the ext4 of newer kernels refuses writes while its mount still says that it takes them."""
+def _refuses_writes_after_error(folder: Path, device: int) -> bool:
+    """Whether an ext4 file system refuses writes after an error. On newer kernels its mount does not show that."""
     try:
         name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
         if int(Path(f"/sys/fs/ext4/{name}/errors_count").read_text()):
@@ -69,7 +71,7 @@ def _has_given_up(folder: Path, device: int) -> bool:
 
 
 def shortage_of(space: Space, eviction: Mapping[str, Threshold]) -> Shortage | None:
-    """What runs out first, if anything does. Pure."""
+    """Return a file system's worst shortage, of space or of inodes, or None if it has enough of both. Pure."""
     found = []
     for signal, factor, free, total, what in (
         (NODE_DISK, _BYTES_FACTOR, space.free_bytes, space.total_bytes, size(space.total_bytes)),

@@ -27,7 +27,10 @@ _EXPLANATIONS = {
 
 
 class TrashCheck:
-    """Looks in the trash folders that the node has used, and in that of `root`, which outlasts a reset of the node."""
+    """The health check for volume data that the node has set aside in its trash instead of deleting it.
+
+    It searches the trash folders that the node has used, and the trash of `root`, which outlasts a reset of the node.
+    """
 
     def __init__(self, trash: Trash, root: Path, replicator: Replicator | None, blocking: Blocking) -> None:
         self._trash = trash
@@ -38,7 +41,10 @@ class TrashCheck:
         self._entries: dict[Path, list[Entry]] = {}
 
     async def look(self) -> list[Finding]:
-        """One finding for all entries. Other checks report a disk that fails; its last known entries stand."""
+        """Return one warning that covers all data which is set aside, or no finding if there is none.
+
+        If a disk fails, its last known entries are used; other checks report the failure.
+        """
         folders = {self._root / FOLDER}
         with suppress(OSError):
             folders |= await self._blocking(self._trash.folders)
@@ -55,6 +61,7 @@ class TrashCheck:
 
 
 def _finding(entries: Sequence[Entry]) -> Finding:
+    """Return the warning about data that is set aside, with the command that imports the first entry."""
     first, *others = entries
     sentences = [f"The node has set the data of a volume aside instead of deleting it: {first.data.name}."]
     if first.record is not None and first.record.reason in _EXPLANATIONS:

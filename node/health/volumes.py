@@ -21,7 +21,10 @@ from node.volumes.persistent import claim_of, is_read_only
 
 
 class VolumeCheck:
-    """`own_devices` are the node's own file systems, whose findings are about the node."""
+    """The health check for the file systems of claims in use: whether they answer, accept writes and have room.
+
+    `own_devices` returns the node's own file systems, whose findings are about the node.
+    """
 
     def __init__(self, agent: Agent, own_devices: Callable[[], Collection[int]]) -> None:
         self._agent = agent
@@ -31,7 +34,7 @@ class VolumeCheck:
         self._writable: set[Path] = set()
 
     async def look(self) -> list[Finding]:
-        """What is wrong now."""
+        """Return a finding for each claim in use whose volume is missing, unreadable, read-only or nearly full."""
         claims = claims_in_use(self._agent)
         self._writable &= {path for path, _ in claims.values()}
         findings = []
@@ -63,19 +66,24 @@ class VolumeCheck:
         return findings
 
     def _failing(self, claim: Ref, what: str) -> Finding:
+        """Return the finding that a claim's volume cannot be read or written."""
         step = Next(f"Check its disk or server. On node {self._node}", "sudo dmesg --level=err,warn")
         return Finding(
             reasons.VOLUME_FAILING, f"The volume of claim {claim.name} on node {self._node} {what}.", step, claim
         )
 
     def _gone(self, claim: Ref, path: Path) -> Finding:
+        """Return the finding that a claim's folder has disappeared while a pod uses it."""
         cause = f"The folder of claim {claim.name} on node {self._node} is gone, although a pod uses it: {path}."
         text = "Bring it back and restart the pod, or restore a backup"
         step = Next(text, f"kybern backup volume restore {claim.name} --overwrite -n {claim.namespace}")
         return Finding(reasons.VOLUME_FAILING, cause, step, claim)
 
     def _filling(self, users: list[tuple[Ref, Path, Space]]) -> Iterator[Finding]:
-        """Claims that share a disk are one cause, and none of their owners can tell who fills it."""
+        """Yield a finding if the file system that these claims are on is nearly full.
+
+        A shared disk gives one finding about the node, because no claim's owner can tell who fills the disk.
+        """
         claim, path, space = users[0]
         if (shortage := shortage_of(space, {})) is None:
             return
@@ -93,7 +101,7 @@ class VolumeCheck:
 
 
 def claims_in_use(agent: Agent) -> dict[Ref, tuple[Path, bool]]:
-    """Each claim's path, and whether a container may write there."""
+    """Return the claims that this node's pods have mounted, each with its path and whether a container may write."""
     claims: dict[Ref, tuple[Path, bool]] = {}
     for worker in agent.workers:
         pod = worker.pod
@@ -106,6 +114,7 @@ def claims_in_use(agent: Agent) -> dict[Ref, tuple[Path, bool]]:
 
 
 def _space_of_folder(path: Path) -> Space:
+    """Measure the file system of a volume. Raise NotADirectoryError if the volume is no mounted directory."""
     if is_replicated(path) and not path.parent.is_dir():
         # Its record says why, and its data is not gone.
         raise NotADirectoryError(path)
@@ -116,5 +125,6 @@ def _space_of_folder(path: Path) -> Space:
 
 
 def _is_written(pod: Pod, volume: Volume) -> bool:
+    """Whether any container of a pod mounts the volume for writing."""
     mounts = (mount for c in (*pod.spec.init_containers, *pod.spec.containers) for mount in c.volume_mounts)
     return not is_read_only(volume) and any(mount.name == volume.name and not mount.read_only for mount in mounts)

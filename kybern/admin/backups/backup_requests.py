@@ -1,4 +1,4 @@
-"""The client's side of looking after backups: reads the overview, and asks the leading master for the rest."""
+"""The client's side of backup maintenance: reads the destination's state, and sends requests to the leading master."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _API_TIMEOUT = 120.0
 
 
 async def overview(api: ObjectsClient) -> Overview:
-    """The destination, its owner and its repositories."""
+    """Fetch the destination's location, its owner and the names of its repositories."""
     return msgspec.convert(await api.get(LIST_PATH, {}, _LIST_TIMEOUT), Overview)
 
 
@@ -42,7 +42,7 @@ async def backups_in(api: ObjectsClient, repository: str) -> list[Backup]:
 
 
 async def state(api: ObjectsClient) -> Mapping[str, str]:
-    """What the leading master has noted; empty before backups are first used."""
+    """Read the data of the ConfigMap `backup-state`, which is empty before backups are first used."""
     try:
         return decode(await api.read(resources.CONFIG_MAPS, backup_state.NAME, SYSTEM), ConfigMap).data
     except StatusError as error:
@@ -51,15 +51,18 @@ async def state(api: ObjectsClient) -> Mapping[str, str]:
         return {}
 
 
-async def _note(api: ObjectsClient, values: Mapping[str, str | None]) -> None:
+async def _patch_state(api: ObjectsClient, values: Mapping[str, str | None]) -> None:
+    """Set keys of the ConfigMap `backup-state`. A value of None removes the key."""
     await api.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": values}, SYSTEM)
 
 
 async def ask(api: ObjectsClient, request: Request) -> Result:
-    """Make a request and wait for its result, also through a change of leader. Cancelling this cancels it.
+    """Send a maintenance request to the leading master, and wait for its result, even if the leader changes.
+
+    Cancelling this call withdraws the request.
 
     Raises:
-        UserError: when somebody else cancels it.
+        UserError: when somebody else withdraws the request.
     """
     key, now = secrets.token_hex(8), asyncio.get_running_loop().time
     if not await state(api):
@@ -67,7 +70,7 @@ async def ask(api: ObjectsClient, request: Request) -> Result:
         # The leader may be quicker.
         with contextlib.suppress(StatusError):
             await api.ask("POST", path(resources.CONFIG_MAPS, SYSTEM), {}, msgspec.json.encode(document))
-    await _note(api, {REQUEST + key: encode(request)})
+    await _patch_state(api, {REQUEST + key: encode(request)})
     try:
         answered = now()
         while True:
@@ -85,14 +88,14 @@ async def ask(api: ObjectsClient, request: Request) -> Result:
                 raise UserError(f"the request to {request.action} was cancelled")
     finally:
         with contextlib.suppress(StatusError):
-            await _note(api, {REQUEST + key: None, RESULT + key: None})
+            await _patch_state(api, {REQUEST + key: None, RESULT + key: None})
 
 
 async def take_over(api: ObjectsClient) -> str:
     """Make the cluster the owner of its destination, and end a drill; returns what was done, in words.
 
     Raises:
-        UserError: when the destination cannot be taken. A drill then stays one.
+        UserError: when the destination cannot be taken. A drill then continues.
     """
     settings = (await settings_editor.read(api)).effective()
     done = []

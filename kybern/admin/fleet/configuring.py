@@ -56,6 +56,7 @@ def change_for(machine: Machine, wanted: Inventory) -> Change:
     new |= {name: _dump(document) for name, document in documents.items() if document != _parse(files, name)}
 
     def differs(field: str) -> bool:
+        """Whether the edit changes a field of master.yaml."""
         return bool(before.get("master.yaml", {}).get(field) != after.get("master.yaml", {}).get(field))
 
     commands = list(_ALLOW_AUDIT_LOG) if wanted.audit_policy and differs("audit") else []
@@ -66,6 +67,7 @@ def change_for(machine: Machine, wanted: Inventory) -> Change:
 
 
 def _set_endpoint(documents: Mapping[str, Any], endpoint: str) -> None:
+    """Write a new API endpoint into the parsed cluster.yaml, and into node.yaml if the node uses the endpoint."""
     cluster = documents["cluster.yaml"]
     old, new = urlsplit(cluster["endpoint"]).hostname, urlsplit(endpoint).hostname
     cluster["endpoint"] = endpoint
@@ -112,6 +114,7 @@ def _parse(files: Mapping[str, bytes], name: str) -> Any:
 
 
 def _dump(document: object) -> bytes:
+    """Serialize a document as YAML."""
     return yaml.safe_dump(document, sort_keys=False, allow_unicode=True).encode()
 
 

@@ -28,7 +28,9 @@ _IF_SUPPORTED = "kybern user --help >/dev/null 2>&1 || exit 0; "
 
 
 async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, report: Report) -> str:
-    """The token for this computer: `present` while that is good, or a new one. Empty if only the shared key will do.
+    """Return the API token for the user's computer: `present` while that is valid long enough, or a new token.
+
+    The result is empty if the computer has to use the administrator's shared key.
 
     A failure is only reported. A webhook may refuse the new user, and repairing that webhook takes a kubeconfig.
     """
@@ -48,6 +50,7 @@ async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, rep
 
 
 async def _token_from(master: Shell, cluster: str, present: str, report: Report) -> str:
+    """Check this computer's token on one master, add or renew its user if needed, and return the token to use."""
     output = await master.ask(_IF_SUPPORTED + _command(master, cluster, "list", "--output=json"))
     if not output.strip():
         if not present:
@@ -90,20 +93,23 @@ async def revoke_machine(master: Shell, cluster: str, name: str, report: Report)
 
 
 async def _issue(master: Shell, cluster: str, *arguments: str) -> str:
-    # Not with `Shell.change`, whose output goes into the machine's journal.
+    """Run `kybern user add` or `renew` on a master, and return the new token."""
+    # `Shell.change` is not used, because its output goes into the machine's journal.
     output = await master.ask(_command(master, cluster, *arguments, "--out=-"))
     try:
         return str(yaml.safe_load(output)["users"][0]["user"]["token"])
     except (yaml.YAMLError, LookupError, TypeError):
-        # Without the cause, which may quote the token.
+        # The cause is suppressed, because it may quote the token.
         raise HostError(f"{master.name}: `kybern user {arguments[0]}` has printed no kubeconfig") from None
 
 
 def _command(master: Shell, cluster: str, *arguments: str) -> str:
+    """Return a `kybern user` command line to run on a master as the administrator."""
     return shlex.join(["kybern", "user", *arguments, *access_options(master, Inventory(name=cluster))])
 
 
 def _login() -> str:
+    """Return the name of the local user, or an empty string if there is none."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):

@@ -151,7 +151,7 @@ def parse(lines: Iterable[str]) -> Facts:
         key, _, value = line.partition(" ")
         values.setdefault(key, []).append(value.strip())
 
-    def one(key: str) -> str:
+    def first_value(key: str) -> str:
         return values.get(key, [""])[0]
 
     links = [value.partition(" ") for value in values.get("address", ())]
@@ -160,24 +160,24 @@ def parse(lines: Iterable[str]) -> Facts:
     flags = frozenset(values.get("flag", ()))
     routes = (value.partition(" ") for value in values.get("route", ()))
     return Facts(
-        hostname=one("hostname"),
-        addresses=tuple(dict.fromkeys(filter(None, [one("default_address"), *addresses]))),
-        machine_id=one("machine_id"),
-        boot_id=one("boot_id"),
-        system=one("system"),
-        like=tuple(one("like").split()),
-        release=one("release"),
-        architecture=one("architecture"),
-        free_disk=int(one("free_disk") or 1 << 40),
-        controllers=frozenset(one("controllers").split()),
+        hostname=first_value("hostname"),
+        addresses=tuple(dict.fromkeys(filter(None, [first_value("default_address"), *addresses]))),
+        machine_id=first_value("machine_id"),
+        boot_id=first_value("boot_id"),
+        system=first_value("system"),
+        like=tuple(first_value("like").split()),
+        release=first_value("release"),
+        architecture=first_value("architecture"),
+        free_disk=int(first_value("free_disk") or 1 << 40),
+        controllers=frozenset(first_value("controllers").split()),
         flags=flags,
         listening=frozenset(map(int, values.get("port", ()))),
         udp_ports=frozenset(map(int, values.get("udp", ()))),
         routes={network: link for network, _, link in routes if not link.startswith("ky")},
         rivals=tuple(values.get("rival", ())),
-        version=one("version"),
+        version=first_value("version"),
         membership=_membership(files, flags, {address for address, _, _ in links}),
-        stamp=re.sub(r"[^0-9 ]", "", one("stamp")),
+        stamp=re.sub(r"[^0-9 ]", "", first_value("stamp")),
         files=files,
     )
 

@@ -185,6 +185,7 @@ def parse(data: bytes) -> Inventory:
 
 
 def _converted(value: object, kind: Any, field: str) -> Any:
+    """Convert parsed YAML to a struct. Raise UserError with the valid fields if it does not fit."""
     try:
         return msgspec.convert(value, kind)
     except msgspec.ValidationError as error:

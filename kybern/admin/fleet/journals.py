@@ -56,6 +56,7 @@ async def show(selection: Selection, connections: Connections, report: Report, w
 
 
 def _journal_command(selection: Selection) -> list[str]:
+    """Return the `journalctl` command that shows the selected log."""
     sources = {"all": "--unit=kybern-*", "setup": "--identifier=kybern-cluster"}
     command = ["journalctl", "--quiet", "--no-hostname", "--output=short-iso", "--utc", f"--lines={selection.tail}"]
     command.append(sources.get(selection.log, f"--unit=kybern-{selection.log}"))
@@ -63,6 +64,7 @@ def _journal_command(selection: Selection) -> list[str]:
 
 
 async def _audit_command(selection: Selection, shell: Shell) -> list[str]:
+    """Return the command that shows a master's audit log. On a node, the command prints nothing."""
     if (config := (await facts.look(shell)).files.get("master.yaml")) is None:
         return ["true"]
     if not (audit := yaml_file.parse(config).get("audit")):

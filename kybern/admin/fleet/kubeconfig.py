@@ -69,6 +69,7 @@ def read(files: Sequence[Path]) -> dict[Path, Document]:
 
 
 def _is_section(document: Document, section: str) -> bool:
+    """Whether a kubeconfig's list of clusters, users or contexts is well-formed or absent."""
     entries = document.get(section) or []
     return isinstance(entries, list) and all(
         isinstance(entry, dict) and isinstance(entry.get(_SECTIONS[section]) or {}, dict) for entry in entries
@@ -76,6 +77,7 @@ def _is_section(document: Document, section: str) -> bool:
 
 
 def _entries(document: Document, section: str) -> dict[str, Document]:
+    """Return a kubeconfig's clusters, users or contexts, by name."""
     return {str(entry.get("name")): entry.get(_SECTIONS[section]) or {} for entry in document.get(section) or ()}
 
 
@@ -87,6 +89,7 @@ def _is_ours(cluster: Document, ca: str) -> bool:
 
 
 def _pem(encoded: object) -> bytes:
+    """Decode a base64 field of a kubeconfig. An invalid value gives empty bytes."""
     try:
         return base64.b64decode(str(encoded or ""))
     except ValueError:
@@ -220,6 +223,7 @@ def masters_of(documents: Sequence[Document], context: str) -> list[str]:
     """The ssh destinations of the masters that a context leads to; empty if `kybern cluster up` has noted none."""
 
     def first(section: str, name: object) -> Document:
+        """Return the entry of this name from the first kubeconfig that has it, or an empty document."""
         return next((entries[str(name)] for d in documents if str(name) in (entries := _entries(d, section))), {})
 
     for extension in first("clusters", first("contexts", context).get("cluster")).get("extensions") or ():

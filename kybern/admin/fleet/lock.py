@@ -49,6 +49,7 @@ class Lock:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _take_one(self, shell: Shell) -> None:
+        """Start the task that holds one machine's lock, and wait until it has the lock or has failed."""
         locked = asyncio.get_running_loop().create_future()
         self._tasks.append(task := asyncio.create_task(self._hold(shell, locked)))
         await asyncio.wait([task, locked], return_when=asyncio.FIRST_COMPLETED)

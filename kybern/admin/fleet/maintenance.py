@@ -81,6 +81,7 @@ async def look(wanted: Inventory, shells: Mapping[str, Shell], report: Report | 
 
 
 def _fleet(wanted: Inventory, found: Mapping[str, Facts]) -> Fleet:
+    """Build a `Fleet` from the facts of the machines that have answered."""
     machines = [
         Machine(name, replace(wanted.hosts[name], role=own.membership.role if own.membership else ""), own)
         for name, own in found.items()
@@ -343,7 +344,10 @@ async def _confirm(removal: Removal, wanted: Inventory, machine: Shell | None, m
 async def _empty(
     planned: Emptying, staying: Sequence[Machine], shells: Mapping[str, Shell], report: Report
 ) -> list[str]:
-    """Run `planned`, and check again that the machine may leave: another master may have failed in the meantime."""
+    """Drain a machine and move its volumes, and return the lines that report what stays behind.
+
+    Then check again that the machine may leave, because another master may have failed in the meantime.
+    """
     left_behind = await planned.run(report)
     name, state = planned.machine.name, await _state(staying, shells)
     if state.rebooting:
@@ -385,6 +389,7 @@ def require_majority_without(name: str, state: ClusterStatus) -> None:
 async def _delete_node(
     name: str, staying: Sequence[Machine], addresses: Mapping[str, str], shells: Mapping[str, Shell], report: Report
 ) -> None:
+    """Delete a removed machine's Node through the API, or tell the user to if this computer cannot reach it."""
     credentials, _ = await masters.credentials(shells[staying[0].name])
     urls = [url for m in staying for url in up.api_urls(m, addresses[m.name], shells[m.name])]
     if not (server := await kubeconfig.first_that_answers(credentials, urls)):

@@ -117,4 +117,5 @@ def _name_in_wheel(path: PurePosixPath, stem: str) -> str:
 
 
 def _digest(data: bytes) -> str:
+    """Return a file's SHA-256 in the encoding of a wheel's RECORD."""
     return base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()

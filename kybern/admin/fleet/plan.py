@@ -183,6 +183,7 @@ def _require_own_cluster(inventory: Inventory, machines: Sequence[Machine]) -> N
 
 
 def _name(key: str, facts: Facts) -> str:
+    """Return a machine's name: from the cluster file, else from its membership, else from its host name."""
     if not isinstance(key, Provisional):
         return key
     return facts.membership.name if facts.membership else facts.hostname.partition(".")[0].lower()
@@ -392,11 +393,13 @@ def _clocks(machines: Sequence[Machine]) -> Iterator[Refusal]:
 
 
 def _ports(machines: Sequence[Machine]) -> Ports:
+    """Return the ports that the existing cluster uses, or the default ports for a new cluster."""
     known = next((machine.member.ports for machine in machines if machine.member), {})
     return replace(Ports(), **{name: port for name, port in known.items() if name in msgspec.to_builtins(Ports())})
 
 
 def _master_ports(ports: Ports, *, for_node: bool = False) -> tuple[int, ...]:
+    """Return the ports of a master that other masters must reach, or only those that nodes must reach."""
     api_ports = (ports.rest, ports.grpc, ports.join)
     return api_ports if for_node else (*api_ports, ports.store, ports.peers)
 
@@ -450,6 +453,7 @@ def _endpoint(inventory: Inventory, machines: Sequence[Machine]) -> str:
 
 
 def _endpoint_dials(inventory: Inventory, machines: Sequence[Machine]) -> list[Dial]:
+    """Return the connections to test from each joining node to the cluster's endpoint."""
     host, ports = urlsplit(_endpoint(inventory, machines)).hostname, _ports(machines)
     nodes = (machine for machine in machines if machine.joins and not machine.is_master)
     return [Dial(node.name, "", host, port) for node in nodes for port in (ports.grpc, ports.join) if host]
@@ -574,6 +578,7 @@ def _connection_refusals(master: Machine, failed: Sequence[Dial], machines: Sequ
 
 
 def _firewall_of(machine: Machine) -> str:
+    """Return the name of a machine's active firewall, such as ufw, or an empty string."""
     return next((name for name in firewalls.NAMES if name in machine.facts.flags), "")
 
 
@@ -637,6 +642,7 @@ def _route_conflicts(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusa
 
 
 def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[Step]:
+    """Return the ordered steps that install, start, initialize and join the machines."""
     steps = [Step(Action.INSTALL, machine) for machine in machines if machine.member is None]
     steps += [Step(Action.START, m) for m in machines if m.member and m.member.stopped and not m.moves]
     for machine in (machine for machine in machines if machine.member and machine.member.lost_api_address):

@@ -162,6 +162,7 @@ def _entries(inventory: Inventory) -> Iterator[tuple[str, KeyPath, Any]]:
 
 
 def _values(inventory: Inventory) -> Values:
+    """Return all leaf values of a cluster file's fields and settings, by their path."""
     return {at: leaf for _, path, value in _entries(inventory) for at, leaf in _leaves(path, value).items()}
 
 
@@ -173,6 +174,7 @@ def _leaves(path: KeyPath, value: object) -> Values:
 
 
 def _value_at(document: Any, path: KeyPath) -> Any:
+    """Return the value at a path of keys in a nested document, or None if it is missing."""
     for key in path:
         document = document.get(key) if isinstance(document, dict) else None
     return document

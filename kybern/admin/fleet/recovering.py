@@ -62,6 +62,7 @@ async def recover(
 
 
 def _why_lost(name: str, connections: Connections) -> str:
+    """Return a line that tells the user why a master counts as lost."""
     if name in connections.shells:
         return f"{name}: no master with data was found"
     return str(connections.failures.get(name) or f"{name}: the cluster file lacks it, and it was not reached")

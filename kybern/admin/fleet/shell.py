@@ -139,6 +139,7 @@ class Shell:
             raise HostError(f"{self.name}: failed{_quoted(said) or f' with exit code {code}'}")
 
     def _as_root(self, command: list[str]) -> list[str]:
+        """Wrap a command in sudo and ssh as needed, so that it runs as root on the machine."""
         if self.sudo:
             command = ["sudo", *(["-k", "-S", "-p", ""] if self.password else ["-n"]), *command]
         return [*self.ssh, shlex.join(command)] if self.ssh else command
@@ -210,6 +211,7 @@ def _quoted(lines: list[str]) -> str:
 
 
 def _archive(files: Files) -> bytes:
+    """Pack files into a gzipped tar archive in memory."""
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w:gz", compresslevel=1) as archive:
         for name, content in files.items():

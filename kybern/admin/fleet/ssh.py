@@ -113,6 +113,7 @@ async def connect(destinations: Mapping[str, Destination], login: Login) -> Asyn
         sockets = {name: folder / str(number) for number, name in enumerate(destinations)}
 
         async def attempt(name: str, *, interactive: bool = False) -> tuple[Shell, str] | HostError:
+            """Try to log in to one machine. Return its shell and its way to become root, or the error."""
             try:
                 async with limit:
                     return await _log_in(stack, name, destinations[name], login, sockets[name], interactive=interactive)
@@ -186,6 +187,7 @@ async def _log_in(
 
 
 async def _hang_up(process: asyncio.subprocess.Process) -> None:
+    """End an ssh process, and wait for it."""
     terminate(process)
     if process.stdin is not None:
         process.stdin.close()
@@ -200,10 +202,12 @@ async def _hostname(destination: Destination) -> str:
 
 
 def _last_lines(lines: list[str]) -> str:
+    """Join the last two non-empty lines of ssh's output, for an error message."""
     return "; ".join([line.strip() for line in lines if line.strip()][-2:]) or "no answer"
 
 
 def _login_error(name: str, destination: Destination, login: Login, lines: list[str]) -> HostError:
+    """Convert the output of a failed ssh login to a HostError with a remedy."""
     text, typed = " ".join(lines), shlex.join(destination.arguments())
     if "HAS CHANGED" in text:
         remedy = f"if you have reinstalled that machine, `ssh {typed}` shows how to remove the old key"

@@ -213,6 +213,7 @@ def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, repo
 
 
 async def _with_fresh_facts(machines: Sequence[Machine], shells: Mapping[str, Shell]) -> list[Machine]:
+    """Return the machines with newly gathered facts."""
     found = await on_all(facts.look(shells[machine.name]) for machine in machines)
     return [Machine(machine.name, machine.host, own) for machine, own in zip(machines, found, strict=True)]
 

@@ -115,19 +115,23 @@ class Storage(msgspec.Struct, frozen=True):
         return moves
 
     def _claim_of(self, volume: StorageObject) -> StorageObject | None:
+        """Return the claim that a volume is bound to, or None."""
         return next((claim for claim in self.claims if is_reserved_for(volume, claim)), None)
 
 
 def _node_of(volume: StorageObject) -> str:
+    """Return the node of a volume of the built-in provisioner, or an empty string for other volumes."""
     return _NODE_OF({"metadata": {"annotations": volume.metadata.annotations}, "spec": volume.spec})
 
 
 def _folder_of(volume: StorageObject) -> str:
+    """Return the folder that holds a local or replicated volume's data on its node."""
     record = replication.of_volume(volume)
     return record.folder if record else host_path_of(volume)
 
 
 def _claims_of(pod: Pod) -> set[tuple[str, str]]:
+    """Return the namespace and the name of each claim that a pod mounts."""
     claims = (volume.persistent_volume_claim for volume in pod.spec.volumes)
     return {(pod.namespace, claim.claim_name) for claim in claims if claim is not None}
 

@@ -87,7 +87,9 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
 
 
 def _serialized(request: pb.VolumeRequest, data: bytes) -> bytes:
-    """A request with `data` in its piece. The library would copy those megabytes four times, and this does it once.
+    """Serialize a request with `data` as the content of its piece.
+
+    The protobuf library would copy those megabytes four times, and this function copies them once.
 
     A parser merges a second occurrence of the field `piece` into the first.
     """

@@ -1,4 +1,4 @@
-"""One backup of one claim, with the checks that it would outlive its node. Writes the claim's last outcome."""
+"""Backs up one claim, and checks that the backup would outlive its node. Writes the claim's annotations."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ _CACHE_DELAYS = (*_WITNESS_DELAYS, 20.0, 40.0)
 
 
 def message_of(directory: Directory) -> pb.VolumeDirectory:
-    """A directory as its node is told of it."""
+    """Convert a volume's directory to the protobuf message that is sent to its node."""
     return pb.VolumeDirectory(path=directory.path, identity=directory.identity)
 
 
 @dataclass(frozen=True, slots=True)
 class VolumeRepository:
-    """A namespace's repository as nodes use it. Methods raise BackupError."""
+    """A namespace's restic repository, with methods that have nodes work in it. Methods raise BackupError."""
 
     destination: Destination
     repository: Repository
@@ -70,7 +70,7 @@ class VolumeRepository:
 
     @property
     def location(self) -> str:
-        """Where it is."""
+        """The repository's path or URL."""
         return self.repository.location
 
     async def listing_with(self, backup_id: str) -> Listing:
@@ -78,7 +78,10 @@ class VolumeRepository:
         return await self.repository.listing_with(backup_id)
 
     async def ask(self, node: Node, step: Step.Step.ValueType, **fields: Any) -> pb.VolumeResponse:
-        """Have a node do a step in it. This is the one place where a node that holds a volume gets a key."""
+        """Run a step on a node with this repository's key, and retry once after removing stale locks.
+
+        This is the only place where a node that holds a volume gets a key.
+        """
         request = pb.VolumeRequest(step=step, repository=await self.destination.node_access(self.repository), **fields)
         try:
             return await ask_node(self.nodes, node, request)
@@ -90,14 +93,17 @@ class VolumeRepository:
         return await ask_node(self.nodes, node, request)
 
     async def check_seen_by(self, node: Node) -> None:
-        """Refuse a node that does not have the directory."""
+        """Raise NoRepositoryError if the repository is in a directory, and the node does not find it there."""
         if is_directory(self.location):
             request = pb.VolumeRequest(step=Step.FIND, repository=pb.BackupRepository(location=self.location))
             await ask_node(self.nodes, node, request)
 
 
 class Backups:
-    """Makes backups. Methods raise BackupError, and StatusError when the API does not answer."""
+    """Backs up the volumes of claims, and records each outcome on the claim.
+
+    Methods raise BackupError, and StatusError when the API does not answer.
+    """
 
     def __init__(self, controller: Controller, caches: ClusterCaches, ask: AskNode, destinations: Destinations) -> None:
         self.controller = controller
@@ -108,23 +114,26 @@ class Backups:
 
     @property
     def settings(self) -> VolumeBackup:
-        """The settings in force."""
+        """The cluster's current `volume_backup` settings."""
         return self.controller.context.settings.current.volume_backup
 
     async def repository(
         self, namespace: str, destination: str = "", secret: Mapping[str, bytes] | None = None
     ) -> VolumeRepository:
-        """A namespace's repository; at another `destination`, with the password and credentials in `secret`."""
+        """Open a namespace's repository at the cluster's own destination, or at another `destination`.
+
+        `secret` holds the other destination's password and credentials.
+        """
         opener = self.destinations
         opened = await (opener.open_other(destination, secret or {}) if destination else opener.open())
         return VolumeRepository(opened, opened.repository(namespace), self.ask)
 
     def uids_in(self, namespace: str) -> set[str]:
-        """Those of a namespace's claims."""
+        """Return the UIDs of a namespace's claims."""
         return {claim.uid for claim in self.caches.claims_in(namespace)}
 
     def directory(self, claim: Item) -> Directory:
-        """Where a claim's data is."""
+        """Return the node, path and identity of a claim's directory. Fail unless its volume is of a built-in class."""
         if (volume := self.caches.volume_of(claim)) is None:
             lost = "; delete the claim, and a restore creates it again" if claim.status.get("phase") == "Lost" else ""
             raise BackupError(f"claim {claim.name} has no volume{lost}")
@@ -133,12 +142,12 @@ class Backups:
         return directory
 
     def replication(self, claim: Item) -> Replication | None:
-        """The record of a claim's volume, if that is replicated."""
+        """Return the replication record of a claim's volume, or None if the volume is not replicated."""
         volume = self.caches.volume_of(claim)
         return of_volume(volume) if volume is not None else None
 
     def source(self, claim: Item) -> tuple[Directory, Node]:
-        """A claim's directory and its node, if it can be read."""
+        """Return a claim's directory and node for a backup. Fail if the node is not ready or the claim has no data."""
         directory = self.directory(claim)
         node = self.caches.nodes.get(Key("", directory.node))
         if node is None or not node.ready:
@@ -150,7 +159,10 @@ class Backups:
         return directory, node
 
     async def run(self, claim: Item, *, init: bool = False, stopped: bool = False) -> LastBackup:
-        """Back a claim up and record the outcome. `stopped`: no pod uses it, and the backup is its only copy next."""
+        """Back a claim up, and record the outcome on the claim.
+
+        `stopped` means that the claim's pods are stopped for a move, so the backup must be exact.
+        """
         try:
             # Pods that are stopped do not wait for a turn.
             async with contextlib.nullcontext() if stopped else self._turns.take(self.source(claim)[1].name):
@@ -166,7 +178,10 @@ class Backups:
         return outcome
 
     async def record_start(self, claim: Item, request: str = "") -> None:
-        """Count a start of the backup for a request's id, or for the schedule. An interrupted one records nothing."""
+        """Count on the claim that a backup starts, for the id of a request or for the schedule.
+
+        An interrupted backup records no outcome, so only this count shows that it keeps starting over.
+        """
         earlier = volume_backups.unfinished_backup(claim.metadata.annotations, request)
         since, starts = (earlier.since, earlier.starts) if earlier else (self.controller.clock.now(), 0)
         if starts > volume_backups.MAX_STARTS:
@@ -181,21 +196,23 @@ class Backups:
             log.info("%s: the start of its backup cannot be recorded: %s", claim.key, error)
 
     async def record_failure(self, claim: Item, error: BackupError) -> None:
-        """Note a failed attempt, and keep what is known of the last success."""
+        """Record a failed backup in the claim's annotation and in an event. The last success stays on record."""
         now = self.controller.clock.now()
         last = volume_backups.last_backup(claim.metadata.annotations) or LastBackup(now)
         await self._record(claim, msgspec.structs.replace(last, attempted=now, error=str(error)))
         self.controller.events.record(claim, "BackupFailed", str(error), type=WARNING)
 
     async def _record(self, claim: Item, outcome: LastBackup) -> None:
+        """Write a backup's outcome into the claim's annotation, and clear the count of unfinished starts."""
         await self._annotate(claim, {LAST_BACKUP: volume_backups.encode(outcome), UNFINISHED: None})
 
     async def _annotate(self, claim: Item, values: Mapping[str, str | None]) -> None:
+        """Patch a claim's annotations. A value of None removes the annotation."""
         meta = {"uid": claim.uid, "annotations": values}
         await self.controller.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, claim.namespace)
 
     async def forget(self, namespace: str, before: Sequence[Backup], removed: Collection[str]) -> None:
-        """Keep claims from naming a backup that was removed as their last."""
+        """Update the claims whose last backup was removed, so that each names its newest remaining backup."""
         for claim in self.caches.claims_in(namespace):
             last = volume_backups.last_backup(claim.metadata.annotations)
             if last is not None and last.id in removed:
@@ -204,6 +221,7 @@ class Backups:
                 await self._record(claim, msgspec.structs.replace(last, succeeded=time, id=name, warnings=warnings))
 
     async def _back_up(self, claim: Item, *, init: bool, stopped: bool) -> LastBackup:
+        """Have the claim's node take a snapshot, check and commit it as a backup, and apply retention."""
         began, settings, uids = self.controller.clock.now(), self.settings, self.uids_in(claim.namespace)
         destination = await self.destinations.open()
         repository = destination.repository(claim.namespace)
@@ -211,7 +229,7 @@ class Backups:
         # A wrong annotation is refused before anything is written.
         self._hooks(claim, node, stopped=stopped)
         listing = await self._prepare(destination, repository, claim, node, init=init)
-        # Beforehand too, or a full destination would never get to it.
+        # Retention also runs before the backup, because a backup to a full destination would fail first.
         with contextlib.suppress(BackupError):
             if retention.expired(listing.backups, retention.policy_of(settings), uids):
                 listing = await destination.tidy(repository, listing, settings, uids)
@@ -229,7 +247,7 @@ class Backups:
                 read_all=stopped or not destination.tended(repository).sound,
             )  # fmt: skip
         except NoSpaceError as error:
-            # What it has written would keep the other namespaces out too.
+            # The failed backup's data is pruned, or it would leave no room for the other namespaces either.
             with contextlib.suppress(BackupError):
                 await destination.check_owner()
                 await repository.remove(listing.leftovers)
@@ -263,17 +281,19 @@ class Backups:
         return LastBackup(began, "", began, snapshot.id, settings.destination, tuple(warnings))
 
     def _hooks(self, claim: Item, node: Node, *, stopped: bool) -> list[pb.BackupHook]:
+        """Return the backup hooks and pauses of the claim's pods on a node; none if the pods are `stopped`."""
         pods = [] if stopped else [pod for pod in self.caches.pods_of(claim.key) if pod.spec.node_name == node.name]
         return [hook for pod in pods for hook in hooks_of(pod, claim.name)]
 
     async def prepare(self, claim: Item, node: Node) -> None:
-        """See to it that a claim on a node can be backed up, as far as that can be known beforehand."""
+        """Get a claim's repository ready, and check in advance that the claim can be backed up on this node."""
         destination = await self.destinations.open()
         await self._prepare(destination, destination.repository(claim.namespace), claim, node, init=False)
 
     async def _prepare(
         self, destination: OwnDestination, repository: Repository, claim: Item, node: Node, *, init: bool
     ) -> Listing:
+        """Get a repository ready for a backup, check that other nodes see it, and return its listing."""
         earlier = (volume_backups.last_backup(c.metadata.annotations) for c in self.caches.claims_in(claim.namespace))
         expected = any(last is not None and last.id and last.destination == destination.location for last in earlier)
         try:
@@ -287,7 +307,10 @@ class Backups:
         return listing
 
     async def _is_shared(self, repository: Repository, writer: Node, backup: str) -> bool:
-        """Whether another node sees the repository or a backup in it; False if there is none to ask."""
+        """Confirm that a node other than the writer sees the repository, or a backup in it.
+
+        Returns False if no other node answers, and raises BackupError if the other machines do not see it.
+        """
         if not is_directory(repository.location):
             return True
         others = (node for node in self.caches.nodes.all() if node.ready and node.name != writer.name)
@@ -310,7 +333,10 @@ class Backups:
 
 
 def _notes(claim: Item, warnings: list[str]) -> Notes:
-    """What a restore needs to create the claim again; adds a warning if that is too much."""
+    """Return the claim's labels and annotations to store with its backup.
+
+    If they are too large, add a warning instead.
+    """
     kept = kept_annotations(claim.metadata.annotations)
     notes = Notes(labels=dict(claim.metadata.labels), annotations=kept)
     if len(notes.packed()) <= MAX_NOTES_LENGTH:

@@ -51,14 +51,16 @@ class VolumeBackupController(Controller):
         self._worker: NamespaceWorker | None = None
         self.settings_key = _DESTINATION
         # These informers watch one object each, because caching all ConfigMaps and Secrets could take much memory.
-        self._state = Informer(context.client, kinds.CONFIG_MAPS, fields=_named(backup_state.NAME))
+        self._state = Informer(context.client, kinds.CONFIG_MAPS, fields=_system_selector(backup_state.NAME))
         self._state.on_change(self._state_changed)
-        self._password = Informer(context.client, Kind(resources.SECRETS, Object), fields=_named(PASSWORD_SECRET))
+        self._password = Informer(
+            context.client, Kind(resources.SECRETS, Object), fields=_system_selector(PASSWORD_SECRET)
+        )
         self._password.on_change(lambda *_: self.queue.add(_DESTINATION))
         self._informers.append(self._state)
         self._caches = ClusterCaches(
-            claims=self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim),
-            volumes=self.watch(Kind(PERSISTENT_VOLUMES, Item), self._of_volume),
+            claims=self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._keys_for_claim),
+            volumes=self.watch(Kind(PERSISTENT_VOLUMES, Item), self._keys_for_volume),
             classes=self.read(Kind(STORAGE_CLASSES, Item)),
             nodes=self.read(kinds.NODES),
             pods=self.read(kinds.PODS),
@@ -66,17 +68,21 @@ class VolumeBackupController(Controller):
 
     @property
     def _enabled(self) -> bool:
+        """Whether the settings name a backup destination."""
         return bool(self.context.settings.current.volume_backup.destination)
 
-    def _of_claim(self, claim: Item) -> Iterable[Key]:
+    def _keys_for_claim(self, claim: Item) -> Iterable[Key]:
+        """Return the queue key of a changed claim's namespace, if backups are on or the claim has a request."""
         asks = REQUEST in claim.metadata.annotations or PROVISIONAL in claim.metadata.annotations
         return [Key("", claim.namespace)] if self._enabled or asks else ()
 
-    def _of_volume(self, volume: Item) -> Iterable[Key]:
+    def _keys_for_volume(self, volume: Item) -> Iterable[Key]:
+        """Return the queue key of a changed volume's namespace, if backups are on or the volume is in a transfer."""
         namespace = (volume.spec.get("claimRef") or {}).get("namespace")
         return [Key("", namespace)] if namespace and (self._enabled or TRANSFER in volume.metadata.annotations) else ()
 
     def _state_changed(self, old: ConfigMap | None, new: ConfigMap | None) -> None:
+        """Queue the repositories that have new requests in `backup-state`, or the destination if that is deleted."""
         if new is None:
             self.queue.add(_DESTINATION)
             return
@@ -110,5 +116,6 @@ class VolumeBackupController(Controller):
         return await self._worker.step(key.name)
 
 
-def _named(name: str) -> str:
+def _system_selector(name: str) -> str:
+    """Return the field selector for the object of this name in kube-system."""
     return f"metadata.namespace=kube-system,metadata.name={name}"

@@ -97,6 +97,7 @@ def choose_node(
     owners = {pod.controller.uid for pod in users if pod.controller is not None}
 
     def rank(node: Node) -> tuple[int, bool, int, int, str]:
+        """Return a node's sort key as the place for the volume. The node with the lowest key is chosen."""
         place = preferred.index(node.name) if node.name in preferred else len(preferred)
         tainted = not users and any(taint.effect in _BLOCKING_TAINT_EFFECTS for taint in node.spec.taints)
         # Replicas of one database should not end up on one machine, and often must not.

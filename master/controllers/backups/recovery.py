@@ -54,7 +54,7 @@ class RecoveryController(Controller):
         super().__init__(context)
         self._claims = context.informers.of(Kind(PERSISTENT_VOLUME_CLAIMS, Item))
         self._claims.index(AWAITED, lambda claim: [claim.namespace] if AWAITED in claim.metadata.annotations else [])
-        self.watch(self._claims.kind, self._of_claim)
+        self.watch(self._claims.kind, self._keys_for_claim)
         self._nodes = self.read(kinds.NODES)
         self._pods = self.read(kinds.PODS)
         self._sets = self.read(Kind(STATEFUL_SETS, StatefulSet))
@@ -64,7 +64,8 @@ class RecoveryController(Controller):
         self._attempts: dict[str, dict[str, _Attempts]] = {}
         self._quiet_since: dict[str, float] = {}
 
-    def _of_claim(self, claim: Item) -> Iterable[Key]:
+    def _keys_for_claim(self, claim: Item) -> Iterable[Key]:
+        """Return the queue key of a claim's namespace, if the claim awaits its data."""
         return [Key("", claim.namespace)] if AWAITED in claim.metadata.annotations else ()
 
     async def reconcile(self, key: Key) -> float | None:
@@ -135,10 +136,12 @@ class RecoveryController(Controller):
         await self._annotate(claim, {REQUEST: volume_backups.encode(request)})
 
     async def _annotate(self, claim: Item, values: Document) -> None:
+        """Patch a claim's annotations, on condition that the claim has not changed."""
         meta = {"uid": claim.uid, "resourceVersion": claim.metadata.resource_version, "annotations": values}
         await self.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, claim.namespace)
 
     async def _delete_grant(self, namespace: str) -> None:
+        """Delete the Secret that permits a restored namespace to read its backups, if it exists."""
         try:
             await self.client.delete(resources.SECRETS, recovery.grant_of(namespace), recovery.NAMESPACE)
         except StatusError as error:

@@ -142,10 +142,12 @@ class Destinations:
         return msgspec.structs.replace(password, private=password.private or known)
 
     async def _secret(self, name: str) -> Secret | None:
+        """Read a Secret in kube-system. Return None if it does not exist."""
         document = await self._get(resources.SECRETS, name)
         return decode(document, Secret) if document is not None else None
 
     async def _get(self, resource: Resource, name: str) -> bytes | None:
+        """Read the JSON of an object in kube-system. Return None if it does not exist."""
         try:
             return await self.client.get(resource, name, SYSTEM)
         except StatusError as error:
@@ -154,6 +156,7 @@ class Destinations:
             return None
 
     async def _create(self, resource: Resource, document: Document) -> None:
+        """Create an object in kube-system, unless it exists already."""
         try:
             await self.client.create(resource, document, SYSTEM)
         except StatusError as error:

@@ -1,4 +1,4 @@
-"""Answers the requests on claims. Writes their annotations, and deletes those that a failed restore has created."""
+"""Carries out the requests on claims. Writes the claims' annotations, and deletes claims that a failed restore left."""
 
 from __future__ import annotations
 
@@ -35,14 +35,20 @@ _POLL_INTERVAL = 0.1
 
 
 def _request_of(claim: Item) -> Request | None:
-    """A claim's request, if it is one and is meant for it. One that came with the claim could not know its uid."""
+    """Return the request in a claim's annotation, or None if it is missing, invalid or meant for another claim.
+
+    A request that was created together with its claim cannot name the claim's UID.
+    """
     request = volume_transfers.request_of(claim.metadata.annotations)
     uids = (claim.uid, "") if PROVISIONAL in claim.metadata.annotations else (claim.uid,)
     return request if request is not None and request.claim_uid in uids else None
 
 
 class Requests:
-    """Keeps nothing that matters: after a change of leader, a request starts over."""
+    """Carries out the backups, restores, moves, imports and conversions that annotations of claims request.
+
+    It keeps no lasting state: after a change of leader, a request starts over.
+    """
 
     def __init__(self, backups: Backups) -> None:
         self._controller = backups.controller
@@ -58,7 +64,7 @@ class Requests:
         return any(request is not None and request.action in ("restore", "import") for request in requests)
 
     async def settle(self, namespace: str) -> bool:
-        """End what interrupted restores and moves have left; returns False while something is left."""
+        """Clean up after a namespace's interrupted restores and moves. Return False if that has to be retried."""
         settled = True
         for volume in list(self._caches.volumes.all()):
             ours = (volume.spec.get("claimRef") or {}).get("namespace") == namespace
@@ -67,7 +73,10 @@ class Requests:
         return await self._remove_abandoned(namespace) and settled
 
     async def _remove_abandoned(self, namespace: str) -> bool:
-        """Delete the claims whose first restore has failed. The command does that sooner, unless it was killed."""
+        """Delete the claims that were created for a restore which has failed, and return whether none is left.
+
+        The command deletes them sooner, unless it was killed.
+        """
         now, known = self._controller.clock.monotonic(), self._abandoned.pop(namespace, {})
         for claim in self._caches.claims_in(namespace):
             values = claim.metadata.annotations
@@ -91,17 +100,17 @@ class Requests:
         return not self._caches.pods_of(claim.key) and not await self._transfers.is_undecided(claim)
 
     async def answer(self, claim: Item) -> None:
-        """Do what a claim's request asks for, with the others of its group, and write the results."""
+        """Carry out a claim's request, together with the other claims of its group, and write each claim's result."""
         if (request := _request_of(claim)) is None:
             message = f"the annotation {REQUEST} is not a request for this claim; use `kybern volume`"
             self._controller.events.record(claim, "InvalidBackupRequest", message, type=WARNING)
             named = volume_transfers.request_of(claim.metadata.annotations)
             await self._finish(claim, Result(named.id if named else "", "Failed", message))
             return
-        asked, absent = await self._group(claim, request)
+        asked, absent = await self._wait_for_group(claim, request)
         outcomes, failure = await self._attempt(asked, absent)
         if request.action != "backup":
-            # One that fails or is cancelled after its deciding write has taken effect all the same.
+            # A transfer that fails or is cancelled after its commit has taken effect all the same.
             done = await self._end(asked)
             outcomes = outcomes or done
         for index, (member, _) in enumerate(asked):
@@ -115,12 +124,15 @@ class Requests:
                 )
                 self._controller.events.record(member, reason, message, type="Normal" if outcomes else WARNING)
             await self._finish(member, result)
-        # Last: until then the volumes tell a new leader that the request is done.
+        # The clean-up comes last, because until then the volumes tell a new leader that the request is done.
         for member, _ in asked:
             await self._transfers.tidy(member)
 
-    async def _group(self, claim: Item, request: Request) -> tuple[Asked, str]:
-        """The claims that have a part of the request, and the name of one that should and does not."""
+    async def _wait_for_group(self, claim: Item, request: Request) -> tuple[Asked, str]:
+        """Wait until all claims of a request's group have the request.
+
+        Return the claims that have it, and the name of a claim that still lacks it, if any.
+        """
         clock = self._controller.clock
         deadline = clock.monotonic() + _GROUP_TIMEOUT
         while True:
@@ -138,9 +150,13 @@ class Requests:
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def _attempt(self, asked: Asked, absent: str) -> tuple[Sequence[Outcome], str]:
-        """An outcome for each claim; or none, and why."""
+        """Carry out a request unless it is withdrawn.
+
+        Return an outcome for each claim, or no outcomes and the error.
+        """
 
         def withdrawn() -> bool:
+            """Whether the request of any claim in the group has been removed or changed."""
             now = (self._caches.claims.get(claim.key) for claim, _ in asked)
             return [latest and _request_of(latest) for latest in now] != [request for _, request in asked]
 
@@ -162,6 +178,7 @@ class Requests:
         return [outcome or Outcome("it needed no change") for outcome in done] if any(done) else []
 
     async def _perform(self, asked: Asked, absent: str) -> Sequence[Outcome]:
+        """Finish the claims' earlier transfers, check that the request is still valid, and run its action."""
         first, request = asked[0]
 
         async def progress(claim: Item, message: str) -> None:
@@ -189,21 +206,27 @@ class Requests:
             await self._backups.record_start(first, request.id)
             last = await self._backups.run(first, init=request.init)
             return [Outcome(f"backup {last.id[:8]} is in {last.destination}", last.warnings)]
-        t = self._transfers
-        acts = {"restore": t.restore, "move": t.move, "import": t.import_, "convert": t.convert}
+        transfers = self._transfers
+        acts = {
+            "restore": transfers.restore,
+            "move": transfers.move,
+            "import": transfers.import_,
+            "convert": transfers.convert,
+        }
         return await acts[request.action](asked, progress)
 
     async def _overwrites_from_earlier_epoch(self, asked: Asked) -> bool:
-        """Whether the store's revision has jumped since a request with `overwrite` was made."""
+        """Whether a request with `overwrite` was made in an earlier epoch of the store, as before a restore."""
         noted = (claim.metadata.annotations.get(REQUEST_REVISION) for claim, request in asked if request.overwrite)
         return await has_epoch_changed(self._controller.client, noted)
 
     async def _annotate(self, claim: Item, values: Document, version: str = "") -> None:
+        """Patch a claim's annotations; with `version`, only if the claim still has that resource version."""
         meta = {"uid": claim.uid, "annotations": values} | ({"resourceVersion": version} if version else {})
         await self._controller.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, claim.namespace)
 
     async def _finish(self, claim: Item, result: Result) -> None:
-        """Write the result and take the request away, but not a later one."""
+        """Write a request's result on its claim, and remove the request unless a newer request has replaced it."""
         client = self._controller.client
         for attempts_left in reversed(range(5)):
             try:

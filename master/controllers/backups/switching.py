@@ -128,6 +128,7 @@ class Switching:
         """
 
         def change(volume: Item) -> Document:
+            """Return the patch that records the transfer. Fail if the volume has changed or is being deleted."""
             if volume.deleting or host_path_of(volume) != old_path:
                 raise BackupError(f"volume {name} is being deleted, or has just changed")
             if (earlier := transfer_in(volume)) is not None and earlier != transfer:
@@ -143,6 +144,7 @@ class Switching:
         for index, (name, transfer) in reversed(list(enumerate(begun.items()))):
 
             def change(volume: Item, transfer: Transfer = transfer, decides: bool = index == 0) -> Document:
+                """Return the patch that records the old directory and, with `decides`, switches the volume."""
                 if transfer_in(volume) != transfer or volume.deleting:
                     raise BackupError(f"volume {volume.name} was changed meanwhile")
                 ready = replace(transfer, obsolete=obsolete[volume.name], revision=volume.metadata.resource_version)
@@ -282,6 +284,7 @@ class Switching:
                 await self._client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid)
 
     async def _pods_with(self, volume: Item) -> list[Pod]:
+        """Return the scheduled, unfinished pods that use a volume's claim."""
         owner = volume.spec.get("claimRef") or {}
         claim = Key(owner.get("namespace", ""), owner.get("name", ""))
         return await self.bound_pods(claim.namespace, [claim])

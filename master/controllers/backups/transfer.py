@@ -82,6 +82,7 @@ class _Part:
 
     @property
     def directory(self) -> pb.VolumeDirectory:
+        """The claim's new directory, as the message for its node."""
         return message_of(self.transfer.target)
 
 
@@ -231,6 +232,7 @@ class Transfers:
             await self.settle(found[0])
 
     async def _transfer_of(self, claim: Item) -> tuple[str, Transfer] | None:
+        """Return the name of a claim's volume and the transfer recorded on it, or None if there is no transfer."""
         volume = await self._switching.find(_volume_name(claim))
         if volume is None or (transfer := transfer_in(volume)) is None:
             return None
@@ -301,6 +303,7 @@ class Transfers:
         return state
 
     async def _check_movable(self, part: _Part, home: Node, old: Directory) -> None:
+        """Raise BackupError unless a claim can be moved: its pods can be recreated, and both nodes can copy."""
         self._check_pods(part.claim)
         if reason := (await self._ask(home, Step.INSPECT, message_of(old))).missing:
             raise BackupError(f"the volume's data is missing: {old.path} on node {home.name} {reason}")
@@ -339,6 +342,7 @@ class Transfers:
         return None if planning.is_fenced(node) else node
 
     def _choose_node(self, claim: Item, named: str, old: Directory | None, earlier: Sequence[_Part]) -> Node:
+        """Choose the node for a claim's new directory, preferring the nodes with its pods' other volumes."""
         caches, users = self._caches, self._caches.pods_of(claim.key)
         chosen = {part.claim.key: part.node.name for part in earlier}
 
@@ -364,6 +368,7 @@ class Transfers:
         )
 
     async def _ask(self, node: Node, step: Step.Step.ValueType, directory: pb.VolumeDirectory) -> pb.VolumeResponse:
+        """Run a step that involves only a directory on a node, and return the response."""
         return await ask_node(self._backups.ask, node, pb.VolumeRequest(step=step, directory=directory))
 
     async def _inspect_old(self, part: _Part) -> pb.VolumeResponse | None:
@@ -417,7 +422,7 @@ class Transfers:
             await asyncio.sleep(_POLL_INTERVAL)
 
     def _class_for(self, claim: Item, name: str) -> tuple[Item, str]:
-        """A built-in class that can serve a claim, and the folder of its volumes."""
+        """Return the named storage class and its folder for volumes. Fail unless it is built in and suits the claim."""
         kind = self._caches.classes.get(Key("", name))
         if kind is None:
             raise BackupError(f"claim {claim.name} asks for the storage class {name!r}, which does not exist")

@@ -19,47 +19,52 @@ from kybern.config.rules.volume_backup import NEVER, schedule_problem
 from master.controllers.backups import planning
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
+from master.controllers.backups.maintenance import Maintenance
 from master.controllers.backups.requests import Requests
-from master.controllers.backups.tending import Tending
 from master.controllers.util.volumes import Item
 
-_NEXT = 0.01
+_NEXT_STEP_DELAY = 0.01
 _CLEANUP_INTERVAL = 30.0
 # The wall clock may jump, or the machine sleep.
 _MAX_SLEEP = 600.0
 
 
 class NamespaceWorker:
-    """Keeps nothing that matters: after a change of leader, the work starts over."""
+    """Chooses and runs the next operation in a repository: a request, a scheduled backup or maintenance.
+
+    It keeps no lasting state: after a change of leader, the work starts over.
+    """
 
     def __init__(self, backups: Backups, state: Informer[ConfigMap]) -> None:
         self._clock = backups.controller.clock
         self._caches = backups.caches
         self._backups = backups
         self._requests = Requests(backups)
-        self._tending = Tending(backups, state)
+        self._maintenance = Maintenance(backups, state)
         # By namespace, the kind of work that it has had last.
         self._last: dict[str, int] = {}
 
     async def step(self, name: str) -> float | None:
-        """Do one thing for a namespace or another repository; returns the seconds until there may be more."""
+        """Run at most one operation in a repository, and return the seconds until the next operation may be due."""
         if name == OWNER:
             return await self._step_destination()
         asking = [claim for claim in self._caches.claims_in(name) if REQUEST in claim.metadata.annotations]
         if asking and self._requests.urgent(name):
             await self._requests.answer(asking[0])
-            return _NEXT
+            return _NEXT_STEP_DELAY
         waits = [] if asking or await self._requests.settle(name) else [_CLEANUP_INTERVAL]
         now = self._clock.now()
         due, claim = self._next_backup(name, now) or (None, None)
-        chore, asked = self._tending.due_in(name), self._tending.request_for(name)
-        # Each kind in turn, so that a steady stream of one starves no other.
+        task_due_in, asked = self._maintenance.due_in(name), self._maintenance.request_for(name)
+        # The kinds of work take turns, so that a steady stream of one kind starves no other.
         kinds: list[Callable[[], Awaitable[object]] | None] = [
             partial(self._requests.answer, asking[0]) if asking else None,
-            partial(self._preemptible, name, partial(self._tending.answer, *asked)) if asked else None,
-            partial(self._preemptible, name, partial(self._scheduled, claim)) if due and claim and due <= now else None,
-            partial(self._preemptible, name, partial(self._tending.tend, name))
-            if chore is not None and chore <= 0
+            partial(self._preemptible, name, partial(self._maintenance.answer, *asked)) if asked else None,
+            partial(self._preemptible, name, partial(self._run_scheduled_backup, claim))
+            if due and claim and due <= now
+            else None,
+            partial(self._preemptible, name, partial(self._maintenance.run_due_task, name))
+            if task_due_in is not None and task_due_in <= 0
             else None,
         ]
         first = self._last.pop(name, -1) + 1
@@ -67,19 +72,20 @@ class NamespaceWorker:
             if (work := kinds[kind]) is not None:
                 self._last[name] = kind
                 await work()
-                return _NEXT
-        waits += [wait for wait in ((due - now).total_seconds() if due else None, chore) if wait is not None]
+                return _NEXT_STEP_DELAY
+        waits += [wait for wait in ((due - now).total_seconds() if due else None, task_due_in) if wait is not None]
         return min(*waits, _MAX_SLEEP) if waits else None
 
     async def _step_destination(self) -> float | None:
-        while (asked := self._tending.request_for(OWNER)) is not None:
-            await self._tending.answer(*asked)
-        wait = await self._tending.survey()
-        await self._tending.tend(OWNER)
+        """Answer the requests about the destination as a whole, survey it, and maintain its ownership record."""
+        while (asked := self._maintenance.request_for(OWNER)) is not None:
+            await self._maintenance.answer(*asked)
+        wait = await self._maintenance.survey()
+        await self._maintenance.run_due_task(OWNER)
         return wait
 
     async def _preemptible(self, namespace: str, work: Callable[[], Awaitable[None]]) -> None:
-        """Do work that a restore preempts, and that is resumed afterwards."""
+        """Run work, and cancel it as soon as a restore or import is requested in the namespace."""
 
         async def run() -> None:
             if not self._requests.urgent(namespace):
@@ -88,6 +94,7 @@ class NamespaceWorker:
         await unless(self._caches.claims, lambda: self._requests.urgent(namespace), run())
 
     def _next_backup(self, namespace: str, now: datetime) -> tuple[datetime, Item] | None:
+        """Return the namespace's claim whose scheduled backup is due first, with that time, or None."""
         settings, waiting = self._backups.settings, []
         for claim in self._caches.claims_in(namespace) if settings.destination else ():
             volume = self._caches.volume_of(claim)
@@ -101,7 +108,8 @@ class NamespaceWorker:
         drill = self._backups.controller.context.settings.current.drill
         return None if drill else min(waiting, key=lambda entry: entry[0], default=None)
 
-    async def _scheduled(self, claim: Item) -> None:
+    async def _run_scheduled_backup(self, claim: Item) -> None:
+        """Run a claim's scheduled backup. A failure or an invalid schedule is recorded on the claim, and not raised."""
         if problem := schedule_problem(claim.metadata.annotations.get(SCHEDULE, NEVER)):
             await self._backups.record_failure(claim, BackupError(f"the annotation {SCHEDULE}: {problem}"))
             return

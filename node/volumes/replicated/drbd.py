@@ -56,7 +56,7 @@ _READS, _WRITES, _IN_FLIGHT = 0, 4, 8
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A device's line in /proc/drbd."""
+    """The state of a DRBD device, as parsed from /proc/drbd."""
 
     copy: Copy = field(default_factory=Copy)
     # DRBD's word for the connection, such as Connected, SyncSource or VerifyS.
@@ -68,7 +68,7 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Endpoints:
-    """The addresses between which two copies talk, and what they prove themselves with."""
+    """The local and remote addresses of a DRBD connection, and its shared secret."""
 
     local: str
     remote: str
@@ -107,7 +107,10 @@ async def load_module(host: Host) -> None:
 
 
 class Device:
-    """Its resource has the name of the volume."""
+    """Controls the DRBD device of one volume, and the ext4 file system on it.
+
+    The DRBD resource has the volume's name.
+    """
 
     def __init__(self, host: Host, name: str, minor: int, files: CopyFiles) -> None:
         self._host = host
@@ -121,6 +124,7 @@ class Device:
         self._old_errors = 0
 
     async def _setup(self, verb: str, *words: str) -> None:
+        """Run a drbdsetup command that takes this device's minor number."""
         await self._change(verb, str(self._minor), *words)
 
     async def _change(self, *words: str, check: bool = True) -> CommandResult:
@@ -138,7 +142,7 @@ class Device:
         return await self._host.run("drbdsetup", *words, check=check)
 
     async def _wait_for_requests(self) -> None:
-        """Return once the device has finished a request, has none, or has a reason to hold them."""
+        """Wait for a sign that the device does not hang: a finished request, idleness, or a reason to wait."""
         finished, pauses = set[str](), Backoff(base=0.01, cap=1.0)
         while busy := _BUSY.search(await self._status_lines()):
             finished.add(busy[1])
@@ -147,11 +151,15 @@ class Device:
             await asyncio.sleep(pauses.next())
 
     async def _status_lines(self) -> str:
+        """Return this device's lines of /proc/drbd, or an empty string if the device does not exist."""
         lines = re.search(rf"\n{self._minor:2}: .*\n?.*", await self._host.read("/proc/drbd"))
         return lines[0] if lines else ""
 
     async def status(self) -> Status | None:
-        """None if there is no such device. It does not say whether the file system is mounted."""
+        """Read the device's state from /proc/drbd, or return None if the device does not exist.
+
+        The state does not say whether the file system is mounted.
+        """
         return parse_status(await self._status_lines()).get(self._minor)
 
     async def is_ours(self) -> bool:
@@ -159,28 +167,34 @@ class Device:
         return re.search(rf"\bminor {self._minor};", await self._settings()) is not None
 
     async def _settings(self) -> str:
+        """Return the output of `drbdsetup show` for the volume's resource."""
         return (await self._host.run("drbdsetup", "show", self._name, check=False)).stdout
 
     async def _mount_points(self) -> list[str]:
+        """Return all paths at which the device is mounted on the host, including the mounts for pods."""
         mounts = mounts_in((await self._host.read("/proc/self/mountinfo")).encode(errors="surrogateescape"))
         return [str(point) for device, point in mounts if device == f"{_MAJOR}:{self._minor}"]
 
     async def is_mounted(self) -> bool:
-        """Whether the file system is in its place. Pods' mounts of it do not count."""
+        """Whether the file system is mounted in the copy's own folder. Mounts for pods do not count."""
         place = "/".join(self._files.mount_point.split("/")[-2:])
         return any(point.endswith(place) for point in await self._mount_points())
 
-    async def _disks(self) -> list[str]:
+    async def _loop_devices(self) -> list[str]:
+        """Return the names of the loop devices that hold the data and the metadata, and cache them."""
         self._loops = self._loops or re.findall(r'"/dev/(loop\d+)"', await self._settings())
         return self._loops
 
     async def wait_for_disk(self, *, idle: bool = False) -> None:
-        """Return once the disk is idle; unless `idle`, also once it has finished a request."""
-        await self._disks()
+        """Wait until the backing loop devices are idle or have finished a request. With `idle`, they must be idle."""
+        await self._loop_devices()
         await self.wait_for_known_disks(idle=idle)
 
     async def wait_for_known_disks(self, *, idle: bool = False) -> None:
-        """As `wait_for_disk`, without asking drbdsetup for the loop devices: it hangs together with the device."""
+        """Wait as `wait_for_disk` does, but only for the cached loop devices.
+
+        This avoids drbdsetup, which hangs together with the device.
+        """
         for loop in self._loops:
             finished, pauses = set[tuple[str, str]](), Backoff(base=0.01, cap=1.0)
             while counts := (await self._host.read(f"/sys/block/{loop}/stat")).split():
@@ -190,18 +204,21 @@ class Device:
                 await asyncio.sleep(pauses.next())
 
     async def has_its_files(self) -> bool:
-        """False once they are deleted or renamed, which the device survives until it is stopped. Touches no disk."""
+        """Whether the loop devices' backing files still have their names.
+
+        The device keeps working with deleted or renamed files until it is stopped. This check touches no disk.
+        """
         expected = tuple("/".join(file.split("/")[-2:]) for file in (self._files.data, self._files.metadata))
-        paths = [await self._host.read(f"/sys/block/{loop}/loop/backing_file") for loop in await self._disks()]
+        paths = [await self._host.read(f"/sys/block/{loop}/loop/backing_file") for loop in await self._loop_devices()]
         return all(path.rstrip("\n").endswith(expected) for path in paths if path)
 
-    async def _errors(self) -> int | None:
-        """None unless the file system is mounted, if only in a container."""
+    async def _error_count(self) -> int | None:
+        """Return ext4's count of errors, or None if the file system is mounted nowhere, not even in a container."""
         return int(text) if (text := await self._host.read(f"/sys/fs/ext4/drbd{self._minor}/errors_count")) else None
 
     async def has_errors(self) -> bool:
         """Whether the file system has found itself damaged, and so takes no writes."""
-        return (await self._errors() or 0) > self._old_errors
+        return (await self._error_count() or 0) > self._old_errors
 
     async def start(self, record: Replication) -> None:
         """Create the device, and attach the copy's files."""
@@ -218,7 +235,7 @@ class Device:
             for file in (self._files.data, self._files.metadata):
                 said = await run("losetup", "--find", "--show", "--nooverlap", *["--direct-io=on"] * direct, file)
                 loops.append(said.stdout.strip())
-            # Or fstrim would give the file's blocks back.
+            # Discards are switched off, or fstrim would free the file's reserved blocks.
             await self._host.write(f"/sys/block/{loops[0].rpartition('/')[2]}/queue/discard_max_bytes", "0")
             await run("drbdmeta", str(self._minor), "v08", loops[1], "flex-external", "apply-al")
             rate = record.policy.rebuild_rate >> 10
@@ -230,15 +247,15 @@ class Device:
                 errno.EINVAL, f"{FILES_FAULT_PREFIX} {record.folder} are damaged: {damage[0]}"
             ) from error
         finally:
-            # One that is in use goes when DRBD closes it.
+            # A loop device that is in use is detached when DRBD closes it.
             for loop in loops:
                 await run("losetup", "--detach", loop, check=False)
 
     async def connect(self, ends: Endpoints, *, stale: bool) -> None:
-        """Begin to connect. A `stale` copy loses if both have written."""
+        """Start connecting to the peer. A `stale` copy discards its own changes if both copies have been written to."""
         addresses = (f"ipv4:{address}:{FIRST_PORT + self._minor}" for address in (ends.local, ends.remote))
         options = (*_NETWORK, *["--discard-my-data"] * stale, f"--shared-secret={ends.secret}")
-        # Not checked here: that error would quote the secret.
+        # The exit code is checked below, because the usual error would quote the secret.
         done = await self._change("connect", self._name, *addresses, *options, check=False)
         if done.returncode:
             raise OSError(errno.EIO, f"DRBD cannot connect: {done.stderr.replace(ends.secret, '...')}")
@@ -250,15 +267,15 @@ class Device:
             await self._change("disconnect", found["this"], found["remote"], "--force")
 
     async def outdate(self) -> None:
-        """Mark the disk as older than the other."""
+        """Mark this copy as outdated in DRBD, which means that the peer has newer data."""
         await self._setup("outdate")
 
     async def initialize(self) -> None:
-        """Declare two new disks equal. Both read as zeros."""
+        """Declare two new copies to be in sync, and skip the first synchronization. Both read as zeros."""
         await self._setup("new-current-uuid", "--clear-bitmap")
 
     async def promote(self, *, alone: bool) -> None:
-        """Become primary. Unless `alone`, DRBD refuses that if it has just lost a peer that was up to date."""
+        """Make this copy the DRBD primary. Unless `alone` forces it, DRBD refuses after losing an up-to-date peer."""
         await self._setup("primary", *["--force"] * alone)
 
     async def thaw(self) -> None:
@@ -266,20 +283,23 @@ class Device:
         await self._setup("resume-io")
 
     async def mount(self, *, blank: bool) -> None:
-        """Mount the file system; if the volume is `blank`, make one. It hangs while the device is frozen."""
+        """Check and mount the file system, or first create it if the volume is `blank`.
+
+        This call hangs while the device is frozen.
+        """
         run, point = self._host.run, self._files.mount_point
         if blank and (await run("blkid", "-p", self._path, check=False)).returncode == _BLKID_NOTHING_FOUND:
             await self.flushes.run_filtered("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "nodiscard")
         # Containers of a pod that is ending may still have it mounted, and then it needs no check.
-        elif await self._errors() is None:
+        elif await self._error_count() is None:
             checked = await self.flushes.run_filtered("e2fsck", "-p", check=False)
             if checked.returncode >= _FSCK_UNCORRECTED:
                 advice = f"its file system is damaged; run `e2fsck {self._path}` there, or restore a backup"
                 raise OSError(errno.EIO, f"{advice}: {checked.stdout} {checked.stderr}")
-        # Not its parents: they are missing while their disk is not mounted.
+        # The parents are not created, because they are missing while their disk is not mounted.
         await run("mkdir", "-m", "700", point, check=False)
         await run("mount", "-t", "ext4", "-o", f"errors=remount-ro,{MOUNT_OPTIONS}", self._path, point)
-        self._old_errors = await self._errors() or 0
+        self._old_errors = await self._error_count() or 0
         if blank:
             await run("mkdir", "-p", "-m", "700", f"{point}/{FILES}")
             await run("sync", "--file-system", point)
@@ -287,14 +307,14 @@ class Device:
     async def demote(self) -> None:
         """Unmount everywhere, and become secondary. It fails while a process has the file system."""
         for point in reversed(points := await self._mount_points()):
-            # One may have gone with another.
+            # A mount may have disappeared together with an earlier mount, so failures are ignored.
             await self._host.run("umount", "--lazy", "--no-canonicalize", point, check=False)
-        if await self._errors() is not None:
+        if await self._error_count() is not None:
             # A pod with a hostPath above them, such as a log collector, has copies of these mounts. Linux drops those
             # when their directories are removed.
             own = [point for point in points if point.endswith(f"{FOLDER_SUFFIX}/mount")]
             await self._host.run("rmdir", "--", *(point for point in points if "/pods/" in point), *own, check=False)
-            # At once: the disk may be full by the next mount.
+            # The mount point is recreated at once, because the disk may be full by the next mount.
             await self._host.run("mkdir", "-m", "700", *own, check=False)
         await self.flushes.remove_filter()
         try:
@@ -305,7 +325,7 @@ class Device:
             raise OSError(errno.EBUSY, f"a process keeps it open; `fuser -vm {self._path}` names it") from error
 
     async def stop(self, kill: Kill, work: asyncio.Task[None] | None = None) -> None:
-        """End whoever writes, wait for the `work` that uses the file system, and remove the device."""
+        """Kill the writing processes, wait for the background `work`, unmount, and remove the DRBD device."""
         await self._fail_writes(kill)
         if work is not None:
             await self.finish(asyncio.wait([work]), kill)
@@ -316,7 +336,7 @@ class Device:
         await self._change("down", self._name)
 
     async def finish(self, work: Awaitable[object], kill: Kill) -> None:
-        """Wait for work on a device that is being given up. If that freezes meanwhile, nobody else would free it."""
+        """Wait for work on a device that is being stopped. If the device freezes meanwhile, fail its writes."""
         task = asyncio.ensure_future(work)
         try:
             while not (await asyncio.wait([task], timeout=0.5))[0]:
@@ -327,10 +347,12 @@ class Device:
             task.cancel()
 
     async def _fail_writes(self, kill: Kill) -> None:
+        """Disconnect and, on a primary, kill the writing processes and make any frozen writes fail."""
         await self.disconnect()
         if (status := await self.status()) is None or not status.copy.primary:
             return
-        # First: a frozen write that has reached this disk is reported as done, even after the disk is detached.
+        # The writers are killed first, because a frozen write that has reached this disk is reported as done, even
+        # after the disk is detached.
         await kill()
         if status.copy.frozen:
             if status.copy.disk is not Disk.NONE:
@@ -340,7 +362,7 @@ class Device:
             await self._setup("resume-io")
 
     async def size(self) -> int:
-        """The device's bytes."""
+        """Return the device's size in bytes."""
         return 512 * int(await self._host.read(f"/sys/block/drbd{self._minor}/size") or 0)
 
     async def grow(self, size: int) -> bool:
@@ -353,12 +375,15 @@ class Device:
         return True
 
     async def verify(self) -> None:
-        """Begin to compare the copies."""
+        """Start DRBD's online verification, which compares the two copies block by block."""
         await self._setup("verify", "--start=0")
 
 
 async def all_devices(host: Host) -> dict[int, tuple[str, Device]]:
-    """By minor, the volumes' names and devices as the kernel has them. These can only be looked at and removed."""
+    """Return the volume's name and the `Device` of each of Kybern's DRBD devices in the kernel, by minor number.
+
+    These instances do not know their files, so they can only be inspected and removed.
+    """
     if (await host.read(_HELPER)).strip() != _NO_HELPER:
         return {}
     settings = (await host.run("drbdsetup", "show", "all")).stdout
@@ -369,12 +394,12 @@ async def all_devices(host: Host) -> dict[int, tuple[str, Device]]:
 async def remove_all(host: Host) -> None:
     """Remove the devices of all volumes, whose pods are gone. Their files stay."""
 
-    async def nobody() -> None:
+    async def kill_nothing() -> None:
         pass
 
     for name, device in (await all_devices(host)).values():
         try:
             async with asyncio.timeout(REMOVAL_TIMEOUT):
-                await device.stop(nobody)
+                await device.stop(kill_nothing)
         except TimeoutError:
             raise OSError(errno.EBUSY, f"the device of volume {name} or its disk hangs; reboot the machine") from None

@@ -1,4 +1,4 @@
-"""What is wrong with this node's copy of a volume, and which of that goes into the record. Time is passed in."""
+"""Tracks the faults of this node's copy of a volume, and decides which fault goes into the replication record."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ _FAILED = Fault("the disk of its copy has failed", of_copy=True, of_disk=True)
 
 
 class Source(IntEnum):
-    """Each has one fault at most, and alone ends it. An earlier one says more about the cause."""
+    """The activity or component in which a copy's fault was noticed.
+
+    Each source has at most one fault, which only that source clears. An earlier member says more about the cause.
+    """
 
     STEP = auto()
     DISK = auto()
@@ -40,25 +43,25 @@ _DELAYS = {
 
 
 def fault_of(error: OSError, *, of_copy: bool) -> Fault:
-    """An error as the record holds it."""
+    """Convert an OSError to a `Fault` for the replication record. `of_copy` means that the copy is unusable."""
     text = " ".join(str(error.strerror or error).split())
-    # Programs give no number.
+    # The error of an external program has no errno, so its text is searched.
     if of_copy and (said := next((one for one in map(os.strerror, (errno.EIO, errno.EROFS)) if one in text), "")):
         return replace(_FAILED, message=f"{_FAILED.message} ({said})")
     return Fault(text[:MAX_FAULT_LENGTH], of_copy, no_room=error.errno == errno.ENOSPC)
 
 
 def is_current(record: Replication, node: str, copy: Copy | None) -> bool:
-    """Whether both the kernel and the record say so."""
+    """Whether a node's copy is up to date, according to both DRBD and the replication record."""
     return copy is not None and copy.disk is Disk.UP_TO_DATE and (node == record.primary or record.whole)
 
 
 class Faults:
-    """Those of one copy."""
+    """The current faults of one copy of a replicated volume, by their source."""
 
     def __init__(self, volume: str, node: str, clock: Clock) -> None:
         self._volume, self._node, self._clock = volume, node, clock
-        # Each with the time from which it counts.
+        # Each source's fault, with the time from which the fault is reported.
         self._faults: dict[Source, tuple[Fault, float]] = {}
         self._logged: Fault | None = None
 
@@ -66,24 +69,25 @@ class Faults:
         return source in self._faults
 
     def note(self, source: Source, fault: Fault | None) -> None:
-        """Begin, reword or end a source's fault."""
+        """Set a source's fault, or clear it if `fault` is None. A changed fault keeps its start time."""
         known = self._faults.pop(source, None)
         if fault is not None:
             self._faults[source] = fault, known[1] if known else self._clock.monotonic() + _DELAYS.get(source, 0.0)
 
     def judge(self, record: Replication, copy: Copy | None) -> None:
-        """Note what the device's state shows."""
+        """Update the faults of the connection and the disk from the device's state, and clear any hang."""
         self.note(Source.HANG, None)
-        self.note(Source.LINK, self._of_link(record, copy) if copy is not None else None)
+        self.note(Source.LINK, self._connection_fault(record, copy) if copy is not None else None)
         if copy is None:
             return
         if copy.disk is Disk.NONE and Source.STEP not in self:
             self.note(Source.DISK, _FAILED)
         elif copy.disk is Disk.UP_TO_DATE:
-            # No sooner: a disk with a bad block fails again in every resynchronization.
+            # The fault is cleared only now, because a disk with a bad block fails again in every resynchronization.
             self.note(Source.DISK, None)
 
-    def _of_link(self, record: Replication, copy: Copy) -> Fault | None:
+    def _connection_fault(self, record: Replication, copy: Copy) -> Fault | None:
+        """Return the fault of a copy that is unusable because it has no connection to its peer, or None."""
         if copy.link is Link.CONNECTED or is_current(record, self._node, copy):
             return None
         if copy.disk is Disk.INCONSISTENT and not record.blank:
@@ -91,18 +95,21 @@ class Faults:
         return None if self._node == record.primary and record.standing is Standing.STALE else UNCONNECTED
 
     def added_to(self, record: Replication, copy: Copy | None) -> Replication:
-        """The record with what this node has to say."""
+        """Return the replication record, updated with this node's fault and with whether its copy is catching up."""
         node, behind = self._node, record.catching_up
         if copy and copy.disk is not Disk.NONE and node in (record.primary, record.peer) and not record.disputed:
             if copy.disk is Disk.INCONSISTENT and copy.peer_disk is Disk.UP_TO_DATE:
                 behind = node
             elif behind == node and copy.disk is not Disk.INCONSISTENT:
                 behind = ""
-        faults = {**record.faults, node: self._reported(record, copy)}
+        faults = {**record.faults, node: self._fault_to_report(record, copy)}
         return replace(record, faults={n: f for n, f in faults.items() if f and n in record.nodes}, catching_up=behind)
 
-    def _reported(self, record: Replication, copy: Copy | None) -> Fault | None:
-        """Until this agent knows better, what the last one has said stays."""
+    def _fault_to_report(self, record: Replication, copy: Copy | None) -> Fault | None:
+        """Return this node's most important fault that has lasted long enough, or None.
+
+        A fault that is already in the record, as from an earlier run of the agent, stays until the copy works.
+        """
         said, now = record.faults.get(self._node), self._clock.monotonic()
         if self._node not in record.nodes or record.disputed:
             return said

@@ -18,7 +18,7 @@ _MIB = 1 << 20
 
 
 class DamagedCopyError(OSError):
-    """A copy's files can be read, but make no sense."""
+    """A copy's files are readable, but their content is corrupt."""
 
 
 class NoRoomError(OSError):
@@ -32,7 +32,10 @@ class NoRoomError(OSError):
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """What a node remembers of a copy. It is written once the copy's other files are complete."""
+    """The content of a copy's file copy.json: its identity and history.
+
+    The file is written once the copy's other files are complete.
+    """
 
     identity: str
     # The latest term that the node has seen, and its primary.
@@ -47,12 +50,15 @@ class Memory(msgspec.Struct, frozen=True):
 
 
 def metadata_size(size: int) -> int:
-    """Bytes that DRBD needs: a bit for each 4 KiB, and its activity log."""
+    """Return the size of DRBD's metadata for a volume of `size` bytes: a bit for each 4 KiB, and the activity log."""
     return (size // (8 * 4096) // _MIB + 2) * _MIB
 
 
 class CopyFiles:
-    """Those in one folder. Copies on one disk share `allocating`, or each would count on the same free room."""
+    """Creates, grows and reads the files in the folder of one copy: its data, DRBD's metadata and copy.json.
+
+    Copies on one disk share the lock `allocating`, or each would count on the same free space.
+    """
 
     def __init__(
         self, host: Host, folder: str, allocating: asyncio.Lock | None = None, make_room: MakeRoom | None = None
@@ -67,7 +73,7 @@ class CopyFiles:
         self._creating = f"{folder}/creating"
 
     async def memory(self) -> Memory | None:
-        """None if there is no copy."""
+        """Read the copy's identity and history from copy.json. Return None if there is no copy."""
         if not (text := await self._host.read(self._memory)):
             return None
         try:
@@ -76,7 +82,7 @@ class CopyFiles:
             raise DamagedCopyError(errno.EINVAL, f"{self._memory} is damaged: {error}") from error
 
     async def exist(self) -> bool:
-        """Whether the data and the metadata do, and `create` has finished."""
+        """Whether the data file and the metadata file exist, and `create` has finished."""
         if await self._host.read(self._creating):
             return False
         return not (await self._host.run("test", "-f", self.data, "-a", "-f", self.metadata, check=False)).returncode
@@ -88,11 +94,11 @@ class CopyFiles:
         return not (await self._host.run("test", "-e", self.data, check=False)).returncode
 
     async def remember(self, memory: Memory) -> None:
-        """Replace what is remembered."""
+        """Write the copy's identity and history to copy.json."""
         await self._host.write(self._memory, msgspec.json.encode(memory).decode())
 
     async def probe(self) -> None:
-        """Return once the disk has taken a durable write, or has refused it only because it is full."""
+        """Test the disk with a small durable write. A full disk does not count as a failure."""
         try:
             await self._host.write(f"{self.folder}/probe", "written")
         except OSError as error:
@@ -117,7 +123,7 @@ class CopyFiles:
         return memory
 
     async def grow(self, size: int) -> None:
-        """Make room for a larger volume, also in the loop devices."""
+        """Enlarge the data and metadata files for a volume of `size` bytes, and resize their loop devices."""
         if (present := int((await self._host.run("stat", "--format=%s", self.data)).stdout)) < size:
             await self._allocate(size, size - present)
         for file in (self.metadata, self.data):
@@ -125,7 +131,10 @@ class CopyFiles:
                 await self._host.run("losetup", "--set-capacity", device)
 
     async def _allocate(self, size: int, more: int) -> None:
-        """All blocks are taken at once, so a disk that fills up later does not fail the copy."""
+        """Allocate the data and metadata files for `size` bytes, or raise NoRoomError if `more` bytes do not fit.
+
+        All blocks are reserved at once, so a disk that fills up later does not fail the copy.
+        """
         async with self._allocating:
             free, reserve = await self._space()
             if more > free - reserve and self._make_room is not None:

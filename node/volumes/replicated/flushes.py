@@ -34,7 +34,7 @@ except OSError as error:
 
 
 class FlushGuard:
-    """The protection of one DRBD device."""
+    """Keeps flush requests away from one DRBD device, because a flush can hang a frozen device for good."""
 
     def __init__(self, host: Host, minor: int) -> None:
         self._host = host
@@ -42,7 +42,10 @@ class FlushGuard:
         self._filter = f"kybern-drbd{minor}"
 
     async def disable_write_cache(self) -> None:
-        """Make the kernel drop other programs' flushes too. That lasts on Linux 6.1, but not on 6.12."""
+        """Switch the device's write cache off, so that the kernel drops all flushes.
+
+        The setting lasts on Linux 6.1, but not on 6.12.
+        """
         await self._host.write(_WRITE_CACHE.format(device=self._device), _WRITE_THROUGH)
 
     async def mount_sends_flushes(self) -> bool:
@@ -91,6 +94,7 @@ class FlushGuard:
             await self._remove()
 
     async def _remove(self) -> None:
+        """Remove the device-mapper device that filters out flushes."""
         await self._host.run("dmsetup", "remove", "--noudevsync", "--retry", self._filter)
 
     async def _holder(self) -> str:
@@ -98,4 +102,5 @@ class FlushGuard:
         return (await self._host.run("ls", f"/sys/block/{self._device}/holders", check=False)).stdout.strip()
 
     async def _has_write_cache(self, device: str) -> bool:
+        """Whether a block device has its write cache on, so that the kernel passes flushes to it."""
         return (await self._host.read(_WRITE_CACHE.format(device=device))).strip() != _WRITE_THROUGH

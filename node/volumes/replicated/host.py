@@ -1,4 +1,4 @@
-"""The machine on which DRBD is driven. Tests drive a virtual one."""
+"""Runs the commands and accesses the files with which DRBD is controlled. Tests substitute a virtual machine."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ _TIMEOUT = 600.0
 
 
 class ThisHost(Host):
-    """The agent's own."""
+    """The implementation of `Host` that runs commands and accesses files on the agent's own machine."""
 
     @override
     async def run(self, *words: str, check: bool = True) -> CommandResult:
-        # In a thread: a program that waits for a frozen device cannot be killed, and must not hold up a cancellation.
+        # A thread is used because a program that waits for a frozen device cannot be killed, and must not hold up a
+        # cancellation.
         return await run_in_thread(lambda: command.run(words, timeout=_TIMEOUT, check=check))
 
     @override

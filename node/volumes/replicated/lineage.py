@@ -28,7 +28,7 @@ def is_foreign(memory: Memory, volume: StorageObject, record: Replication, node:
 
 
 def with_claim(memory: Memory, volume: StorageObject, record: Replication) -> Memory:
-    """The memory of a copy that is up to date, and so holds the data of the volume's claim."""
+    """Return the history of an up-to-date copy, with the volume's current claim added to it."""
     if not (claim := _claim_uid(volume, record)):
         return memory
     claims = identity.with_claim(memory.claims, claim)
@@ -37,7 +37,7 @@ def with_claim(memory: Memory, volume: StorageObject, record: Replication) -> Me
 
 
 def is_alone(memory: Memory, record: Replication, node: str, copy: Copy | None) -> bool:
-    """Whether a copy may have writes that no other copy has. Only the kernel's word ends that."""
+    """Whether a copy may have writes that no other copy has. That ends only when DRBD reports an up-to-date peer."""
     if copy is not None and copy.link is Link.CONNECTED and copy.peer_disk is Disk.UP_TO_DATE:
         return False
     return memory.alone or (node == record.primary and record.standing is Standing.STALE and not record.blank)
@@ -52,12 +52,18 @@ def is_passed_over(memory: Memory | None, record: Replication, node: str) -> boo
 
 
 def was_last_primary(memory: Memory | None, record: Replication, node: str) -> bool:
-    """Whether a copy has every write. The record of a deleted volume keeps its term, but names no primary."""
+    """Whether this node was the volume's last primary, so that its copy has every write.
+
+    The record of a deleted volume keeps its term, but names no primary.
+    """
     return memory is not None and memory.primary == node and memory.term >= record.term
 
 
 def removal_of(memory: Memory | None, volume: StorageObject, record: Replication, node: str) -> Removal:
-    """Why a complete copy goes when its node is retired, or has to make a new copy."""
+    """Return the reason for discarding a copy, which decides whether the copy is deleted or kept in the trash.
+
+    A copy is discarded when its node is retired, or has to make a new copy.
+    """
     if memory is None or is_passed_over(memory, record, node):
         return Removal.UNKNOWN
     if memory.claims and memory.claims[-1] != _claim_uid(volume, record):

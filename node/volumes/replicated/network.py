@@ -35,7 +35,10 @@ _RESYNC_INTERVAL, _MAX_DUTY_CYCLE, _WRITE_TIMEOUT = 10.0, 0.02, 10.0
 
 
 def rules_for(local: IPv4Address, peers: Iterable[tuple[int, IPv4Address | None]]) -> RulesetFragment:
-    """Given each volume's port and the address of its other copy, if it has one. Pure."""
+    """Build the nftables rules that let only a volume's peer reach its DRBD port.
+
+    `peers` has each volume's port, and the address of its other copy if there is one. Pure.
+    """
     others = f"tcp dport != {FIRST_PORT}-{FIRST_PORT + MAX_VOLUMES - 1} accept"
     chains = {name: [others] for name in _HOOKS}
     for port, remote in sorted(peers, key=lambda peer: peer[0]):
@@ -48,7 +51,10 @@ def rules_for(local: IPv4Address, peers: Iterable[tuple[int, IPv4Address | None]
 
 
 class ReplicationNetwork:
-    """`records` are those of the volumes with a copy here. Without any, there is no table."""
+    """Maintains the firewall rules for this node's DRBD ports, and provides each connection's addresses and secret.
+
+    `records` returns the records of the volumes with a copy here. Without such volumes, there is no nftables table.
+    """
 
     def __init__(
         self, config: NodeConfig, nodes: Informer[Node], clock: Clock, records: Callable[[], Iterable[Replication]]
@@ -69,6 +75,7 @@ class ReplicationNetwork:
         await self._loop.keep_written(self._write, _RESYNC_INTERVAL, _MAX_DUTY_CYCLE)
 
     async def _write(self, full: bool) -> None:
+        """Write the nftables table for the current volumes, or remove the table if no volume is left."""
         peers = [(FIRST_PORT + r.minor, self._address_of(r.other(self._name))) for r in self._records()]
         if peers and (local := self._address_of(self._name)) is not None:
             self._has_table = True
@@ -80,6 +87,7 @@ class ReplicationNetwork:
             self._has_table = False
 
     def _address_of(self, name: str) -> IPv4Address | None:
+        """Return the address that a node uses for replication, or None if it is not known."""
         if (node := self._nodes.get(Key("", name))) is None:
             return None
         try:
@@ -88,7 +96,10 @@ class ReplicationNetwork:
             return None
 
     async def endpoints(self, record: Replication) -> Endpoints:
-        """As `Surroundings.endpoints`. Only the two nodes can derive the secret."""
+        """Return the addresses and the shared secret for a volume's connection, once its firewall rules are written.
+
+        Only the two nodes can derive the secret.
+        """
         other = record.other(self._name)
         node, local, remote = self._nodes.get(Key("", other)), self._address_of(self._name), self._address_of(other)
         public = node.metadata.annotations.get(wireguard_keys.ANNOTATION, "") if node is not None else ""

@@ -29,7 +29,7 @@ class Disk(IntEnum):
 
 
 class Link(Enum):
-    """The connection to the other copy."""
+    """The state of the DRBD connection to the other copy."""
 
     STANDALONE = auto()
     CONNECTING = auto()
@@ -50,17 +50,18 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What the node knows besides."""
+    """The inputs of `decide` besides the record and the device: use by pods, and the connection's timeout."""
 
-    # A pod here has the volume, and one that has it is not being deleted.
+    # Whether a pod on this node has the volume.
     in_use: bool = False
+    # Whether a pod that is not being deleted has the volume.
     needed: bool = True
     # The copies have had their time to connect.
     overdue: bool = False
 
 
 class Action(Enum):
-    """What is done to the device."""
+    """The operations that a node can perform on its DRBD device."""
 
     # Attach the disk; it is neither connected nor primary then.
     START = auto()
@@ -83,14 +84,20 @@ class Action(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """First the record is written, if there is one. The action follows only if that succeeded."""
+    """A node's next step: a new replication record to write, an action on the device, or both.
+
+    The record is written first, and the action follows only if that write succeeds.
+    """
 
     record: Replication | None = None
     action: Action | None = None
 
 
 def decide(record: Replication, node: str, copy: Copy | None, facts: Facts) -> Step | None:
-    """The next step of the primary or the peer. The record must be read first, and then the copy, if it is started."""
+    """Return the next step of the primary or the peer, or None if there is nothing to do.
+
+    The caller must read the record before the device's state. `copy` is None if the device is not started.
+    """
     if record.disputed:
         return None
     if copy is None:
@@ -100,21 +107,25 @@ def decide(record: Replication, node: str, copy: Copy | None, facts: Facts) -> S
         outcomes: Iterator[_Outcome] = (rule(record, copy, facts) for rule in rules)
         outcome = next((one for one in outcomes if one is not None), None)
     else:
-        outcome = _follow(record, copy)
+        outcome = _decide_for_peer(record, copy)
     if isinstance(outcome, Replication):
         return Step(outcome)
     return Step(action=outcome) if isinstance(outcome, Action) else outcome
 
 
 def must_freeze(copy: Copy) -> bool:
-    """Whether a primary has to be disconnected, which needs no record: DRBD goes on without a peer's disk."""
+    """Whether a primary must disconnect, and so freeze, because its connected peer has lost its disk.
+
+    DRBD would otherwise keep acknowledging writes. The decision needs no record.
+    """
     return copy.link is Link.CONNECTED and copy.peer_disk is Disk.NONE and copy.disk is Disk.UP_TO_DATE
 
 
 _Outcome = Step | Replication | Action | None
 
 
-def _follow(record: Replication, copy: Copy) -> _Outcome:
+def _decide_for_peer(record: Replication, copy: Copy) -> _Outcome:
+    """Return the secondary's next step: stop, take over, disconnect, mark its disk as outdated, or connect."""
     if copy.primary or copy.disk is Disk.NONE:
         return Action.STOP
     promotable = record.whole and copy.disk is Disk.UP_TO_DATE
@@ -130,12 +141,13 @@ def _follow(record: Replication, copy: Copy) -> _Outcome:
     if stale and copy.disk > Disk.OUTDATED:
         # An older record, from a restored store, would call it current.
         return Action.OUTDATE
-    # Said before it connects: meeting a restarted peer, a frozen primary acknowledges its pending writes alone.
+    # The peer records this before it connects, because a frozen primary that meets a restarted peer acknowledges its
+    # pending writes alone.
     return Step(replace(record, waiting=True), Action.CONNECT_AS_STALE)
 
 
 def _record_peer(record: Replication, copy: Copy, _: Facts) -> _Outcome:
-    """Keep the standing in line with a connection."""
+    """The primary's rule that records whether a connected peer is current or syncing, or disconnects from it."""
     if copy.link is not Link.STANDALONE and (record.waiting or record.standing is Standing.STALE):
         # What this kernel knows of the peer may be from before it started over.
         return Action.DISCONNECT
@@ -148,7 +160,10 @@ def _record_peer(record: Replication, copy: Copy, _: Facts) -> _Outcome:
 
 
 def _fence(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
-    """Drop a peer that is gone. This competes with its takeover, and only one write succeeds."""
+    """The primary's rule that records a lost peer as stale, or stops the device if its own disk is unusable.
+
+    The write competes with the peer's takeover, and only one of the two succeeds.
+    """
     if copy.disk is Disk.NONE or (copy.primary and copy.disk is not Disk.UP_TO_DATE):
         serves_from_peer = copy.primary and copy.link is Link.CONNECTED and copy.peer_disk is Disk.UP_TO_DATE
         return None if serves_from_peer and record.whole else Action.STOP
@@ -162,10 +177,12 @@ def _fence(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
 
 
 def _may_write_alone(record: Replication) -> bool:
+    """Whether the volume has a file system, and its policy allows writes while there is only one copy."""
     return record.policy.min_copies == 1 and not record.blank
 
 
 def _go_on_alone(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
+    """The primary's rule for a missing peer: thaw or promote if one copy is enough, and otherwise wait or stop."""
     if not _may_write_alone(record):
         # Frozen writes cannot be sent to a peer that has to catch up: they keep it from doing so.
         waits = copy.frozen and facts.needed and not record.waiting
@@ -178,6 +195,7 @@ def _go_on_alone(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
 
 
 def _connect(record: Replication, copy: Copy, _: Facts) -> _Outcome:
+    """The primary's rule that accepts a waiting peer, connects to it, and initializes two new copies."""
     if record.waiting:
         return replace(record, standing=Standing.SYNCING, waiting=False)
     if copy.link is Link.STANDALONE and record.standing is not Standing.STALE:
@@ -187,6 +205,7 @@ def _connect(record: Replication, copy: Copy, _: Facts) -> _Outcome:
 
 
 def _serve(record: Replication, copy: Copy, facts: Facts) -> _Outcome:
+    """The primary's rule that promotes and mounts the device, or hands the volume over to the peer when asked."""
     sound = copy.link is Link.CONNECTED and copy.disk is Disk.UP_TO_DATE
     if record.whole and record.move is Move.HANDOVER and sound and not facts.in_use:
         return Action.DEMOTE if copy.primary else record.swapped(Standing.CURRENT)

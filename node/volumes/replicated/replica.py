@@ -57,10 +57,10 @@ _DAMAGED = Fault("its file system has errors, so its containers are killed for a
 
 
 class Surroundings(Protocol):
-    """What a copy needs of the rest of the node. Its coroutines raise OSError."""
+    """The interface through which a copy reaches the node's network and pods. Its coroutines raise OSError."""
 
     async def endpoints(self, record: Replication) -> Endpoints:
-        """How to reach the other copy. From now on only that node reaches the volume's port."""
+        """Return the addresses and secret for connecting to the other copy, and close the port to other nodes."""
         ...
 
     async def in_use(self, folder: str) -> bool:
@@ -78,7 +78,7 @@ class Surroundings(Protocol):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class NodeParts:
-    """What all copies of a node share."""
+    """The components of the node agent that all of its copies of replicated volumes share."""
 
     name: str
     client: Client
@@ -93,7 +93,10 @@ class NodeParts:
 
 
 class Replica:
-    """`run` asks the API only when there is something to do."""
+    """The control loop that makes this node's DRBD copy of one volume match the volume's replication record.
+
+    It calls the API only when there is something to do.
+    """
 
     def __init__(self, node: NodeParts, volume: StorageObject, record: Replication) -> None:
         self._node = node
@@ -134,17 +137,17 @@ class Replica:
         )
 
     def changed(self, volume: StorageObject, record: Replication) -> None:
-        """The watch has a new version."""
+        """Take a new version of the volume and its record from the watch, and wake the control loop."""
         self.volume, self.record = volume, record
         self._changed.set()
 
     def polled(self, status: Status | None) -> None:
-        """The device has this state now."""
+        """Wake the idle control loop if the device's polled state differs from the state that it last saw."""
         if self._at_rest and status != self._status:
             self._changed.set()
 
     async def run(self) -> None:
-        """Until cancelled; the device stays as it is then."""
+        """Run the control loop and its watchdogs until cancelled. Cancelling leaves the device as it is."""
         watchdog = spawn(self._watch_steps(), name=f"volume-{self.volume.name}-watchdog")
         checked = asyncio.Event()
         guard = spawn(self._keep_mount_options(checked), name=f"volume-{self.volume.name}-options")
@@ -189,7 +192,10 @@ class Replica:
             await asyncio.sleep(pause)
 
     async def _watch_steps(self) -> None:
-        """Speak for a step that waits for the disk or the device, or the copy would never be replaced."""
+        """Report a fault when a step of the control loop hangs on the disk or the device.
+
+        Without this watchdog, a hung copy would never be replaced.
+        """
         while True:
             await asyncio.sleep(_INSPECTION_INTERVAL)
             began = self._synced_at
@@ -199,9 +205,11 @@ class Replica:
                 if self._synced_at == began:
                     self._faults.note(Source.HANG, fault)
                     with contextlib.suppress(StatusError, TimeoutError):
-                        await self._report()
+                        await self._report_faults()
 
     async def _disk_answers(self) -> bool:
+        """Whether the copy's disk completes a test write within a few seconds."""
+
         async def probe() -> bool:
             try:
                 await self._device.wait_for_known_disks()
@@ -217,7 +225,10 @@ class Replica:
         return self._probe.done() and self._probe.result()
 
     async def shut_down(self) -> None:
-        """The machine goes down, and its pods have ended. Later the file system could only freeze."""
+        """Unmount and remove the device after its pods have ended, for a shutdown or the copy's retirement.
+
+        Later in a shutdown, the file system could only freeze.
+        """
         if (status := await self._device.status()) is not None and self._owns_device:
             if status.copy.primary and not status.copy.frozen:
                 with contextlib.suppress(OSError):
@@ -225,45 +236,50 @@ class Replica:
             await self._stop()
 
     async def _sync(self) -> bool:
-        """Take one step; returns whether the next may follow at once."""
+        """Plan and run one step of the control loop, or report faults. Return whether the next may follow at once."""
         name, self._at_rest = self._node.name, False
         try:
             if await self._plan(self.volume, self.record) is not None:
                 await self._wait_for_disk()
                 if self._copy is not None and self._copy.primary and protocol.must_freeze(self._copy):
                     await self._device.disconnect()
-                if (act := await self._plan(*await self._read())) is not None and await act():
+                if (act := await self._plan(*await self._read_record())) is not None and await act():
                     return True
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise
             log.debug("volume %s: %s", self.volume.name, error)
             self._faults.note(Source.STEP, fault_of(error, of_copy=not is_current(self.record, name, self._copy)))
-        await self._report()
+        await self._report_faults()
         await self._wait_for_disk()
         return False
 
     async def _wait_for_disk(self) -> None:
+        """Wait until the device's disk shows that it does not hang, if a disk is attached."""
         if self._status is not None and self._owns_device and self._status.copy.disk is not Disk.NONE:
             with contextlib.suppress(OSError):
                 await self._device.wait_for_disk()
 
-    async def _report(self) -> None:
+    async def _report_faults(self) -> None:
+        """Write this node's fault and its progress in catching up into the record, if they have changed."""
         name = self._node.name
         if name in self.record.nodes and self._faults.added_to(self.record, self._copy) != self.record:
-            volume, record = await self._read()
+            volume, record = await self._read_record()
             if name in record.nodes:
-                await self._write(volume, record)
+                await self._write_record(volume, record)
                 self._at_rest = False
 
     async def _plan(self, volume: StorageObject, record: Replication) -> Callable[[], Awaitable[bool]] | None:
-        """Looks at the device, and changes nothing."""
+        """Observe the device, and return a function that takes the next step, or None if no step is due.
+
+        Also saves the copy's history, and starts background maintenance when the protocol has nothing to do.
+        """
         name = self._node.name
         if name not in record.nodes or record.disputed:
             return None
         status = await self._observe(record)
         if (memory := self._memory) is not None and memory.term > record.term and not self._is_foreign(record):
-            return lambda: self._write(volume, replace(record, term=memory.term, disputed=memory.primary))
+            return lambda: self._write_record(volume, replace(record, term=memory.term, disputed=memory.primary))
         if name in record.retired:
             waits = record.holds_retired and status is None
             return (lambda: self._retire(volume, record)) if self._is_due(Action.START) and not waits else None
@@ -276,20 +292,23 @@ class Replica:
             step = Step(action=Action.STOP)
         await self._remember(volume, record)
         if step is not None:
-            return (lambda: self._take(volume, record, step)) if self._is_due(step.action) else None
+            return (lambda: self._take_step(volume, record, step)) if self._is_due(step.action) else None
         self._faults.note(Source.STEP, None)
         if status is not None and self._is_due(Action.MOUNT):
-            if (updated := self._upkeep.news(record, name, status)) is not None:
-                return lambda: self._write(volume, updated)
-            if (chore := self._upkeep.chore(record, name, status, mounted=self._mounted)) is not None:
-                self._begin(chore)
+            if (updated := self._upkeep.updated_record(record, name, status)) is not None:
+                return lambda: self._write_record(volume, updated)
+            if (task := self._upkeep.next_task(record, name, status, mounted=self._mounted)) is not None:
+                self._start_work(task)
             else:
                 self._faults.note(Source.WORK, None)
                 self._at_rest = record.whole and not record.move and status.copy.link is Link.CONNECTED
         return None
 
     async def _remember(self, volume: StorageObject, record: Replication) -> None:
-        """Bring the copy's memory up to date. A disk that fails or hangs must not keep its node from stepping down."""
+        """Update the history in copy.json, and purge a superseded copy once this copy is up to date.
+
+        Errors are ignored, because a disk that fails or hangs must not keep its node from stepping down.
+        """
         if (before := self._memory) is None or not self._is_expected(record) or self._is_foreign(record):
             return
         memory = replace(before, term=record.term, primary=record.primary) if before.term < record.term else before
@@ -315,13 +334,14 @@ class Replica:
         return found is not None and self._memory is not None and found.identity == self._memory.identity
 
     async def _observe(self, record: Replication) -> Status | None:
+        """Read and return the device's state, and update the cached state of the copy and its faults."""
         self._status = status = await self._device.status()
         if status is not None and not self._owns_device:
             if not await self._device.is_ours():
                 raise OSError(f"/dev/drbd{self.record.minor} belongs to something else")
             self._owns_device = True
         if self._memory is None:
-            # Unreadable, it counts as missing: such a copy is never started, but one that runs is still looked after.
+            # An unreadable copy.json counts as missing. Such a copy is never started, but is managed while it runs.
             with contextlib.suppress(OSError):
                 self._memory = await self._files.memory()
         if status is None or not status.copy.primary:
@@ -336,29 +356,33 @@ class Replica:
         return status
 
     async def _inspect(self, record: Replication, copy: Copy) -> None:
-        """Look for what DRBD does not notice."""
+        """Check for the faults that DRBD does not notice: a missing mount, file system errors and deleted files."""
         self._mounted = copy.primary and await self._device.is_mounted()
         if self._mounted or self._node.name != record.primary:
             damaged = self._mounted and await self._device.has_errors()
             self._faults.note(Source.FILE_SYSTEM, _DAMAGED if damaged else None)
-        # It works for as long as it runs, so it is given up only for a copy that is as good.
+        # A copy without its files works until it is stopped, so it is given up only for a copy that is as good.
         gone = replace(_GONE, of_copy=record.whole and copy.primary)
         with contextlib.suppress(OSError):
             present = copy.disk is Disk.NONE or (await self._device.has_its_files() and await self._is_in_place())
             self._faults.note(Source.FILES, None if present else gone)
 
     def _repair(self, record: Replication) -> Step | None:
-        """Stop the device if its next start cures a fault. To the protocol that is a power cut."""
+        """Return a step that stops the device if a restart would cure its fault, and otherwise None.
+
+        The protocol treats such a stop like a power cut.
+        """
         if (copy := self._copy) is None or record.move:
             return None
         if Source.FILES in self._faults:
             cures = self._node.name == record.peer and copy.peer_disk is Disk.UP_TO_DATE
         else:
-            # Once it is on record, so that the owner learns why the containers end.
+            # The stop waits until the fault is on record, so that the owner learns why the containers end.
             cures = copy.mounted and Source.FILE_SYSTEM in self._faults and self._node.name in record.faults
         return Step(action=Action.STOP) if cures else None
 
     async def _facts(self, volume: StorageObject, record: Replication) -> Facts:
+        """Collect the protocol's further inputs: whether pods use the volume, and whether connecting has timed out."""
         now, around = self._node.clock.monotonic(), self._node.surroundings
         if self._copy is None or self._copy.link is Link.CONNECTED or record.standing is Standing.STALE:
             self._unconnected_since = now
@@ -367,6 +391,7 @@ class Replica:
         return Facts(in_use, needed, overdue=now - self._unconnected_since > CONNECT_TIMEOUT)
 
     def _is_due(self, action: Action | None) -> bool:
+        """Whether an action may run now, and need not wait for its back-off or for background work."""
         now = self._node.clock.monotonic()
         if action in (Action.MOUNT, Action.DEMOTE):
             return self._work is None and now >= self._work_at
@@ -379,11 +404,13 @@ class Replica:
         return self._memory is not None and record.copies.get(self._node.name) in (None, self._memory.identity)
 
     def _is_foreign(self, record: Replication) -> bool:
+        """Whether the copy on this node's disk was made for another volume of the same name."""
         return self._memory is not None and lineage.is_foreign(self._memory, self.volume, record, self._node.name)
 
     # --- the record
 
-    async def _read(self) -> tuple[StorageObject, Replication]:
+    async def _read_record(self) -> tuple[StorageObject, Replication]:
+        """Read the volume and its replication record from the API, bypassing the cache."""
         async with asyncio.timeout(_API_TIMEOUT):
             volume = decode(await self._node.client.get(PERSISTENT_VOLUMES, self.volume.name), StorageObject)
         record = replication.record_of(volume.metadata.annotations)
@@ -392,7 +419,8 @@ class Replica:
         self.volume, self.record = volume, record
         return volume, record
 
-    async def _write(self, volume: StorageObject, record: Replication) -> bool:
+    async def _write_record(self, volume: StorageObject, record: Replication) -> bool:
+        """Write a replication record with this node's fault added, on condition that the volume has not changed."""
         patch = replication.patch_for(volume, self._faults.added_to(record, self._copy))
         async with asyncio.timeout(_API_TIMEOUT):
             stored = decode(await self._node.client.patch(PERSISTENT_VOLUMES, volume.name, patch), StorageObject)
@@ -401,13 +429,14 @@ class Replica:
 
     # --- acting
 
-    async def _take(self, volume: StorageObject, record: Replication, step: Step) -> bool:
+    async def _take_step(self, volume: StorageObject, record: Replication, step: Step) -> bool:
+        """Write a step's record, then perform its action. Return whether the next step may follow at once."""
         name, new = self._node.name, step.record
         log.info("volume %s on %s: %s", volume.name, name, _describe(step))
         if new is not None:
             if self._memory is not None and name not in new.copies:
                 new = replace(new, copies={**new.copies, name: self._memory.identity})
-            await self._write(volume, new)
+            await self._write_record(volume, new)
         if step.action is not None:
             try:
                 await self._act(record, step.action)
@@ -420,6 +449,7 @@ class Replica:
         return step.action not in (Action.CONNECT, Action.CONNECT_AS_STALE, Action.DISCONNECT, Action.INITIALIZE)
 
     async def _act(self, record: Replication, action: Action) -> None:
+        """Perform one action of the protocol on the DRBD device. Mounting and demoting run in the background."""
         device = self._device
         match action:
             case Action.START:
@@ -432,11 +462,11 @@ class Replica:
             case Action.PROMOTE | Action.PROMOTE_ALONE:
                 await device.promote(alone=action is Action.PROMOTE_ALONE)
             case Action.MOUNT:
-                self._begin(device.mount(blank=record.blank))
+                self._start_work(device.mount(blank=record.blank))
             case Action.DEMOTE:
                 self._mounted, self._copy = False, None
                 # If it cannot let go, the peer takes over.
-                self._begin(device.demote(), of_copy=True)
+                self._start_work(device.demote(), of_copy=True)
             case _:
                 await {
                     Action.DISCONNECT: device.disconnect,
@@ -445,7 +475,9 @@ class Replica:
                     Action.THAW: device.thaw,
                 }[action]()
 
-    def _begin(self, work: Coroutine[None, None, None], *, of_copy: bool = False) -> None:
+    def _start_work(self, work: Coroutine[None, None, None], *, of_copy: bool = False) -> None:
+        """Run work on the file system in a background task, record its failure as a fault, and then wake the loop."""
+
         async def run() -> None:
             try:
                 await work
@@ -462,6 +494,7 @@ class Replica:
         self._work = spawn(run(), name=f"volume-{self.volume.name}")
 
     async def _start(self, record: Replication) -> None:
+        """Load DRBD and start the device. A stale peer discards its copy if the files turn out to be damaged."""
         self._start_at = self._node.clock.monotonic() + self._restarts.next()
         self._stopping = False
         await drbd.load_module(self._node.host)
@@ -474,6 +507,7 @@ class Replica:
             raise
 
     async def _attach(self, record: Replication) -> None:
+        """Check that the copy's files are the expected ones, create them if needed, and attach them to a new device."""
         self._memory = await self._files.memory()
         name, exists = self._node.name, self._memory is not None and await self._files.exist()
         if self._memory is not None and self._memory.term > record.term and not self._is_foreign(record):
@@ -485,8 +519,8 @@ class Replica:
             creates = record.blank and (not exists or self._is_foreign(record))
         if creates and not record.keep_files:
             self._memory = await self._create(record)
-            volume, latest = await self._read()
-            await self._write(volume, replace(latest, copies={**latest.copies, name: self._memory.identity}))
+            volume, latest = await self._read_record()
+            await self._write_record(volume, replace(latest, copies={**latest.copies, name: self._memory.identity}))
         elif not exists:
             if self._node.keeper is not None:
                 # A restored store may have brought back a deleted volume.
@@ -497,6 +531,7 @@ class Replica:
         await self._device.start(record)
 
     async def _create(self, record: Replication) -> Memory:
+        """Create an empty copy of the requested size, or of the present size if the disk has no room to grow."""
         self._upkeep = Upkeep(self._device, self._files, self._node.clock)
         try:
             return await self._replace_files(record, record.size)
@@ -507,6 +542,7 @@ class Replica:
         return await self._replace_files(record, record.grown)
 
     async def _replace_files(self, record: Replication, size: int) -> Memory:
+        """Discard the old copy and create empty files. The old copy is purged if the disk has no room for both."""
         await self._discard(record)
         try:
             return await self._files.create(record.minor, size, self.volume.uid)
@@ -520,7 +556,10 @@ class Replica:
         return await self._files.create(record.minor, size, self.volume.uid)
 
     async def _discard(self, record: Replication) -> None:
-        """Clear the copy's folder. The files decide how, because they may be newer than the record."""
+        """Delete the copy's files, or move them to the trash.
+
+        The copy's own history decides which, because it may be newer than the record.
+        """
         memory, reason = None, Removal.UNUSED
         with contextlib.suppress(DamagedCopyError):
             memory = await self._files.memory()
@@ -546,12 +585,15 @@ class Replica:
         self._memory, self._supersedes = None, True
 
     async def _purge_superseded(self) -> None:
+        """Delete from the trash the older copy that this copy has replaced."""
         await self._trash.purge_copy(self._node.host, self.record.folder, self._old_entry)
 
     async def _kill(self) -> None:
+        """Send SIGKILL to the processes of the pods that have the volume."""
         await self._node.surroundings.kill(self.record.folder)
 
     async def _stop(self) -> None:
+        """Kill the volume's writers, remove the DRBD device, and clear the faults that ended with it."""
         self._mounted, self._copy, self._stopping = False, None, True
         await self._device.stop(self._kill, self._work)
         self._owns_device, self._stopping, self._inspect_at = False, False, -math.inf
@@ -559,6 +601,10 @@ class Replica:
             self._faults.note(source, None)
 
     async def _retire(self, volume: StorageObject, record: Replication) -> bool:
+        """Stop the device on a node that no longer holds the volume, discard its copy, and leave the record.
+
+        The record may demand that the files are kept.
+        """
         self._start_at = self._node.clock.monotonic() + self._restarts.next()
         await self.shut_down()
         if record.holds_retired:
@@ -570,11 +616,14 @@ class Replica:
             log.info("removed %s: this node no longer has a copy of volume %s", record.folder, volume.name)
         name = self._node.name
         copies = {node: identity for node, identity in record.copies.items() if node != name}
-        await self._write(volume, replace(record, retired=tuple(n for n in record.retired if n != name), copies=copies))
+        await self._write_record(
+            volume, replace(record, retired=tuple(n for n in record.retired if n != name), copies=copies)
+        )
         return False
 
 
 def _describe(step: Step) -> str:
+    """Describe a step of the protocol for the log."""
     words = [step.action.name.lower().replace("_", " ")] if step.action is not None else []
     if (record := step.record) is not None:
         state = "asks to connect" if record.waiting else f"is {record.standing.lower()}"

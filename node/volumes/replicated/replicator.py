@@ -30,7 +30,10 @@ _SWEEP_INTERVAL = 30.0
 
 
 class Replicator:
-    """A volume that leaves the API keeps its files: an older backup may bring it back."""
+    """Watches the replicated volumes with a copy on this node, and runs a `Replica` for each of them.
+
+    A volume that disappears from the API keeps its files, because a restore may bring the volume back.
+    """
 
     def __init__(self, node: NodeParts) -> None:
         self._node = node
@@ -43,28 +46,29 @@ class Replicator:
         self._closing = False
 
     def records(self) -> list[tuple[StorageObject, Replication]]:
-        """The volumes with files here."""
+        """Return each replicated volume that has a copy on this node, with its replication record."""
         found = ((volume, replication.record_of(volume.metadata.annotations)) for volume in self.volumes.all())
         return [(v, record) for v, record in found if record and record.minor >= 0 and self._node.name in record.nodes]
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Watch the volumes, run their control loops, and remove stray devices, until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self.volumes.run(), name="replicated-volumes")
                 tasks.create_task(supervise("devices without a volume", self._sweep), name="replicated-strays")
                 while not self._closing:
                     self._changed.clear()
-                    self._follow(tasks)
+                    self._sync_replicas(tasks)
                     await self._poll()
         finally:
             self._replicas.clear()
 
     async def _devices(self) -> dict[int, drbd.Status]:
+        """Read the state of all DRBD devices from /proc/drbd, by minor number."""
         return drbd.parse_status(await self._node.host.read("/proc/drbd"))
 
     async def _poll(self) -> None:
-        """Read the kernel's state once for all copies, until a volume changes."""
+        """Poll /proc/drbd and pass each device's state to its `Replica`, until a volume changes in the API."""
         while not self._changed.is_set():
             with contextlib.suppress(OSError):
                 devices = await self._devices()
@@ -83,12 +87,16 @@ class Replicator:
             with contextlib.suppress(OSError):
                 before, suspects = suspects, set(filter(self._is_stray, await self._devices()))
                 devices = await drbd.all_devices(self._node.host) if before & suspects else {}
-                await asyncio.gather(*(self._remove(*devices[m]) for m in before & devices.keys() if self._is_stray(m)))
+                await asyncio.gather(
+                    *(self._remove_stray(*devices[m]) for m in before & devices.keys() if self._is_stray(m))
+                )
 
     def _is_stray(self, minor: int) -> bool:
+        """Whether a DRBD minor number belongs to none of this node's volumes."""
         return all(known != minor for _, known in self._replicas)
 
-    async def _remove(self, name: str, device: drbd.Device) -> None:
+    async def _remove_stray(self, name: str, device: drbd.Device) -> None:
+        """Remove a device that no record names, unless its peer is the primary or pods can still use it."""
         folder, around = name + replication.FOLDER_SUFFIX, self._node.surroundings
         try:
             if (status := await device.status()) is None or status.peer_is_primary:
@@ -101,7 +109,8 @@ class Replicator:
         except OSError as error:
             log.warning("cannot remove the device of volume %s yet: %s", name, str(error) or "it hangs")
 
-    def _follow(self, tasks: asyncio.TaskGroup) -> None:
+    def _sync_replicas(self, tasks: asyncio.TaskGroup) -> None:
+        """Start, update and cancel the `Replica` tasks to match the watched volumes."""
         present = {(volume.uid, record.minor): (volume, record) for volume, record in self.records()}
         for key in self._replicas.keys() - present.keys():
             self._replicas.pop(key)[1].cancel()
@@ -156,7 +165,7 @@ class Replicator:
         )
 
     async def shut_down(self) -> None:
-        """The machine goes down: stop every device."""
+        """Stop all control loops and remove their devices, because the machine is shutting down."""
         self._closing = True
 
         async def stop(replica: Replica, task: asyncio.Task[None]) -> None:

@@ -172,7 +172,7 @@ async def test_releasing_a_claim_of_another_provisioner_is_said_to_give_an_empty
 def test_a_claim_that_is_restored_before_the_command_looks_is_named():
     result = volume_backups.encode(Result("1", "Succeeded", "restored backup 1"))
     claim = msgspec.convert({"metadata": {"name": "db", "namespace": "shop", "annotations": {RESULT: result}}}, Object)
-    assert progress.picture_of(None, [claim], 1, set()).lines == {"claim shop/db": "restored backup 1"}
+    assert progress.progress_of(None, [claim], 1, set()).lines == {"claim shop/db": "restored backup 1"}
 
 
 async def test_a_helm_release_that_is_too_large_is_not_copied_and_stops_nothing_else(cluster):

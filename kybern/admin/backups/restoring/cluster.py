@@ -43,7 +43,10 @@ _DAEMON_FILES = (CLUSTER_FILE, "store.yaml", "master.yaml", "node.yaml")
 
 @dataclass(frozen=True, slots=True)
 class FirstMaster:
-    """The machine, and what the user has chosen."""
+    """The options for the first master of a restored cluster: its folders, name, address and endpoint.
+
+    No volume is restored until `min_nodes` nodes are ready.
+    """
 
     layout: Layout
     name: str
@@ -75,10 +78,12 @@ def is_prepared(layout: Layout) -> bool:
 
 
 async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) -> None:
-    """Restore the backup whose id begins with `prefix`, or the newest.
+    """Write this machine's configuration and store from a cluster backup, so that it can start as the first master.
+
+    The backup's id begins with `prefix`; an empty prefix means the newest backup.
 
     Raises:
-        UserError, BackupError: saying why not. Nothing is written before all is read.
+        UserError, BackupError: when the backup cannot be used. Nothing is written before the whole backup is read.
     """
     networks = await asyncio.to_thread(_networks_of, master.address)
     backup = (await source.states(prefix))[0]
@@ -89,7 +94,7 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
     cluster = NewCluster(state.keys, keyring_of(state), now)
     original = saved_files.config_in(state.files, CLUSTER_FILE, ClusterFile)
     base = saved_files.config_in(state.files, "master.yaml", MasterConfig).cluster
-    base, withheld = _settle_settings(cluster, base, source, networks, tell)
+    base, withheld = _store_drill_settings(cluster, base, source, networks, tell)
     endpoint = master.endpoint or original.url_of(master.address)
     members = {master.name: master.address}
     file = ClusterFile(endpoint, members, base, original.ports, restore_id=secrets.token_hex(8))
@@ -107,7 +112,7 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
     cluster.leave_machines_behind()
     awaited = await source.awaited(cluster.all("persistentvolumeclaims"), backup if prefix else None, tell)
     cluster.hold_claims({key: msgspec.structs.replace(one, min_nodes=master.min_nodes) for key, one in awaited.items()})
-    _record(cluster, backup, master.name, withheld, file.restore_id)
+    _store_recovery_record(cluster, backup, master.name, withheld, file.restore_id)
     for note in (*files.notes, *notes_on_credentials(cluster)):
         tell(f"note: {note}")
     files.write(master.layout.folder)
@@ -116,7 +121,7 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
 
 
 def _networks_of(address: str) -> list[IPv4Network]:
-    """The networks of this machine, which must have the address."""
+    """Return this machine's IPv4 networks. Raise UserError unless the machine has the given address."""
     try:
         links = json.loads(command.run(["ip", "-4", "-json", "address"]).stdout)
     except command.CommandError as error:
@@ -127,10 +132,13 @@ def _networks_of(address: str) -> list[IPv4Network]:
     return [one.network for one in own]
 
 
-def _settle_settings(
+def _store_drill_settings(
     cluster: NewCluster, base: Cluster, source: Source, networks: list[IPv4Network], tell: Tell
 ) -> tuple[Cluster, dict[str, object]]:
-    """Store the drill's settings and the way to the destination; returns those of the files, and the withheld ones."""
+    """Put the drill's settings, and the destination's password and credentials, into the restored state.
+
+    Returns the settings for the configuration files, and the settings that are withheld until the drill ends.
+    """
     text = (cluster.system(resources.CONFIG_MAPS, settings.NAME).get("data") or {}).get(settings.KEY, "")
     try:
         drill = drill_settings.for_drill(base, settings.parse(text), source.location, networks)
@@ -153,7 +161,10 @@ def _settle_settings(
     return drill.base, drill.withheld
 
 
-def _record(cluster: NewCluster, backup: Backup, master: str, withheld: dict[str, object], restore_id: str) -> None:
+def _store_recovery_record(
+    cluster: NewCluster, backup: Backup, master: str, withheld: dict[str, object], restore_id: str
+) -> None:
+    """Add the ConfigMap that tells the masters from which backup the cluster was restored, and what is left to do."""
     has_images = any(key.startswith(IMAGES_KEYS) for key in cluster.keys)
     images = backup.tags.get(IMAGES_TAG, "")
     record = Recovery(
@@ -169,7 +180,10 @@ def _record(cluster: NewCluster, backup: Backup, master: str, withheld: dict[str
 
 
 def _create_store(pairs: dict[bytes, bytes], folder: Path, token: str) -> None:
-    """The keys include Secrets, so their list reaches no disk."""
+    """Create the store's data directory with these keys, by running `kybern-store restore`.
+
+    The keys include Secrets, so they are passed in an in-memory file.
+    """
     with memory_file("keys") as file:
         for key, value in sorted(pairs.items()):
             file.write(msgspec.json.encode(KeyLine(key, value)) + b"\n")

@@ -24,7 +24,7 @@ _COMMIT_TIMEOUT = 3600.0
 
 
 def _uses(state: SavedState, objects: Iterable[Stored]) -> Iterator[tuple[PushedImage, Reference, list[Reference]]]:
-    """Each image of the backup, with its own name and the names in its repository that these objects use."""
+    """Yield each pushed image of the backup, with its name and the objects' references to the same repository."""
     named = set()
     for spec in map(namespace_objects.pod_spec, (o for o in objects if o.plural not in namespace_objects.HISTORY)):
         for container in (*(spec.get("containers") or ()), *(spec.get("initContainers") or ())):
@@ -63,7 +63,7 @@ def retagged(state: SavedState, objects: Iterable[Stored], present: Sequence[Lis
 async def push_missing(
     api: Api, source: Source, state: SavedState, backup: Backup, objects: Sequence[Stored], tell: Tell
 ) -> list[str]:
-    """Returns what has failed."""
+    """Push the backup's images that these objects use and the cluster lacks. Return a message for each failure."""
     if not any(key.startswith(IMAGES_KEYS) for key in state.keys):
         return []
     failures, present = [], await push.list_images(api)
@@ -79,10 +79,11 @@ async def push_missing(
 
 
 async def _push(api: Api, source: Source, snapshot: str, name: str, image: PushedImage) -> None:
+    """Upload an image's missing blobs from a backup to the cluster, and register the image under `name`."""
     listed = msgspec.json.encode(BlobList(manifests.blobs_of(image.variants)))
 
     async def missing() -> list[Blob]:
-        """Asking also keeps the others from being collected."""
+        """Ask the cluster which of the image's blobs it lacks. Asking also protects the other blobs from removal."""
         answer = await api.ask("POST", manifests.MISSING_PATH, {"name": name}, listed)
         return msgspec.json.decode(answer, type=BlobList).blobs
 

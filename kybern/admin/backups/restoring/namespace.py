@@ -38,7 +38,10 @@ _TRASH_TIMEOUT = 60.0
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """What the user has chosen. `foreign`: the destination is not the cluster's own."""
+    """The options for restoring a namespace: its saved name, its new name, and a prefix of the backup's id.
+
+    `foreign` means that the destination is not the cluster's own.
+    """
 
     namespace: str
     target: str
@@ -48,26 +51,30 @@ class Choice:
 
 @dataclass(slots=True)
 class _Outcome:
+    """The result of creating a namespace's objects: which were created, which failed, and which existed already."""
+
     # By key in the backup.
     created: dict[bytes, Stored] = field(default_factory=dict)
     failed: dict[bytes, str] = field(default_factory=dict)
     existing: list[Stored] = field(default_factory=list)
     # Objects outside the namespace that exist with another content.
     differing: list[Stored] = field(default_factory=list)
-    # Those that lack their owners and managers: created now, or by a run that was interrupted.
+    # The objects that lack their owners and managers: created now, or by a run that was interrupted.
     unrelated: dict[bytes, Stored] = field(default_factory=dict)
     # The UIDs that the objects have now, by those that they had.
     uids: dict[str, str] = field(default_factory=dict)
 
 
 async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell) -> list[str]:
-    """Create the objects, and hold the claims for the masters to restore; returns what has failed.
+    """Recreate a namespace's objects and images from a backup, and return a message for each failure.
+
+    The claims get a hold, and the masters then restore their data.
 
     Raises:
         UserError, BackupError: when the backup cannot be read or lacks the namespace. Nothing is changed then.
         StatusError: when the API refuses the namespace itself, or the user.
     """
-    backup, state, objects = await _find(source, choice)
+    backup, state, objects = await _find_backup(source, choice)
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
     for warning in backup.warnings:
         tell(f"warning: {warning}")
@@ -98,6 +105,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
 
 
 def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Tell) -> None:
+    """Report how many objects were restored, and which were left as they are."""
     count = sum(bool(stored.namespace) for stored in outcome.created.values())
     tell(f"namespace {choice.target}: {count} objects restored")
     if outside := [stored for stored in outcome.created.values() if not stored.namespace]:
@@ -116,7 +124,7 @@ def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited]
 
 
 async def _tell_newer_files(api: ObjectsClient, choice: Choice, backup: Backup, tell: Tell) -> None:
-    """Name the files of the namespace's claims that went to the trash after the backup."""
+    """Warn if the trash has files of the namespace's claims that are newer than the backup."""
     try:
         listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TRASH_TIMEOUT), Listing)
     except StatusError as error:
@@ -136,8 +144,8 @@ async def _tell_newer_files(api: ObjectsClient, choice: Choice, backup: Backup, 
             )
 
 
-async def _find(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:
-    """The newest backup that has the namespace: it may have been deleted days ago."""
+async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:
+    """Return the newest cluster backup that contains the namespace, with its state and its objects."""
     for backup in await source.states(choice.prefix):
         state = await source.read(backup)
         objects = list(objects_in(state.keys, keyring_of(state)))
@@ -151,10 +159,16 @@ async def _find(source: Source, choice: Choice) -> tuple[Backup, SavedState, lis
 
 
 async def _grant(api: ObjectsClient, source: Source, choice: Choice, awaited: Iterable[Awaited]) -> None:
-    """Let the claims read their backups. The Secret goes when they have them, or with the namespace."""
+    """Write the Secret that permits the target namespace to read its claims' backups.
+
+    The Secret is deleted when the claims have their data, or together with the namespace.
+    """
     backups, name = tuple(one.backup for one in awaited), recovery.grant_of(choice.target)
     grant = Grant(
-        into=choice.target, namespace=choice.namespace, backups=backups, destination=source.location * choice.foreign
+        into=choice.target,
+        namespace=choice.namespace,
+        backups=backups,
+        destination=source.location if choice.foreign else "",
     )
     extra = {**source.credentials, "password": source.password.encode()} if choice.foreign else {}
     secret = volume_transfers.grant_secret(name, grant, extra=extra)
@@ -179,6 +193,7 @@ async def drop_grant(api: ObjectsClient, namespace: str) -> None:
 
 
 async def _post(api: ObjectsClient, resource: Resource, namespace: str, document: Document) -> Object:
+    """Create an object through the API, with the restore as its field manager."""
     body = msgspec.json.encode(document)
     return decode(
         await api.ask("POST", path(resource, namespace), {"fieldManager": namespace_objects.MANAGER}, body), Object
@@ -186,14 +201,18 @@ async def _post(api: ObjectsClient, resource: Resource, namespace: str, document
 
 
 def _listed(items: Iterable[Stored | str]) -> str:
+    """Join objects or names with commas."""
     return ", ".join(map(str, items))
 
 
 def _pairs(values: dict[str, str]) -> str:
+    """Format labels or annotations as a list of KEY=VALUE."""
     return _listed(f"{key}={value}" for key, value in values.items())
 
 
 class _Restorer:
+    """Creates a namespace and its objects from a backup through the API, and collects the outcome."""
+
     def __init__(
         self,
         api: ObjectsClient,
@@ -213,6 +232,7 @@ class _Restorer:
         self._outcome = _Outcome()
 
     async def create_namespace(self) -> None:
+        """Create the target namespace from the backup, or add the missing labels and annotations if it exists."""
         stored, target = self._outside["namespaces", self._choice.namespace], self._choice.target
         try:
             await _post(self._api, resources.NAMESPACES, "", namespace_objects.rewritten(stored, target, self._backup))
@@ -240,19 +260,23 @@ class _Restorer:
                 self._tell(f"warning: namespace {target} does not get these {part} of the backup: {_pairs(lacking)}")
 
     async def create(self, objects: Sequence[Stored]) -> _Outcome:
-        """One that fails does not stop the others, unless it is a claim: its workload would make an empty one."""
+        """Create the objects in order, and then set their owners.
+
+        A failure stops nothing else, unless a claim fails: its workload would then create an empty claim.
+        """
         claims = [number for number, stored in enumerate(objects) if stored.plural == "persistentvolumeclaims"]
         border, failed = max(claims, default=-1) + 1, self._outcome.failed
-        await self._insist(objects[:border])
+        await self._create_with_retries(objects[:border])
         if any(objects[number].key in failed for number in claims):
             failed[b""] = f"{len(objects) - border} further objects, the workloads among them, wait for that claim"
         else:
-            await self._insist(objects[border:])
+            await self._create_with_retries(objects[border:])
         for stored in self._outcome.unrelated.values():
-            await self._relate(stored)
+            await self._set_owners(stored)
         return self._outcome
 
-    async def _insist(self, objects: Sequence[Stored]) -> None:
+    async def _create_with_retries(self, objects: Sequence[Stored]) -> None:
+        """Create the objects, record each failure, and retry a few times those that fail for a transient reason."""
         for delay in (0.0, *_RETRY_DELAYS):
             await asyncio.sleep(delay)
             again = []
@@ -269,11 +293,12 @@ class _Restorer:
                 return
 
     async def _create(self, stored: Stored) -> None:
+        """Create one object unless it exists, and record in the outcome which was the case."""
         target = self._choice.target if stored.namespace else ""
         if stored.plural in namespace_objects.HISTORY and await self._has_owner(stored):
             return
         try:
-            uid = (await self._post_first(stored, target)).uid
+            uid = (await self._post_rewritten(stored, target)).uid
             self._outcome.created[stored.key] = self._outcome.unrelated[stored.key] = stored
         except StatusError as error:
             if error.reason != Reason.ALREADY_EXISTS:
@@ -296,7 +321,8 @@ class _Restorer:
         if stored.namespace:
             self._outcome.uids[stored.metadata.get("uid", "")] = uid
 
-    async def _post_first(self, stored: Stored, target: str) -> Object:
+    async def _post_rewritten(self, stored: Stored, target: str) -> Object:
+        """Rewrite a saved object for the target namespace, put a hold on it if it is a claim, and create it."""
         document = namespace_objects.rewritten(stored, target, self._backup)
         if stored.plural == "persistentvolumeclaims":
             awaited = self._awaited.get(Key(stored.namespace, stored.name))
@@ -307,6 +333,7 @@ class _Restorer:
         return await self._post_service(stored, target, document)
 
     async def _post_service(self, stored: Stored, target: str, document: Document) -> Object:
+        """Create a Service, giving up its saved cluster IP and then its node ports if the API refuses them."""
         renamed = target != stored.namespace
         variants = list(namespace_objects.service_variants(document, renamed=renamed))
         for variant in variants:
@@ -323,6 +350,7 @@ class _Restorer:
         return created
 
     async def _has_owner(self, stored: Stored) -> bool:
+        """Whether the controller of a saved object exists already in the target namespace."""
         if (owner := self._by_uid.get(stored.controller.get("uid"))) is None:
             return False
         try:
@@ -331,11 +359,14 @@ class _Restorer:
             if error.code != 404:
                 raise
             return False
-        # After an interruption too: this one was created before its owner.
+        # This is also right after an interrupted run, which has created the object before its owner.
         return True
 
     async def _complete_default_account(self, stored: Stored) -> None:
-        """A controller creates it in every new namespace."""
+        """Add the saved fields that the `default` ServiceAccount lacks.
+
+        A controller has already created the account.
+        """
         live = msgspec.json.decode(await self._api.read(stored.resource, stored.name, self._choice.target))
         fields = ("imagePullSecrets", "automountServiceAccountToken")
         patch = {name: stored.document[name] for name in fields if name in stored.document and name not in live}
@@ -347,7 +378,8 @@ class _Restorer:
         if patch:
             await self._api.patch(stored.resource, stored.name, patch, self._choice.target)
 
-    async def _relate(self, stored: Stored) -> None:
+    async def _set_owners(self, stored: Stored) -> None:
+        """Give a restored object its saved owner references and field managers."""
         if relations := namespace_objects.relations(stored, self._outcome.uids):
             try:
                 await self._api.patch(stored.resource, stored.name, {"metadata": relations}, self._choice.target)

@@ -24,40 +24,47 @@ _IMAGES = "pushed images"
 
 
 @dataclass(slots=True)
-class Picture:
-    """What is said of the images and of each claim, and which of them are not back or have failed."""
+class RestoreProgress:
+    """The progress of a restore: a status line for the images and for each claim, and which are waiting or failing."""
 
     lines: dict[str, str] = field(default_factory=dict)
     waiting: set[str] = field(default_factory=set)
     failing: set[str] = field(default_factory=set)
 
 
-def picture_of(record: Recovery | None, claims: Sequence[Object], ready_nodes: int, followed: set[str]) -> Picture:
-    """How far a restore is. `followed` names the claims that were waited for earlier. Pure."""
-    picture = Picture()
+def progress_of(
+    record: Recovery | None, claims: Sequence[Object], ready_nodes: int, followed: set[str]
+) -> RestoreProgress:
+    """Compute the progress of a restore from the recovery record and the claims.
+
+    `followed` names the claims that were waited for earlier. Pure.
+    """
+    progress = RestoreProgress()
     if record is not None and (record.master or record.images_message):
-        picture.lines[_IMAGES] = record.images_message or ("restoring" if ready_nodes else "waiting for a node to join")
-        picture.waiting |= {_IMAGES} if record.master else set()
-        picture.failing |= {_IMAGES} if record.images_failed else set()
+        progress.lines[_IMAGES] = record.images_message or (
+            "restoring" if ready_nodes else "waiting for a node to join"
+        )
+        progress.waiting |= {_IMAGES} if record.master else set()
+        progress.failing |= {_IMAGES} if record.images_failed else set()
     for claim in claims:
         name, values = f"claim {claim.key}", claim.metadata.annotations
         awaited, result = recovery.awaited_of(values), volume_transfers.result_of(values)
         details = "; ".join((result.message, *result.warnings)) if result is not None else ""
         if awaited is not None and VOLUME_HOLD in values and not claim.deleting:
-            picture.waiting.add(name)
-            picture.failing |= {name} if result is not None and result.phase == "Failed" else set()
+            progress.waiting.add(name)
+            progress.failing |= {name} if result is not None and result.phase == "Failed" else set()
             lacking = awaited.min_nodes - ready_nodes
             more = "a node" if lacking == 1 else f"{lacking} nodes"
-            picture.lines[name] = f"waiting for {more} to join" if lacking > 0 else details or "waiting for its turn"
+            progress.lines[name] = f"waiting for {more} to join" if lacking > 0 else details or "waiting for its turn"
         elif name in followed or details.startswith(("restored", "the restore is done")):
-            picture.lines[name] = details or "released"
+            progress.lines[name] = details or "released"
             # The result is written after the claim is released.
-            picture.waiting |= {name} if volume_transfers.REQUEST in values else set()
-    return picture
+            progress.waiting |= {name} if volume_transfers.REQUEST in values else set()
+    return progress
 
 
 async def read_record(api: ObjectsClient) -> Recovery | None:
-    """The record of a restored cluster. Raises StatusError."""
+    """Read the cluster's recovery record, or return None if the cluster was not restored. Raises StatusError."""
     try:
         stored = await api.read(resources.CONFIG_MAPS, recovery.RECOVERY, recovery.NAMESPACE)
     except StatusError as error:
@@ -68,7 +75,9 @@ async def read_record(api: ObjectsClient) -> Recovery | None:
 
 
 async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
-    """Return when the claims of a namespace are back; without one, all claims and the images.
+    """Report the progress of a restore until a namespace's claims have their data.
+
+    An empty namespace means all claims and the pushed images.
 
     Raises:
         UserError: when all that is left keeps failing, or an image cannot be restored.
@@ -87,29 +96,29 @@ async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
             if (error.code < 500 and error.code != 429) or now() - answered > _API_TIMEOUT:
                 raise
         else:
-            answered, picture = now(), picture_of(record, claims, ready, set(printed))
-            for name, line in picture.lines.items():
+            answered, progress = now(), progress_of(record, claims, ready, set(printed))
+            for name, line in progress.lines.items():
                 # Every further attempt goes through the same steps.
                 if line not in printed.setdefault(name, set()):
                     printed[name].add(line)
                     tell(f"{name}: {line}")
                     progressed_at = now()
-            if not picture.waiting:
+            if not progress.waiting:
                 tell_of_held(claims, tell)
-                if picture.failing:
+                if progress.failing:
                     raise UserError("not all pushed images are back")
                 return
-            if picture.waiting <= picture.failing and now() - progressed_at > _FAILURE_TIMEOUT:
+            if progress.waiting <= progress.failing and now() - progressed_at > _FAILURE_TIMEOUT:
                 tell_of_held(claims, tell)
                 raise UserError(
-                    f"not restored yet: {', '.join(sorted(picture.failing))}",
+                    f"not restored yet: {', '.join(sorted(progress.failing))}",
                     "the masters keep trying, also when a node joins; type the command again to follow them",
                 )
         await asyncio.sleep(_POLL_INTERVAL)
 
 
 def tell_of_held(claims: Sequence[StorageObject], tell: Tell) -> None:
-    """Name the claims that no restore is going to release."""
+    """Warn of each claim that has a hold but no backup to restore, with the command that releases it."""
     for claim in claims:
         values = claim.metadata.annotations
         if VOLUME_HOLD in values and recovery.AWAITED not in values:

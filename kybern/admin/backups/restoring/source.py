@@ -31,7 +31,10 @@ Tell = Callable[[str], None]
 
 @dataclass(frozen=True)
 class Source:
-    """`credentials` are the data of the destination's Secret. Methods raise UserError and BackupError."""
+    """The backup destination that a restore reads directly, from the machine where the command runs.
+
+    `credentials` are the data of the destination's Secret. Methods raise UserError and BackupError.
+    """
 
     location: str
     password: str
@@ -40,7 +43,7 @@ class Source:
 
     @cached_property
     def destination(self) -> Destination:
-        """Its repositories."""
+        """The handle for the destination's repositories, which runs restic on this machine."""
         access = access_to(self.location, dict(self.credentials))
         return Destination(access, Password(self.password, private=True), RepositorySteps(self.cache).run)
 
@@ -68,7 +71,10 @@ class Source:
         return await cluster_state.read_state(restic, backup.id)
 
     async def awaited(self, claims: Iterable[Stored], state: Backup | None, tell: Tell) -> dict[Key, Awaited]:
-        """What each claim that has a backup is to get: the one that goes with `state`, or else its newest."""
+        """Choose the volume backup for each claim that has backups, and report any warnings.
+
+        The choice is the backup that matches the cluster backup `state`, or the newest if `state` is None.
+        """
         by_namespace: dict[str, list[Stored]] = {}
         for claim in claims:
             by_namespace.setdefault(claim.namespace, []).append(claim)
@@ -93,12 +99,13 @@ class Source:
 
 
 def _last_known(claim: Stored) -> Awaited:
+    """Return the backup that a claim's annotation names as its last, for when the repository cannot be listed."""
     last = volume_backups.last_backup(claim.annotations)
     return Awaited(last.id if last is not None else "", claim.name)
 
 
 def describe(backup: Backup) -> str:
-    """A backup in words."""
+    """Format a backup's id, time, age and origin for a message."""
     age = format_age((datetime.now(UTC) - backup.time).total_seconds())
     return f"backup {backup.short_id} of {backup.time:%Y-%m-%d %H:%M} UTC ({age} old) from {backup.origin}"
 

@@ -50,9 +50,9 @@ class ReplicatedVolumeController(Controller):
             Kind(PERSISTENT_VOLUMES, Item), lambda v: [v.key] if RECORD in v.metadata.annotations else []
         )
         self._volumes.index(_REPLICATED, lambda volume: [""] if RECORD in volume.metadata.annotations else [])
-        self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._of_claim)
+        self._claims = self.watch(Kind(PERSISTENT_VOLUME_CLAIMS, Item), self._keys_for_claim)
         self._classes = self.read(Kind(STORAGE_CLASSES, Item))
-        self._pods = self.watch(kinds.PODS, self._of_pod)
+        self._pods = self.watch(kinds.PODS, self._keys_for_pod)
         indices.by_claim(self._pods)
         self._nodes = self.watch(
             kinds.NODES,
@@ -74,28 +74,33 @@ class ReplicatedVolumeController(Controller):
         self._reported_faults: dict[Key, dict[str, Fault]] = {}
 
     def _volume_of(self, claim: Item | None) -> Item | None:
+        """Return the volume that is bound to a claim and refers back to it, or None."""
         volume = self._volumes.get(Key("", claim.spec.get("volumeName") or "")) if claim is not None else None
         return volume if claim and volume and volume_binding.is_reserved_for(volume, claim) else None
 
-    def _of_claim(self, claim: Item | None) -> list[Key]:
+    def _keys_for_claim(self, claim: Item | None) -> list[Key]:
+        """Return the queue key of a claim's volume, if the volume is replicated."""
         volume = self._volume_of(claim)
         return [volume.key] if volume is not None and RECORD in volume.metadata.annotations else []
 
-    def _of_pod(self, pod: Pod) -> Iterable[Key]:
-        return [key for claim in claims_of(pod) for key in self._of_claim(self._claims.get(claim))]
+    def _keys_for_pod(self, pod: Pod) -> Iterable[Key]:
+        """Return the queue keys of a pod's replicated volumes."""
+        return [key for claim in claims_of(pod) for key in self._keys_for_claim(self._claims.get(claim))]
 
     def _siblings(self, volume: Item) -> Iterable[Key]:
         """Return the keys of all replicated volumes that share a pod with this volume."""
         owner = volume.spec.get("claimRef") or {}
         pods = indices.with_claim(self._pods, Key(owner.get("namespace", ""), owner.get("name", "")))
-        return {key for pod in pods for key in self._of_pod(pod)}
+        return {key for pod in pods for key in self._keys_for_pod(pod)}
 
     def _records(self) -> Iterator[Replication]:
+        """Iterate over the replication records of all volumes."""
         return filter(
             None, (replication.record_of(v.metadata.annotations) for v in self._volumes.indexed(_REPLICATED, ""))
         )
 
     def _node(self, name: str) -> Node | None:
+        """Return the cached Node of this name, or None."""
         return self._nodes.get(Key("", name))
 
     async def reconcile(self, key: Key) -> float | None:
@@ -150,6 +155,7 @@ class ReplicatedVolumeController(Controller):
         return replace(record, size=max(0 if ungrown else record.size, record.grown, replication.size_for(wanted)))
 
     def _has_sound_primary(self, record: Replication) -> bool:
+        """Whether the primary's node is ready, and reports no failure of its copy."""
         primary = self._node(record.primary)
         return primary is not None and primary.ready and not planning.has_failed(record, record.primary)
 
@@ -223,6 +229,7 @@ class ReplicatedVolumeController(Controller):
         return "" if planning.suits(pod, node) else f"is kept from node {node.name} by its node affinity or a taint"
 
     def _can_run_on(self, pod: Pod, node: Node | None) -> bool:
+        """Whether a pod could run on a node now: its rules allow the node, and all its volumes are current there."""
         if node is None or self._placement_obstacle(pod, node):
             return False
         return all(r is None or r.primary == node.name or r.whole or r.blank for _, r in self._volumes_of(pod))

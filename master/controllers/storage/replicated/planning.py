@@ -121,7 +121,8 @@ def choose_peer(
     primary = nodes.get(record.primary)
     zone = primary.metadata.labels.get(wellknown.LABEL_ZONE) if primary is not None else None
 
-    def is_able(node: Node) -> bool:
+    def can_hold_copy(node: Node) -> bool:
+        """Whether a node is ready and schedulable, has DRBD, and is neither the primary nor the present peer."""
         return (
             node.ready
             and not node.spec.unschedulable
@@ -130,6 +131,7 @@ def choose_peer(
         )
 
     def rank(node: Node) -> tuple[int, bool, bool, bool, bool, int, str]:
+        """Return a node's sort key as the place for the second copy. The node with the lowest key is chosen."""
         takes_pods = all(
             node_affinity.matches_node_affinity(pod, node)
             and node_affinity.tolerates(pod, node, *_BLOCKING_TAINT_EFFECTS)
@@ -148,7 +150,7 @@ def choose_peer(
             node.name,
         )
 
-    best = min(filter(is_able, candidates), key=rank, default=None)
+    best = min(filter(can_hold_copy, candidates), key=rank, default=None)
     return best.name if best is not None else ""
 
 

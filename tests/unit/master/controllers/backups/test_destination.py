@@ -1,4 +1,4 @@
-"""Ownership, keys, marks, turns and tending as the controller does them, on virtual time."""
+"""Ownership, keys, marks, turns and maintenance as the controller does them, on virtual time."""
 
 import asyncio
 import base64

@@ -29,7 +29,7 @@ from master.controllers.backups.cancellation import unless
 from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.repository import OwnDestination
 
-Chore = Literal["rekey", "tidy", "check", "repair"]
+Task = Literal["rekey", "tidy", "check", "repair"]
 
 _SURVEY_INTERVAL = 600.0
 _SURVEY_RETRY_INTERVAL = 60.0
@@ -38,9 +38,9 @@ _DAY = timedelta(days=1)
 _replace = msgspec.structs.replace
 
 
-def chores(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: datetime) -> dict[Chore, datetime]:
+def due_times(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: datetime) -> dict[Task, datetime]:
     """Return the time at which each maintenance task is next due for a repository. Pure."""
-    due: dict[Chore, datetime | None] = {"rekey": now if tended.keys != keys else None}
+    due: dict[Task, datetime | None] = {"rekey": now if tended.keys != keys else None}
     # The code that backs up the cluster's state and images applies retention to those repositories itself.
     if not name.startswith("_"):
         due["tidy"] = tended.tidied + _DAY if tended.tidied and tended.policy == _policy(settings) else now
@@ -50,7 +50,7 @@ def chores(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: da
     if not tended.sound and due["check"] is not None:
         due["check"] = min(due["check"], last + _DAY)
     earliest = tended.failed + schedule.RETRY_INTERVAL if tended.failed and tended.failed <= now else None
-    return {chore: max(when, earliest or when) for chore, when in due.items() if when is not None}
+    return {task: max(when, earliest or when) for task, when in due.items() if when is not None}
 
 
 def _damage_message(name: str, tended: Tended) -> str:
@@ -78,7 +78,7 @@ def _keys(destination: OwnDestination) -> str:
     return destination.password.fingerprint + ("" if destination.local else "/nodes")
 
 
-class Tending:
+class Maintenance:
     """Runs the scheduled and the requested maintenance of backup repositories, and records the results.
 
     The caller runs one operation at a time for each repository. Methods raise StatusError.
@@ -99,6 +99,7 @@ class Tending:
 
     @property
     def _data(self) -> Mapping[str, str]:
+        """The cached data of the ConfigMap `backup-state`."""
         stored = self._state.get(Key(SYSTEM, backup_state.NAME))
         return stored.data if stored is not None else {}
 
@@ -165,25 +166,26 @@ class Tending:
             tended = self._tended[name] = Tended(location, self._controller.clock.now())
         return tended
 
-    def _chores(self, name: str) -> dict[Chore, datetime]:
+    def _due_times(self, name: str) -> dict[Task, datetime]:
+        """Return when each maintenance task is due for a repository; none unless the last survey has found it."""
         (location, names, keys), settings = self._surveyed, self._backups.settings
         if name not in names or location != settings.destination:
             return {}
-        return chores(name, self._record(name, location), keys, settings, self._controller.clock.now())
+        return due_times(name, self._record(name, location), keys, settings, self._controller.clock.now())
 
     def due_in(self, name: str) -> float | None:
         """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""
-        due = min(self._chores(name).values(), default=None)
+        due = min(self._due_times(name).values(), default=None)
         return (due - self._controller.clock.now()).total_seconds() if due is not None else None
 
-    async def tend(self, name: str) -> None:
+    async def run_due_task(self, name: str) -> None:
         """Run the first maintenance task that is due for a repository. A failure is recorded and not raised."""
-        due, now = self._chores(name), self._controller.clock.now()
-        if (chore := next((chore for chore, when in due.items() if when <= now), None)) is not None:
+        due, now = self._due_times(name), self._controller.clock.now()
+        if (task := next((task for task, when in due.items() if when <= now), None)) is not None:
             with contextlib.suppress(BackupError):
-                await self._run_and_record(name, chore)
+                await self._run_and_record(name, task)
 
-    async def _run_and_record(self, name: str, chore: Chore) -> str:
+    async def _run_and_record(self, name: str, task: Task) -> str:
         """Run a maintenance task, record its outcome, and return a message for the user."""
         settings, now = self._backups.settings, self._controller.clock.now()
         tended = _replace(self._record(name, settings.destination), failed=None, error="")
@@ -191,17 +193,17 @@ class Tending:
             destination = await self._destinations.open()
             repository = destination.repository(name)
             # A check only reads, so it does not require ownership.
-            if chore != "check":
+            if task != "check":
                 await destination.check_owner()
             async with repository.turn:
-                done = await self._chore(chore, destination, repository, tended)
+                done = await self._run_task(task, destination, repository, tended)
         except BackupError as error:
             foreign = isinstance(error, WrongPasswordError) and name not in (OWNER, *self._registered)
             absent = isinstance(error, NoRepositoryError) and not await self._is_expected(name)
             if not foreign and not absent:
                 # A failed repair is not recorded, because no retry would ever clear the error.
-                if chore != "repair":
-                    await self._write(name, _replace(tended, failed=now, error=f"{chore}: {error}"))
+                if task != "repair":
+                    await self._write(name, _replace(tended, failed=now, error=f"{task}: {error}"))
                 raise
             # The repository is somebody else's or does not exist, so it needs no maintenance.
             idle = Tended(tended.destination, now, self._surveyed[2], now, _policy(settings))
@@ -210,19 +212,21 @@ class Tending:
                 raise
             return "there is no such repository"
         await self._write(name, done)
-        if chore in ("check", "repair") and not done.sound:
+        if task in ("check", "repair") and not done.sound:
             raise BackupError(_damage_message(name, done))
-        return {"rekey": "has the current password", "tidy": "is tidy"}.get(chore, "all data can be read")
+        return {"rekey": "has the current password", "tidy": "is tidy"}.get(task, "all data can be read")
 
     async def _is_expected(self, name: str) -> bool:
         """Whether a repository should exist. If no claim has a backup there, it may have been removed on purpose."""
         location = self._backups.settings.destination
         return name.startswith("_") or name in await self._destinations.namespaces_backed_up(location)
 
-    async def _chore(self, chore: Chore, destination: OwnDestination, repository: Repository, tended: Tended) -> Tended:
+    async def _run_task(
+        self, task: Task, destination: OwnDestination, repository: Repository, tended: Tended
+    ) -> Tended:
         """Carry out one maintenance task on an open repository, and return the updated maintenance record."""
         settings, now = self._backups.settings, self._controller.clock.now()
-        if chore == "rekey":
+        if task == "rekey":
             if repository.secret and not destination.password.private:
                 raise BackupError("it does not get a password that nodes may have seen")
             await repository.rekey()
@@ -230,12 +234,12 @@ class Tending:
             return _replace(tended, keys=_keys(destination))
         # Listing first keeps a check from mistaking an unreachable destination for a damaged one.
         listing = await repository.listing()
-        if chore == "tidy":
+        if task == "tidy":
             await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
             return _replace(tended, tidied=now, policy=_policy(settings))
-        damage, lacking = await repository.check(repair=chore == "repair")
+        damage, lacking = await repository.check(repair=task == "repair")
         # Only a repair can tell lost data from a lost index, so a check marks no further backups as broken.
-        if chore == "check" and not tended.broken.keys() >= set(lacking):
+        if task == "check" and not tended.broken.keys() >= set(lacking):
             damage = "data is missing"
         if damage:
             return _replace(tended, checked=now, damage=damage)
@@ -243,6 +247,7 @@ class Tending:
         return _replace(tended, checked=now, damage="", broken={one: claims.get(one, "") for one in lacking})
 
     async def _write(self, name: str, tended: Tended) -> None:
+        """Save a repository's maintenance record in the ConfigMap `backup-state`."""
         await self._destinations.note({REPOSITORY + name: encode(tended)})
         self._tended[name] = tended
 

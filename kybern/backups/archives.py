@@ -46,6 +46,7 @@ async def save(restic: Restic, chunks: AsyncGenerator[bytes, None], host: str, t
     ours.setblocking(False)
 
     async def feed() -> None:
+        """Write the archive's chunks to restic's standard input."""
         async with contextlib.aclosing(chunks):
             async for chunk in chunks:
                 await asyncio.get_running_loop().sock_sendall(ours, chunk)
@@ -113,6 +114,7 @@ async def reading(restic: Restic, snapshot: str) -> AsyncIterator[Reader]:
     ours.setblocking(False)
 
     async def dump() -> None:
+        """Run `restic dump`, which writes the archive into the socket."""
         with theirs:
             await restic.run("dump", "--", snapshot, f"/{FILE_NAME}", lock=False, stdout=theirs.fileno())
 

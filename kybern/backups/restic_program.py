@@ -48,4 +48,5 @@ def find(prefix: Path = Path(sys.prefix)) -> Path:
 
 
 def _dotted(version: tuple[int, ...]) -> str:
+    """Return a version as text, such as 0.16.4."""
     return ".".join(map(str, version))

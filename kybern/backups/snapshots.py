@@ -72,6 +72,7 @@ async def keep_reserve(reserve: Path | None) -> None:
     """Create the reserve file, which `remove` deletes to gain space on a full disk. Failures are ignored."""
 
     def write(path: Path) -> None:
+        """Write the reserve file if it is missing or too small, ignoring errors."""
         with contextlib.suppress(OSError):
             if not path.exists() or path.stat().st_size < RESERVE_BYTES:
                 # Random data takes up space even on a file system that compresses.

@@ -101,6 +101,7 @@ class RepositorySteps:
         return pb.VolumeResponse(ids=_ID.findall(output))
 
     async def _remove_key(self, request: pb.VolumeRequest) -> None:
+        """Remove the requested key from the restic repository."""
         await self._restic(request).run("key", "remove", "--", *request.ids, timeout=OPEN_TIMEOUT)
 
     async def _locks(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
@@ -120,6 +121,7 @@ async def _reserve(request: pb.VolumeRequest) -> Path | None:
     """
 
     def folder(own: Path) -> Path:
+        """Return the folder for the reserve file: the shared one, unless it is on another file system."""
         shared = own.with_name(OWNER)
         with contextlib.suppress(OSError):
             if own.stat().st_dev != shared.stat().st_dev:

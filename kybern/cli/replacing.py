@@ -42,7 +42,7 @@ def replace(wheel: Path, prefix: Path) -> None:
     """Install a wheel over what is in `prefix`, and restart this host's daemons.
 
     Raises:
-        Failed: when that does not work, after rolling back.
+        UpgradeError: when that does not work, after rolling back.
     """
     if not (prefix / "pyvenv.cfg").exists():
         # A rollback replaces the whole prefix.
@@ -123,7 +123,7 @@ def restart(prefix: Path) -> None:
     """Restart the daemons one after the other, and wait until each serves.
 
     Raises:
-        Failed: when one does not.
+        UpgradeError: when one does not.
     """
     for kind in KINDS:
         if not (ETC / f"{kind}.yaml").exists():

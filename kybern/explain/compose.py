@@ -23,7 +23,7 @@ _RESERVATION = "Add a node, or lower `mem_reservation` or `deploy.resources.rese
 _LIMITS = "Set `mem_limit` and `cpus` within the namespace's rules"
 _PLACEMENT = "Change `deploy.placement` or `platform`"
 _ADVICE: Mapping[str, str] = {
-    reasons.OUT_OF_MEMORY: "Give it more memory with `mem_limit` or `deploy.resources`",
+    reasons.OUT_OF_MEMORY: "Give the container more memory with `mem_limit` or `deploy.resources`",
     reasons.IMAGE_MISSING: _IMAGE,
     reasons.IMAGE_NAME_INVALID: _IMAGE,
     reasons.IMAGE_PLATFORM_MISSING: _IMAGE,

@@ -169,7 +169,9 @@ def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
             step = Next("Start the machine, or run on it", "sudo systemctl start kybern-store kybern-master")
             yield Finding(MASTER_DOWN, cause, step, about, affected=(Ref(STORE_MEMBER, name),))
         elif name in down:
-            step = Next(f"Start it on {name}; its log says why it stopped", "sudo systemctl start kybern-master")
+            step = Next(
+                f"Start the daemon on {name}; its log says why it stopped", "sudo systemctl start kybern-master"
+            )
             yield Finding(MASTER_DOWN, f"Master {name} does not answer: its daemon has stopped, or hangs.", step, about)
         elif report is None:
             cause = f"Master {name} is alive, but does not answer the other masters on its gRPC port."
@@ -182,7 +184,7 @@ def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
     for name, status in plane.members.items() if plane.answering else ():
         about = Ref(STORE_MEMBER, name)
         if status is None and name not in down:
-            step = Next(f"Start it on {name}; its log says why it stopped", "sudo systemctl start kybern-store")
+            step = Next(f"Start the daemon on {name}; its log says why it stopped", "sudo systemctl start kybern-store")
             yield Finding(STORE_MEMBER_DOWN, f"The store's member {name} does not answer.{last}", step, about)
         elif status is not None and has_leader and not status.leader and not _disk_fault(status):
             cause = f"The store's member {name} runs, but does not reach the leader on the members' port.{last}"
@@ -197,12 +199,15 @@ def _spare(plane: ControlPlane) -> Iterator[Finding]:
     if len(plane.members) == 2:
         cause = "The cluster has two masters and needs both: it stops if either fails."
         step = Next(
-            "Add a third with `kybern cluster add`, or with the line that this prints", "kybern token create --master"
+            "Add a third master with `kybern cluster add`, or with the line that this prints",
+            "kybern token create --master",
         )
         yield Finding(NO_SPARE_MASTER, cause, step, CLUSTER, severity=_WARNING)
     for number, name in plane.learners.items():
         cause = f"{name} has begun to join the store and has no vote. Until it has, no other master can join."
-        step = Next("Unless it is joining now, remove it, on a master", f"sudo kybern store member remove {number}")
+        step = Next(
+            "Unless the member is still joining, remove it on a master", f"sudo kybern store member remove {number}"
+        )
         yield Finding(STORE_LEARNER, cause, step, Ref(STORE_MEMBER, name), severity=_WARNING)
 
 
@@ -218,9 +223,9 @@ def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
     elif status.disk_errno == errno.ENOENT:
         cause = f"The data of the store's member {name} is gone from {folder}: it is deleted, or its disk is detached."
         rejoin = "sudo systemctl stop kybern-store && sudo kybern store join && sudo systemctl start kybern-store"
-        step = Next(f"If the other members are well, let {name} get a copy from them. On {name}", rejoin)
+        step = Next(f"If the other members are healthy, let {name} get a copy from them. On {name}", rejoin)
         if alone:
-            text = f"The only copy is in its memory. Do not stop it before you have saved that, on {name}"
+            text = f"The only copy is in the member's memory. Save a snapshot before you stop the member, on {name}"
             step = Next(text, "sudo kybern store snapshot save FILE")
         yield Finding(STORE_DATA_GONE, cause, step, about)
     elif _disk_fault(status):
@@ -258,7 +263,7 @@ def newest_backup(members: Iterable[StoreStatus]) -> datetime | None:
 def _store_backups(members: Mapping[str, StoreStatus], now: datetime) -> Iterator[Finding]:
     scheduled = {name: status for name, status in members.items() if status.backup_interval}
     newest = newest_backup(scheduled.values())
-    age = f"The last good one is {ago(newest, now)} old" if newest else "There is none yet"
+    age = f"The last good backup is {ago(newest, now)} old" if newest else "There is no backup yet"
     log = "journalctl --unit kybern-store --grep backup"
     if failing := sorted(name for name, status in scheduled.items() if status.backup_failing):
         why = scheduled[failing[0]].backup_error
@@ -325,7 +330,7 @@ def _open(plane: ControlPlane) -> Iterator[Finding]:
     """Legacy (0.2.0): reports that a cluster that it created trusts every network."""
     if any(network.endswith("/0") for network in plane.settings.get("trusted_networks", ())):
         cause = "Any machine that can route to a node reaches pods and cluster IPs."
-        text = "Close this, with the networks that need access after the sign"
+        text = "Restrict this access. List the networks that need it after the equals sign"
         step = Next(text, "kybern config set trusted_networks=")
         yield Finding(OPEN_NETWORK, cause, step, CLUSTER, severity=_WARNING)
 
@@ -336,7 +341,9 @@ def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:
         return []
     kind = about.kind.lower()
     cause = f"{about.kind} {about.name} differs from the cluster in {', '.join(names)}."
-    text = f"Restart it on {about.name}; if that does not help, correct its {kind}.yaml or use `kybern config set`"
+    text = (
+        f"Restart the daemon on {about.name}; if that does not help, correct its {kind}.yaml or use `kybern config set`"
+    )
     return [Finding(SETTINGS_DIFFER, cause, Next(text, f"sudo systemctl restart kybern-{kind}"), about, (), _WARNING)]
 
 
@@ -347,7 +354,7 @@ def version_skew(versions: Iterable[str]) -> list[Finding]:
         return []
     each = ", ".join(f"{number} on {version}" for version, number in counts.most_common())
     cause = f"An upgrade has not reached every machine: the daemons run different versions ({each})."
-    step = Next("Finish it with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE")
+    step = Next("Finish the upgrade with `kybern cluster upgrade`, or on a master", "sudo kybern upgrade SOURCE")
     return [Finding(VERSION_SKEW, cause, step, CLUSTER, severity=_WARNING)]
 
 

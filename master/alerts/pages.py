@@ -72,6 +72,7 @@ async def probe(parts: MasterParts) -> bytes:
     message = probe_message(cluster.name, parts.config.name, drill=cluster.drill)
 
     async def send(url: str) -> str:
+        """Send the test message to one receiver, and return the problem, if any."""
         return (await transport.send(url, message)).problem
 
     attempts = {name: send(url) for name, url in setup.receivers.items()}

@@ -259,6 +259,7 @@ def _pruned(alerts: Mapping[str, Alert], seen: Round) -> dict[str, Alert]:
     """Drop the resolved alerts that neither delivery nor flap detection needs, and any beyond `_MAX_RESOLVED`."""
 
     def is_needed(alert: Alert) -> bool:
+        """Whether a resolved alert must be kept, for its delivery or to detect flapping."""
         undelivered = any(map(alert.is_due, seen.receivers))
         return age(alert.noticed, seen.now) < (_UNDELIVERED_RETENTION if undelivered else _FLAP_WINDOW)
 

@@ -135,5 +135,6 @@ class _OtherMasters:
             return None
 
     async def close(self) -> None:
+        """Close the gRPC channels to the other masters."""
         while self._channels:
             await self._channels.popitem()[1].close()

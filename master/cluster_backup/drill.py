@@ -82,7 +82,7 @@ class Drill:
                     raise
                 cause = f"The original's setting {name} does not fit this cluster: {error.message}."
                 log.warning("%s", cause)
-                step = Next("Give it another value", f"kybern config set {name}=VALUE")
+                step = Next("Give the setting another value", f"kybern config set {name}=VALUE")
                 finding = Finding(reasons.SETTING_NOT_RESTORED, cause, step, CLUSTER, severity=Severity.WARNING)
                 problems().report(finding, ttl=_SHOWN_SECONDS)
 

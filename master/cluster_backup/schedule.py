@@ -66,7 +66,7 @@ def claims_are_behind(claims: Iterable[Object], since: datetime) -> bool:
 def finding_of(status: Status, due: datetime | None, now: datetime) -> Finding | None:
     """Return a warning if the cluster's backup has failed, keeps restarting, is overdue or is incomplete. Pure."""
     age = format_age((now - status.succeeded).total_seconds()) if status.succeeded else ""
-    good = f"The last good one is {age} old" if age else "None has succeeded"
+    good = f"The last good backup is {age} old" if age else "No backup has succeeded"
     if status.error:
         cause = f"The backup of the cluster's state has failed: {status.error}. {good}."
     elif status.starts > volume_backups.MAX_STARTS:
@@ -74,11 +74,11 @@ def finding_of(status: Status, due: datetime | None, now: datetime) -> Finding |
     elif due is not None and now > due + _OVERDUE:
         cause = f"The backup of the cluster's state is overdue. {good}."
     elif status.warnings:
-        cause = f"The last backup of the cluster is not whole: {'; '.join(status.warnings)}."
+        cause = f"The last backup of the cluster is incomplete: {'; '.join(status.warnings)}."
     else:
         return None
     return Finding(
-        FAILED, cause, Next("Fix that, and try again", "kybern backup run"), CLUSTER, severity=Severity.WARNING
+        FAILED, cause, Next("Fix the error, and try again", "kybern backup run"), CLUSTER, severity=Severity.WARNING
     )
 
 
@@ -154,6 +154,7 @@ class ClusterBackups:
             await parts.write(BACKUPS, begun, over=record)
 
         async def progress(step: str) -> None:
+            """Publish the current step in the status of the cluster's backup."""
             await parts.write(BACKUPS, {recovery.STATUS: encode(replace(status, step=step))})
 
         destination = parts.settings.current.volume_backup.destination

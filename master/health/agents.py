@@ -66,6 +66,7 @@ class Answers(Generic[K, V]):
         changed = set()
 
         async def refresh_answer(question: K) -> None:
+            """Ask an agent one question again, cache the answer, and note whether it has changed."""
             answer = None
             # A node that does not answer has a finding of its own.
             with contextlib.suppress(StatusError, TimeoutError):

@@ -134,7 +134,7 @@ def _reportable_findings(subject: Subject, verdict: Diagnosis, world: ClusterSta
     cause = f"{subject.ref.kind} {subject.name} does not finish what it is doing: {verdict.clause}."
     if subject.resource != PODS:
         cause = f"{subject.ref.kind} {subject.name} lacks pods, and gets no more: {verdict.clause}."
-    step = Next("See how far it is", why(subject.ref))
+    step = Next("See its progress", why(subject.ref))
     return findings or [Finding(reasons.OVERDUE, cause, step, subject.ref, severity=Severity.WARNING)]
 
 

@@ -252,6 +252,7 @@ class HealthMonitor:
         own = msgspec.json.encode(self._server.settings.current)
 
         async def differences(question: tuple[str, int, bytes]) -> list[str]:
+            """Return the settings in which a node's agent differs from the cluster."""
             return settings.differences(msgspec.json.decode(own), await agents.settings(question[0]))
 
         await self._differences.refresh(

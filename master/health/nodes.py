@@ -128,6 +128,7 @@ class _Causes:
         self.by_key = {finding.key: finding for finding in merged(found)}
 
     def with_reason(self, wanted: Container[str]) -> list[Finding]:
+        """Return the findings that have one of the wanted reasons."""
         return [finding for finding in self.by_key.values() if finding.reason in wanted]
 
     def affect(self, cause: Finding, refs: Iterable[Ref | None]) -> None:
@@ -168,4 +169,5 @@ def _fold_node_outages(causes: _Causes, nodes: Sequence[NodeFacts], stranded: Ma
 
 
 def _is_about_kind(finding: Finding, kind: str) -> bool:
+    """Whether the finding's object has this kind."""
     return finding.object is not None and finding.object.kind == kind

@@ -216,7 +216,7 @@ class ObjectChecks:
             except Exception:
                 # One odd object must not hide the findings about all others.
                 log.debug("cannot check %s", subject.ref, exc_info=True)
-                step = Next("Ask about it alone", examination.why(subject.ref))
+                step = Next("Check this object alone", examination.why(subject.ref))
                 result = Result((not_checked(subject.ref, f"The check of {subject.ref} has failed.", step),))
             self._examined[group] = _Examined(self._clock.monotonic(), result)
             spent += time.thread_time() - began
@@ -307,6 +307,7 @@ def _round_robin(groups: Iterable[_Group], served: Iterable[_Group] = ()) -> lis
     seen = Counter(group[0] for group in served)
 
     def turn(group: _Group) -> int:
+        """Return the sort key of a group: its position among the groups of its namespace."""
         seen[group[0]] += 1
         return seen[group[0]]
 

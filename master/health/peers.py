@@ -265,6 +265,7 @@ def _certificates(config: MasterConfig) -> list[Certificate]:
     """Read the validity periods of this master's certificates and CAs from their files."""
 
     def read_validity(path: Path, *, is_ca: bool) -> Certificate:
+        """Read a certificate file, and return its period of validity."""
         # While a CA is replaced, its file has the old one and the new one.
         chain = pki.load_certificates(path)
         certificate = max(chain, key=lambda one: one.not_valid_after_utc) if is_ca else chain[0]

@@ -28,7 +28,7 @@ def corrected(finding: Finding, record: Recovery | None, now: datetime) -> Findi
         error = "their restore has failed" if is_for_tenants else sentence(record.images_message, 400)
         cause = f"The pushed images are not back yet: {error}."
         truth = Finding(
-            reasons.IMAGES_NOT_RESTORED, cause, Next("Fix that; the master keeps trying", "kybern backup list")
+            reasons.IMAGES_NOT_RESTORED, cause, Next("Fix the error; the master keeps trying", "kybern backup list")
         )
     elif record.master or just_restored:
         cause = "The pushed images are coming back from the backup, and their pods start up to five minutes after that."

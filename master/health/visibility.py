@@ -31,10 +31,12 @@ async def visible(findings: Iterable[Finding], user: User, authorizer: Authorize
     kinds = {resource.kind: resource for resource in reversed(list(registry.stored()))}
 
     def allowed(access: AccessRequest) -> bool:
+        """Whether RBAC allows this access."""
         return authorizer.roles.decide(access).allowed
 
     @cache
     def may_see(about: Ref) -> bool:
+        """Whether the user may see findings about this object."""
         resource = kinds.get(about.kind)
         namespace = about.name if about.kind == "Namespace" else about.namespace
         if namespace and not allowed(AccessRequest(user, "list", PODS, namespace)):
@@ -51,7 +53,7 @@ async def visible(findings: Iterable[Finding], user: User, authorizer: Authorize
         if may_see(about) or (about.namespace and any(ref.namespace == about.namespace for ref in affected)):
             yield replace(finding, affected=affected)
             return
-        cause = f"It is affected by a problem of {about}, which you may not see."
+        cause = f"This object is affected by a problem of {about}, which you may not see."
         step = Next("Tell the cluster's administrator")
         yield from (Finding(finding.reason, cause, step, ref, severity=finding.severity) for ref in affected)
 

@@ -54,6 +54,7 @@ async def watched(work: Callable[[Tick], T], timeout: float = PROBE_TIMEOUT) -> 
     ticks, wanted = 0, True
 
     def tick() -> None:
+        """Count a sign of progress, and raise OSError if the work has been cancelled."""
         nonlocal ticks
         ticks += 1
         if not wanted:

@@ -105,4 +105,5 @@ def discard_staged(trash: Trash, path: Path, claim: Claim) -> None:
 
 
 def _discard_staging(trash: Trash, path: Path) -> None:
+    """Discard the staging directory that belongs to a volume's path."""
     trash.discard(staging_of(path), Removal.UNUSED)

@@ -97,6 +97,7 @@ class Freezing:
         )
 
         def thaw() -> None:
+            """Thaw the container by closing the input of the process that keeps it frozen."""
             frozen.discard(container_id)
             if keeper.stdin is not None:
                 keeper.stdin.close()
@@ -127,6 +128,7 @@ async def _thaw(record: Path) -> None:
     """Thaw the cgroup that a record file names, and delete the file. A failure is only logged."""
 
     def thaw() -> None:
+        """Thaw the cgroup that the record names, and delete the record."""
         value, _, control = record.read_text().partition(" ")
         # The cgroup no longer exists if its container has been removed.
         with contextlib.suppress(FileNotFoundError), Path(control).open("r+") as file:

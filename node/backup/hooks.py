@@ -114,6 +114,7 @@ class Hooks:
         ready, over = asyncio.Event(), asyncio.Event()
 
         async def run() -> None:
+            """Run the pre-hooks, wait until the backup is over, and run the post-hooks."""
             async with contextlib.AsyncExitStack() as stack:
                 for hook in sorted(hooks, key=lambda hook: hook.container.pod_uid):
                     if (hook.pre or hook.post) and not over.is_set():
@@ -291,6 +292,7 @@ class Hooks:
         """Start a background task that retries a pod's pending post-hook, unless such a task exists."""
 
         async def retry() -> None:
+            """Retry a pod's pending post-hook with backoff, until it is no longer pending."""
             backoff = Backoff(base=_POLL_INTERVAL, cap=_MAX_RETRY_INTERVAL)
             while True:
                 async with self._locks.setdefault(pod_uid, asyncio.Lock()):

@@ -54,6 +54,7 @@ class _Upload:
         return not self.pieces.full() if ahead == 0 else not 0 < ahead < MAX_PIECES_IN_FLIGHT * PIECE_BYTES
 
     async def notify(self) -> None:
+        """Wake the tasks that wait for a change of this upload."""
         async with self.changed:
             self.changed.notify_all()
 
@@ -133,6 +134,7 @@ async def _keep_syncing(upload: _Upload, path: Path) -> None:
     synced = 0
 
     def is_due() -> bool:
+        """Whether the upload has ended, or enough data has arrived for another sync to disk."""
         return upload.has_ended or upload.offset - synced > _SYNC_BYTES
 
     while True:

@@ -30,6 +30,7 @@ async def steps_on_demand(
 
     @cache
     def load() -> VolumeSteps:
+        """Import the backup code, and create the node's `VolumeSteps`."""
         from node.backup.steps import VolumeSteps  # noqa: PLC0415
 
         return VolumeSteps(data_dir, runtime, pauses, keeper)

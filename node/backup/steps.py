@@ -110,6 +110,7 @@ class VolumeSteps:
         path = _path(request)
 
         def inspect() -> pb.VolumeResponse:
+            """Report whether the volume's directory is present and has files. This blocks."""
             missing = directories.missing(path, request.directory.identity)
             if request.confirm and not missing:
                 confirm(path)

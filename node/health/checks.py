@@ -51,6 +51,7 @@ def checks_of(
     """
 
     def informers() -> list[Informer[Any]]:
+        """Return the informers whose watches are checked; none until the node is registered."""
         return [agent.pods, *(stack.followed if stack is not None else ())] if agent.registration.uid else []
 
     masters = MasterCheck(failover, informers)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from kybern.client.informer import Informer
-from kybern.findings import Finding
+from kybern.findings import Finding, Next
 from kybern.formatting import sentence, several
 from kybern.reasons import CLOCK_SKEW, NODE_NOT_FOLLOWING, OBJECT_UNREADABLE
 from node.connection.failover import Failover
@@ -93,5 +93,7 @@ def _clock_skew(stream: MasterStream) -> Iterator[Finding]:
             f"The node's clock is {amount} {direction} that of the master at {stream.master.address}, so its pods "
             "may misjudge tokens and certificates, and their times are wrong."
         )
-        step = on_node("or on that master if its clock is the wrong one, turn NTP on", "sudo timedatectl set-ntp true")
+        step = Next(
+            "Turn NTP on where the clock is wrong: on the node or on that master", "sudo timedatectl set-ntp true"
+        )
         yield warning(CLOCK_SKEW, cause, step)

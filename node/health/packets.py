@@ -121,7 +121,8 @@ def _exchange(
             # No route leads there, or a filter of this host refuses the packet.
             with contextlib.suppress(OSError):
                 # A pod's packet passes its own node first.
-                sock.setsockopt(protocol.level, protocol.hops, 1 + (gateway is None) + (peer.name in relayed))
+                hops = 2 if gateway is None else 1
+                sock.setsockopt(protocol.level, protocol.hops, hops + 1 if peer.name in relayed else hops)
                 _send(sock, protocol, translated(target), kind, gateway and translated(gateway))
                 poll.register(sock, select.POLLERR)
                 waiting[sock.fileno()] = sock, peer, kind

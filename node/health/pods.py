@@ -56,7 +56,7 @@ async def paused(agent: Agent) -> list[Finding]:
         Finding(
             reasons.CONTAINER_PAUSED,
             f"Container {container.name} was paused by hand on node {node.config.name}, so it does no work.",
-            on_node("let it go on", f"sudo docker unpause {container.id[:12]}"),
+            on_node("resume the container", f"sudo docker unpause {container.id[:12]}"),
             Ref("Pod", pod.name, pod.namespace),
         )
         for pod in pods

@@ -72,7 +72,7 @@ def _finding(entries: Sequence[Entry]) -> Finding:
     source, mount = shlex.quote(str(first.data)), ""
     if is_copy(first):
         source, mount = f"/mnt/{FILES}/DIRECTORY", f"sudo mount -o loop {source}/data /mnt && "
-    text = "it keeps its room until you delete it. To get the files back in a new claim"
+    text = "the data takes up space until you delete it. To get the files back in a new claim"
     command = f"{mount}sudo kybern volume import NEW-CLAIM {source} -n NAMESPACE --kubeconfig KUBECONFIG"
     finding = warning(reasons.VOLUME_DATA_SET_ASIDE, " ".join(sentences), on_node(text, command))
     return replace(finding, lines=tuple(str(entry.data) for entry in entries))

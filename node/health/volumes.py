@@ -75,7 +75,7 @@ class VolumeCheck:
     def _gone(self, claim: Ref, path: Path) -> Finding:
         """Return the finding that a claim's folder has disappeared while a pod uses it."""
         cause = f"The folder of claim {claim.name} on node {self._node} is gone, although a pod uses it: {path}."
-        text = "Bring it back and restart the pod, or restore a backup"
+        text = "Bring the folder back and restart the pod, or restore a backup"
         step = Next(text, f"kybern backup volume restore {claim.name} --overwrite -n {claim.namespace}")
         return Finding(reasons.VOLUME_FAILING, cause, step, claim)
 
@@ -87,7 +87,7 @@ class VolumeCheck:
         claim, path, space = users[0]
         if (shortage := shortage_of(space, {})) is None:
             return
-        text = f"Delete files, or enlarge it. On node {self._node}"
+        text = f"Delete files, or enlarge the volume. On node {self._node}"
         if len(users) == 1:
             cause = f"The volume of claim {claim.name} {shortage.text}."
             yield Finding(

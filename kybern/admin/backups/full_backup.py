@@ -104,7 +104,9 @@ async def back_up_cluster(api: ObjectsClient, report: Callable[[str], None]) -> 
         active = now() if status.master else active
         if status.step not in ("", told):
             report(f"cluster: {(told := status.step)}")
-    raise UserError("no master takes up the backup of the cluster", "`kybern status` shows them; are all upgraded?")
+    raise UserError(
+        "no master takes up the backup of the cluster", "`kybern status` shows the masters; are they all upgraded?"
+    )
 
 
 async def _write_request(api: ObjectsClient) -> str:

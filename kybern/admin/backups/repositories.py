@@ -36,6 +36,7 @@ async def list_repositories(
     listed, failures, limit = {}, {}, asyncio.Semaphore(_MAX_PARALLEL_LISTS)
 
     async def read(name: str) -> None:
+        """List the backups of one repository, and record the result or the failure."""
         async with limit:
             try:
                 listed[name] = await backup_requests.backups_in(api, name)

@@ -118,6 +118,7 @@ async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> lis
 
 
 def _has_destination(settings: Document) -> bool:
+    """Whether the cluster's settings name a backup destination."""
     return bool(settings.get("volume_backup", {}).get("destination"))
 
 

@@ -152,6 +152,7 @@ def parse(lines: Iterable[str]) -> Facts:
         values.setdefault(key, []).append(value.strip())
 
     def first_value(key: str) -> str:
+        """Return the first value that the script printed for a key, or an empty string."""
         return values.get(key, [""])[0]
 
     links = [value.partition(" ") for value in values.get("address", ())]

@@ -33,6 +33,7 @@ async def show(selection: Selection, connections: Connections, report: Report, w
     """
 
     async def read(shell: Shell) -> bool:
+        """Print the selected log of one machine, line by line."""
         try:
             if selection.log == "audit":
                 command = await _audit_command(selection, shell)

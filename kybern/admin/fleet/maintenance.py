@@ -119,6 +119,7 @@ async def status(wanted: Inventory, connections: Connections) -> tuple[list[Mach
     failures, shells = dict(connections.failures), connections.shells
 
     async def facts_of(name: str) -> Facts | None:
+        """Gather a machine's facts, or record the error and return None."""
         try:
             return await facts.look(shells[name])
         except HostError as error:

@@ -205,12 +205,14 @@ def _differs_from(current: Mapping[str, Any]) -> Callable[[str], bool]:
     """Return a predicate that tells whether a NAME=VALUE assignment would change the `current` settings."""
 
     def contains(whole: object, part: object) -> bool:
+        """Whether `whole` has every value of `part`, at any depth."""
         if isinstance(whole, dict) and isinstance(part, dict):
             return all(contains(whole.get(key), value) for key, value in part.items())
         # Some settings are left out while they are empty.
         return whole == part or (whole is None and not part)
 
     def differs(assignment: str) -> bool:
+        """Whether an assignment NAME=VALUE would change the current settings."""
         name, _, text = assignment.partition("=")
         path, kind = paths.resolve(name)
         return not contains(current, paths.with_value({}, path, paths.parse_value(kind, text)))

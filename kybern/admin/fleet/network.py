@@ -55,6 +55,7 @@ async def try_out(survey: Survey, shells: Mapping[str, Shell]) -> Reach:
     words = {name: secrets.token_hex(8) for name in survey.listeners}
 
     async def listen(stack: contextlib.AsyncExitStack, name: str) -> None:
+        """Start test listeners on a machine's ports."""
         script = shlex.join(["perl", "ports.pl", "listen", words[name], *map(str, survey.listeners[name])])
         # The listener holds the machine's lock, so that a concurrent run does not find these ports in use.
         lines: AsyncGenerator[str, None] = shells[name].lines(script, files, patience=_LISTENER_PATIENCE)
@@ -64,6 +65,7 @@ async def try_out(survey: Survey, shells: Mapping[str, Shell]) -> Reach:
                 return
 
     async def dial(caller: str) -> dict[Dial, str]:
+        """Try the connections from one machine to the masters' ports."""
         own = {d: f"{d.address}:{d.port}:{words.get(d.master, '')}" for d in survey.dials if d.caller == caller}
         output = await shells[caller].ask(shlex.join(["perl", "ports.pl", "dial", *set(own.values())]), files)
         sources = dict(line.split() for line in output.splitlines())

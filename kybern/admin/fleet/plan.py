@@ -154,7 +154,7 @@ def describe(inventory: Inventory, facts: Mapping[str, Facts], version: str, mas
         *_clocks(machines),
     ]
     if not any(machine.is_master for machine in machines) and not refusals:
-        refusals.append(Refusal(machines[0].name, "no machine is a master", "give one `role: master`"))
+        refusals.append(Refusal(machines[0].name, "no machine is a master", "give one machine `role: master`"))
     if refusals:
         raise RefusedError(refusals)
     return machines
@@ -218,7 +218,7 @@ def _duplicates(machines: Sequence[Machine]) -> Iterator[Refusal]:
                 yield Refusal(ssh, f"it is the same machine as {earlier.host.ssh}", remedy)
                 break
             if machine.name == earlier.name:
-                remedy = f"give it another in the cluster: NAME={ssh}"
+                remedy = f"give it another name in the cluster: NAME={ssh}"
                 yield Refusal(ssh, f"it has the same name as {earlier.host.ssh}, {machine.name}", remedy)
                 break
 
@@ -229,9 +229,9 @@ def _unmet_requirements(machine: Machine, inventory: Inventory, machines: Sequen
     try:
         limit = MAX_MASTER_NAME_LENGTH if machine.is_master else MAX_NODE_NAME_LENGTH
         if cluster_file.check_name("its name", machine.name, limit) == "localhost":
-            yield Refusal(ssh, "its name is localhost", f"give it another in the cluster: NAME={ssh}")
+            yield Refusal(ssh, "its name is localhost", f"give it another name in the cluster: NAME={ssh}")
     except UserError as error:
-        yield Refusal(ssh, str(error), f"give it another in the cluster: NAME={ssh}")
+        yield Refusal(ssh, str(error), f"give it another name in the cluster: NAME={ssh}")
     release = tuple(map(int, re.findall(r"\d+", facts.release)))
     too_old = bool(release) and release < _MIN_RELEASES.get(facts.system, ())
     if too_old or "apt" not in facts.flags or not {facts.system, *facts.like} & _MIN_RELEASES.keys():
@@ -239,7 +239,7 @@ def _unmet_requirements(machine: Machine, inventory: Inventory, machines: Sequen
         yield Refusal(ssh, f"it runs {system}", "Kybern needs Debian 12 or Ubuntu 22.04, or later")
         return
     if facts.architecture not in ("amd64", "arm64"):
-        yield Refusal(ssh, f"its system is for {facts.architecture}", "install one for amd64 or arm64")
+        yield Refusal(ssh, f"its system is for {facts.architecture}", "install a system for amd64 or arm64")
     if "systemd" not in facts.flags:
         yield Refusal(ssh, "systemd does not run there", "Kybern's daemons are systemd units")
     if facts.free_disk < MIN_FREE_DISK and not facts.version:
@@ -539,7 +539,7 @@ def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresse
 def _require_wireguard_port(machines: Sequence[Machine], port: int) -> None:
     """Refuse new machines on which WireGuard's UDP port is taken, as is likely if the user runs a VPN."""
     if taken := [m for m in machines if m.facts.membership is None and port in m.facts.udp_ports]:
-        remedy = f"the pods' WireGuard can have another: --set wireguard_port={port + 1}"
+        remedy = f"the pods' WireGuard can use another port: --set wireguard_port={port + 1}"
         raise RefusedError(Refusal(m.host.ssh, f"another program has UDP port {port}", remedy) for m in taken)
 
 
@@ -568,7 +568,7 @@ def _connection_refusals(master: Machine, failed: Sequence[Dial], machines: Sequ
     if not master.joins:
         remedy = "open the ports in the firewall; machines outside a private network of the masters need a VPN into it"
     elif all(len(ports) >= len(_master_ports(Ports(), for_node=True)) for ports in callers):
-        remedy += ". One behind NAT can only be a node: list it last, and give fewer --masters"
+        remedy += ". A machine behind NAT can only be a node: list it last, and give fewer --masters"
     for ports, names in callers.items():
         if firewall := _firewall_of(master):
             sources = [_nearest_address(m.facts, failed[0].address) for m in machines if m.name in names]
@@ -621,7 +621,8 @@ def _address_conflicts(
             cluster_file.check_host(ClusterFile("", {}, settings), "its address", address)
         except UserError as error:
             remedy = (
-                "--network chooses another; a new cluster can have other ranges: --set pod_cidr=... service_cidr=..."
+                "--network chooses another network; "
+                "a new cluster can have other ranges: --set pod_cidr=... service_cidr=..."
             )
             yield Refusal(machine.host.ssh, str(error), remedy)
         else:
@@ -629,7 +630,9 @@ def _address_conflicts(
         # Nodes behind different NATs may have the same private address. The masters see the NATs, and so they decide.
         may_share = nodes if machine.name in nodes and _rank(address) < len(_PRIVATE) else {machine.name}
         if twin := next((name for name, at in addresses.items() if at == address and name not in may_share), ""):
-            yield Refusal(machine.host.ssh, f"{twin} has its address too, {address}", "each machine needs its own")
+            yield Refusal(
+                machine.host.ssh, f"{twin} has its address too, {address}", "each machine needs its own address"
+            )
 
 
 def _route_conflicts(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusal]:

@@ -88,6 +88,7 @@ async def _look(shells: Mapping[str, Shell]) -> dict[str, Facts]:
     """Gather the machines' facts, skipping any machine that fails. The command itself reports those failures later."""
 
     async def facts_of(shell: Shell) -> Facts | None:
+        """Gather a machine's facts, or return None if that fails."""
         with contextlib.suppress(HostError):
             return await facts.look(shell)
         return None

@@ -349,10 +349,12 @@ async def act(
             report(line)
 
     async def run(step: Step, text: str, files: Mapping[str, bytes] | None = None) -> None:
+        """Announce a step, and run its script on its machine."""
         report(f"{step.machine.name}: {_describe_step(step)}")
         await shells[step.machine.name].change(text, once, files)
 
     async def join(joining: Sequence[Step]) -> None:
+        """Join machines to the cluster in parallel, with one temporary token."""
         async with masters.invitation(guide, for_master=joining[0].machine.is_master) as invitation:
             files = {"token": invitation.token.encode()}
             await on_all(run(step, script(step, wanted, invitation=invitation), files) for step in joining)

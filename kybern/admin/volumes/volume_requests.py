@@ -52,7 +52,10 @@ class _ApiUnavailableError(UserError):
 
 
 class VolumeRequests:
-    """The claims of one namespace. Methods raise UserError, and StatusError when the API refuses."""
+    """A client for requests on the claims of one namespace: backups, restores, moves and imports.
+
+    Its methods raise UserError, or StatusError when the API refuses.
+    """
 
     def __init__(self, api: ObjectsClient, namespace: str, tell: Callable[[str], None], *, manager: str = "") -> None:
         """`manager` is the field manager of the claims that are created."""
@@ -72,12 +75,12 @@ class VolumeRequests:
         return msgspec.convert(listed, list[Backup])
 
     async def claims(self) -> list[StorageObject]:
-        """All claims."""
+        """Return all claims of the namespace."""
         listing = await self.api.list(PERSISTENT_VOLUME_CLAIMS, self.namespace)
         return [decode(item, StorageObject) for item in listing.items]
 
     async def find(self, name: str) -> StorageObject | None:
-        """A claim, if it exists."""
+        """Return the claim with this name, or None."""
         try:
             return decode(await self.api.read(PERSISTENT_VOLUME_CLAIMS, name, self.namespace), StorageObject)
         except StatusError as error:
@@ -86,7 +89,7 @@ class VolumeRequests:
             return None
 
     async def claim(self, name: str) -> StorageObject:
-        """A claim that must exist."""
+        """Return the claim with this name, or raise UserError."""
         if (claim := await self.find(name)) is None:
             hint = f"`kubectl get pvc -n {self.namespace}` lists the claims"
             raise UserError(f"there is no claim {name} in namespace {self.namespace}", hint)
@@ -212,7 +215,10 @@ class VolumeRequests:
                 return
 
     async def _create(self, document: Document, request: Request) -> None:
-        """With its hold and its request in one write, so that no pod gets it empty, whenever this command dies."""
+        """Create a claim with its hold and its request in one write.
+
+        So no pod gets the empty claim, even if this command dies.
+        """
         meta = document["metadata"]
         hold = volume_transfers.hold_for(request.action)
         values = {REQUEST: volume_backups.encode(request), PROVISIONAL: "true", VOLUME_HOLD: hold}
@@ -353,7 +359,10 @@ class VolumeRequests:
 
 
 def _in_background(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:
-    """The next piece, empty at the end. Not `to_thread`: a pipe that stays silent must not hold up Ctrl-C."""
+    """Read the next piece of an archive in a thread; the result is empty at the end.
+
+    This avoids `to_thread`, because a silent pipe must not hold up Ctrl-C.
+    """
     piece: Future[bytes] = Future()
     piece.set_running_or_notify_cancel()
 

@@ -64,7 +64,10 @@ class Move(StrEnum):
 
 
 class Fault(Record, frozen=True):
-    """What a node cannot do. With `of_copy`, the other node would do better."""
+    """A problem that a node reports about a replicated volume.
+
+    `of_copy` means that the problem lies in this node's copy, so the other node is not affected.
+    """
 
     message: Annotated[str, msgspec.Meta(max_length=MAX_FAULT_LENGTH)]
     of_copy: bool = False

@@ -147,7 +147,7 @@ def show_silences(
 
 @alert.command("unsilence")
 def unsilence(
-    name: Annotated[str, typer.Argument(metavar="ID", help="As `kybern alert silences` shows it.")],
+    name: Annotated[str, typer.Argument(metavar="ID", help="Name of the silence, from `kybern alert silences`.")],
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,

@@ -2,4 +2,4 @@
 
 import typer
 
-backup = typer.Typer(help="Look after the backups of the cluster and its volumes.", no_args_is_help=True)
+backup = typer.Typer(help="Manage the backups of the cluster and its volumes.", no_args_is_help=True)

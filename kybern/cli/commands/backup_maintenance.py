@@ -46,7 +46,9 @@ T = TypeVar("T")
 
 maintenance = typer.Typer()
 
-OnlyOption = Annotated[str, typer.Option("--namespace", "-n", help="Only this namespace's. Default: all backups.")]
+OnlyOption = Annotated[
+    str, typer.Option("--namespace", "-n", help="Only the backups of this namespace. Default: all backups.")
+]
 
 _MIN_PASSWORD_LENGTH = 16
 _TITLES = {CLUSTER: "the cluster's state", IMAGES: "pushed images", OWNER: "the owner's record"}
@@ -169,12 +171,12 @@ def remove(
 
 @maintenance.command("password")
 def password(
-    change: Annotated[bool, typer.Option("--change", help="Replace it with a new one, for old backups too.")] = False,
+    change: Annotated[bool, typer.Option("--change", help="Replace the password, for old backups too.")] = False,
     file: Annotated[
-        Path | None, typer.Option("--from-file", help="With --change: your own new password; `-` for the input.")
+        Path | None, typer.Option("--from-file", help="With --change: your own new password; `-` reads standard input.")
     ] = None,
     lost: Annotated[
-        bool, typer.Option("--lost", help="With --change: the old one is gone, and its backups with it.")
+        bool, typer.Option("--lost", help="With --change: the old password is lost, and so are its backups.")
     ] = False,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",

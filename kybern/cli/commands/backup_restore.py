@@ -98,10 +98,11 @@ def restore(
         str, typer.Option(metavar="https://HOST:PORT", help="Server address for kubeconfigs. Default: this master's.")
     ] = "",
     min_nodes: Annotated[
-        int, typer.Option(min=1, max=5000, help="Restore no volume until so many nodes are ready, to spread them.")
+        int,
+        typer.Option(min=1, max=5000, help="Restore no volume until this many nodes are ready, to spread the volumes."),
     ] = 1,
     takes_over: Annotated[
-        bool, typer.Option("--take-over", help="The original is gone: replace it, instead of being a drill.")
+        bool, typer.Option("--take-over", help="The original cluster is gone: replace it, instead of running a drill.")
     ] = False,
     start: Annotated[bool, typer.Option(help="Start the daemons now and at every boot.")] = True,
     tokens: Annotated[bool, typer.Option(help="Create tokens, and print the commands that add machines.")] = True,

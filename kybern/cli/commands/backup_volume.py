@@ -59,7 +59,7 @@ def run_backup(
 
 @volume.command("list")
 def list_backups(
-    claim: Annotated[str, typer.Argument(metavar="CLAIM", help="Only this claim's. Default: all.")] = "",
+    claim: Annotated[str, typer.Argument(metavar="CLAIM", help="Only the backups of this claim. Default: all.")] = "",
     output: OutputOption = "table",
     namespace: NamespaceOption = "",
     kubeconfig: KubeconfigOption = None,
@@ -85,9 +85,13 @@ def list_backups(
 @volume.command("restore")
 def restore(
     claims: ClaimsArgument,
-    backup_id: Annotated[str, typer.Option("--backup", metavar="ID", help="Which backup. Default: the newest.")] = "",
+    backup_id: Annotated[
+        str, typer.Option("--backup", metavar="ID", help="The backup to restore. Default: the newest.")
+    ] = "",
     source: Annotated[str, typer.Option("--from", metavar="CLAIM", help="Take another claim's backup.")] = "",
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="Default: its own node, or one that fits.")] = "",
+    to: Annotated[
+        str, typer.Option("--to", metavar="NODE", help="Target node. Default: the claim's node, or any that fits.")
+    ] = "",
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace the files that the claim has.")] = False,
     fence: Annotated[
         str, typer.Option("--fence", metavar="NODE", help="The claim's node is off for good: mark it out of service.")

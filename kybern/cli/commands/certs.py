@@ -29,7 +29,7 @@ def certs_master(
     out: OutOption,
     address: Annotated[
         str | None,
-        typer.Option(help="Its address, if `kybern init` was not told of it or the address has changed."),
+        typer.Option(help="The master's address, if `kybern init` was not told of it or the address has changed."),
     ] = None,
     authority: Annotated[
         bool,

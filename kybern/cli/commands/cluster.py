@@ -119,7 +119,7 @@ def add(
 @cluster.command("remove")
 def remove(
     machine: Annotated[
-        str, typer.Argument(metavar="NAME", help="The machine. For one that the file lacks: NAME=USER@HOST.")
+        str, typer.Argument(metavar="NAME", help="Name of the machine. If the cluster file lacks it: NAME=USER@HOST.")
     ],
     gone: Annotated[bool, typer.Option("--gone", help="The machine is gone for good; do not contact it.")] = False,
     drain: Annotated[
@@ -221,7 +221,7 @@ def logs(
     tail: Annotated[
         int, typer.Option(min=0, max=1_000_000, help="How many of each machine's last lines to show.")
     ] = 100,
-    follow: Annotated[bool, typer.Option("--follow", help="Go on showing new lines.")] = False,
+    follow: Annotated[bool, typer.Option("--follow", help="Keep showing new lines.")] = False,
     file: FileOption = DEFAULT_FILE,
     accept_host_keys: HostKeysOption = False,
     sudo_password_file: PasswordOption = None,
@@ -268,7 +268,7 @@ def restore(
     ],
     hosts: Annotated[list[str], typer.Argument(metavar=HOSTS, help="Bare machines, as for ssh.")],
     takes_over: Annotated[
-        bool, typer.Option("--take-over", help="The original is gone: replace it, instead of being a drill.")
+        bool, typer.Option("--take-over", help="The original cluster is gone: replace it, instead of running a drill.")
     ] = False,
     backup: Annotated[str, typer.Option(metavar="ID", help="An older backup. Default: the newest.")] = "",
     password_file: PasswordFileOption = None,
@@ -345,5 +345,5 @@ def _settings(assignments: list[str] | None) -> dict[str, str]:
 def _up(request: Request, login: Login) -> None:
     inventory.check(request.inventory)
     count = len(request.inventory.hosts)
-    say(f"Checking {count} machine{'s' * (count > 1)}.")
+    say(f"Checking {count} machines." if count > 1 else f"Checking {count} machine.")
     run(request, login, partial(bringing_up.up, report=say), action="setting machines up")

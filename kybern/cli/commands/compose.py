@@ -26,13 +26,17 @@ ComposeOption = Annotated[
         "--compose", "-f", metavar="FILE", help="A Compose file, or its folder. Later files override earlier ones."
     ),
 ]
-ProjectOption = Annotated[str, typer.Option("--project-name", "-p", help="Default: `name:`, or the file's folder.")]
-TargetNamespaceOption = Annotated[str, typer.Option("--namespace", "-n", help="Default: the project's name.")]
+ProjectOption = Annotated[
+    str, typer.Option("--project-name", "-p", help="Name of the project. Default: `name:`, or the file's folder.")
+]
+TargetNamespaceOption = Annotated[
+    str, typer.Option("--namespace", "-n", help="Namespace of the project. Default: the project's name.")
+]
 ProfileOption = Annotated[
     list[str] | None, typer.Option("--profile", help="Also include the services of this profile.")
 ]
 EnvFileOption = Annotated[
-    list[Path] | None, typer.Option("--env-file", help="Variables. Default: .env beside the file.")
+    list[Path] | None, typer.Option("--env-file", help="A file with variables. Default: .env beside the file.")
 ]
 
 

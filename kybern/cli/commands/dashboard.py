@@ -19,7 +19,7 @@ from kybern.errors import UserError
 
 
 def dashboard(
-    ttl: Annotated[str, typer.Option(metavar="TIME", help="How long the token is good for: 10m to 24h.")] = "1h",
+    ttl: Annotated[str, typer.Option(metavar="TIME", help="How long the token is valid: 10m to 24h.")] = "1h",
     account: Annotated[
         str,
         typer.Option("--service-account", metavar="NAMESPACE/NAME", help="Account to log in as. Default: you."),

@@ -41,7 +41,9 @@ def push(
     archive: Annotated[
         str, typer.Option(metavar="FILE", help="An archive of `docker save`, or an OCI archive; - reads stdin.")
     ] = "",
-    name: Annotated[str, typer.Option("--as", metavar="NAME", help="Its name in the cluster. Default: its own.")] = "",
+    name: Annotated[
+        str, typer.Option("--as", metavar="NAME", help="The image's name in the cluster. Default: its local name.")
+    ] = "",
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -95,7 +97,7 @@ def show(
 
 @image.command("remove")
 def remove(
-    names: Annotated[list[str], typer.Argument(metavar="IMAGE", help="As `kybern image list` shows it.")],
+    names: Annotated[list[str], typer.Argument(metavar="IMAGE", help="Name of the image, from `kybern image list`.")],
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: ReadOnlyFolderOption = CONFIG_DIR,

@@ -47,7 +47,7 @@ CaFingerprintOption = Annotated[
 NameOption = Annotated[
     str,
     typer.Option(
-        "--name", help="Name of this machine in the cluster. Default: the one that it has there, or its host name."
+        "--name", help="Name of this machine in the cluster. Default: its current name there, or its host name."
     ),
 ]
 AddressOption = Annotated[
@@ -141,7 +141,9 @@ def join_node(
     log_directory: Annotated[
         Path, typer.Option(help="Folder for containers' logs, or for links to them.")
     ] = POD_LOGS_DIR,
-    kubelet_dir: Annotated[Path, typer.Option(help="Folder where storage drivers expect a kubelet's.")] = KUBELET_DIR,
+    kubelet_dir: Annotated[
+        Path, typer.Option(help="Folder where storage drivers expect the kubelet's files.")
+    ] = KUBELET_DIR,
     label: Annotated[list[str] | None, typer.Option(metavar="KEY=VALUE", help="Label for the Node.")] = None,
     reserve: Annotated[
         list[str] | None,

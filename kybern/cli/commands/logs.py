@@ -56,7 +56,7 @@ _decode = msgspec.json.Decoder(Record).decode_lines
 def logs(
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1; or a Compose service."),
+        typer.Argument(metavar="KIND/NAME", help="An object, such as deploy/web or pod web-1; or a Compose service."),
     ] = None,
     compose: ComposeOption = None,
     project_name: ProjectOption = "",
@@ -73,7 +73,7 @@ def logs(
     tail: Annotated[
         int | None,
         typer.Option(
-            min=0, help=f"Begin with so many lines of each container. Default: {DEFAULT_TAIL}, or all with `--since`."
+            min=0, help=f"Begin with this many lines of each container. Default: {DEFAULT_TAIL}, or all with `--since`."
         ),
     ] = None,
     container: Annotated[str, typer.Option("--container", "-c", help="Only containers of this name.")] = "",

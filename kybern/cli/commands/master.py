@@ -144,7 +144,7 @@ def set_address(
         raise UserError(f"this machine does not have the address {address}; nothing was changed")
     membership.set_master_address(layout, address, membership.Force(typer.echo))
     services = service_manager(layout)
-    others = ["kybern-master", *["kybern-node"] * (layout.folder / "node.yaml").exists()]
+    others = ["kybern-master", "kybern-node"] if (layout.folder / "node.yaml").exists() else ["kybern-master"]
     services.stop([*others[::-1], "kybern-store"])
     services.start(["kybern-store"])
     run_with_spinner("telling the store", update_peer_address(load(layout.folder / "store.yaml", StoreConfig)))
@@ -193,8 +193,8 @@ async def _members(endpoints: StoreEndpoints) -> list[MemberRow]:
 
 def _remove_member(endpoints: StoreEndpoints, plan: RemovalPlan, member: MemberRow, *, yes: bool) -> None:
     typer.echo(
-        f"{plan.name} is the member {member.id} of the store. It will be removed for good, and its data there counts "
-        "no more.",
+        f"{plan.name} is the member {member.id} of the store. It will be removed for good, "
+        "and its data there becomes invalid.",
         err=True,
     )
     confirm(plan.name, yes=yes)

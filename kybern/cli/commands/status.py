@@ -28,7 +28,9 @@ def status(
     ] = None,
     compose: ComposeOption = None,
     project_name: ProjectOption = "",
-    namespace: Annotated[str, typer.Option("--namespace", "-n", help="The project's. Default: its name.")] = "",
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", help="Namespace of the project. Default: the project's name.")
+    ] = "",
     output: OutputOption = "table",
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for the findings in namespaces too.")] = False,
     checklist: Annotated[

@@ -77,11 +77,11 @@ def connect(
         ),
     ] = _CONFIG_FILE,
     endpoints: Annotated[
-        str, typer.Option(metavar="HOST:PORT,...", help="Members to ask, instead of the configuration's.")
+        str, typer.Option(metavar="HOST:PORT,...", help="Members to ask. Default: from the configuration.")
     ] = "",
     cacert: Annotated[Path | None, typer.Option(help="CA of the store's certificates.")] = None,
     cert: Annotated[Path | None, typer.Option(help="Client certificate: a member's or a master's.")] = None,
-    key: Annotated[Path | None, typer.Option(help="Its key.")] = None,
+    key: Annotated[Path | None, typer.Option(help="Key of the client certificate.")] = None,
 ) -> None:
     """Save the connection options; files are read only when a subcommand needs them."""
 
@@ -158,7 +158,9 @@ def move_leader(context: typer.Context, name: MemberArgument) -> None:
 @store.command()
 def compact(
     context: typer.Context,
-    revision: Annotated[int | None, typer.Argument(help="Default: the current revision.", min=1)] = None,
+    revision: Annotated[
+        int | None, typer.Argument(help="The oldest revision to keep. Default: the current revision.", min=1)
+    ] = None,
 ) -> None:
     """Discard the history before a revision."""
     compacted = _run("compacting", etcd_admin.compact(_endpoints(context), revision))
@@ -279,7 +281,7 @@ def snapshot_status(file: FileArgument, output: OutputOption = "table") -> None:
 def snapshot_list(
     context: typer.Context,
     folder: Annotated[
-        Path | None, typer.Option("--dir", help="Instead of the configuration's backup_directory.")
+        Path | None, typer.Option("--dir", help="Folder of the snapshots. Default: the configured backup_directory.")
     ] = None,
     output: OutputOption = "table",
 ) -> None:
@@ -287,7 +289,7 @@ def snapshot_list(
     if folder is None:
         folder = load(_connection(context).config, StoreConfig).backup_directory
     if folder is None:
-        raise UserError("the configuration names no backup_directory", "--dir names one")
+        raise UserError("the configuration names no backup_directory", "--dir names a directory")
     rows = snapshot_files.scheduled_backups(folder)
     table = [("TIME", "MEMBER", "REVISION", "SIZE", "FILE")]
     table += [(f"{r.time:%Y-%m-%d %H:%M:%S}Z", r.member, str(r.revision), format_size(r.size), r.file) for r in rows]
@@ -298,13 +300,15 @@ def snapshot_list(
 def snapshot_restore(
     context: typer.Context,
     file: FileArgument,
-    data_dir: Annotated[Path | None, typer.Option(help="Instead of the configuration's; it must be empty.")] = None,
-    name: Annotated[str, typer.Option(help="This member's name, instead of the configuration's.")] = "",
+    data_dir: Annotated[
+        Path | None, typer.Option(help="An empty data directory. Default: from the configuration.")
+    ] = None,
+    name: Annotated[str, typer.Option(help="This member's name. Default: from the configuration.")] = "",
     members: Annotated[
         list[str] | None,
-        typer.Option("--member", metavar="NAME=HOST:PORT", help="Every member, instead of the configuration's."),
+        typer.Option("--member", metavar="NAME=HOST:PORT", help="Every member. Default: from the configuration."),
     ] = None,
-    cluster_name: Annotated[str, typer.Option(help="Instead of the configuration's.")] = "",
+    cluster_name: Annotated[str, typer.Option(help="Name of the cluster. Default: from the configuration.")] = "",
     skip_hash_check: Annotated[bool, typer.Option("--skip-hash-check", help="Restore without the checksum.")] = False,
     bump_revision: BumpOption = None,
     mark_compacted: Annotated[

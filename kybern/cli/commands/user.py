@@ -56,10 +56,10 @@ def add(
     name: NameArgument,
     role: Annotated[str, typer.Option(help="view, edit, admin, cluster-admin, or another ClusterRole.")],
     namespaces: Annotated[
-        list[str] | None, typer.Option("--namespace", "-n", help="A namespace in which the role counts. Repeatable.")
+        list[str] | None, typer.Option("--namespace", "-n", help="A namespace in which the role applies. Repeatable.")
     ] = None,
     everywhere: Annotated[
-        bool, typer.Option("--all-namespaces", "-A", help="The role counts in the whole cluster.")
+        bool, typer.Option("--all-namespaces", "-A", help="The role applies in the whole cluster.")
     ] = False,
     ttl: TtlOption = "365d",
     out: OutOption = "",

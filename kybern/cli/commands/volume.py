@@ -71,7 +71,9 @@ def move(
 @volume.command("convert")
 def convert(
     claims: ClaimsArgument,
-    storage_class: Annotated[str, typer.Option("--class", help="The class with the parameters.")] = "replicated",
+    storage_class: Annotated[
+        str, typer.Option("--class", help="The replicated storage class whose parameters apply.")
+    ] = "replicated",
     namespace: NamespaceOption = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
@@ -96,8 +98,10 @@ def convert(
 @volume.command("promote")
 def promote(
     claim: Annotated[str, typer.Argument(metavar="CLAIM", help="A claim with a replicated volume.")],
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node whose copy counts from now on.")],
-    accept: Annotated[bool, typer.Option("--accept-data-loss", help="Give up what only the other copy has.")] = False,
+    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node whose copy becomes the primary.")],
+    accept: Annotated[
+        bool, typer.Option("--accept-data-loss", help="Discard the writes that only the other copy has.")
+    ] = False,
     namespace: NamespaceOption = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
@@ -126,12 +130,14 @@ def import_(
     from_trash: Annotated[
         str, typer.Option("--from-trash", metavar="ENTRY", help="Instead of PATH: an entry, or its NAMESPACE/CLAIM.")
     ] = "",
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="Default: its own node, or one that fits.")] = "",
+    to: Annotated[
+        str, typer.Option("--to", metavar="NODE", help="Target node. Default: the claim's node, or any that fits.")
+    ] = "",
     overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace the files that the claim has.")] = False,
     size: Annotated[
-        str, typer.Option("--size", help="What the claim asks for, if it is created. Default: 1Gi, or as in the trash.")
+        str, typer.Option("--size", help="Size of the claim, if it is created. Default: 1Gi, or as in the trash.")
     ] = "",
-    storage_class: Annotated[str, typer.Option("--class", help="Its storage class, if it is created.")] = "",
+    storage_class: Annotated[str, typer.Option("--class", help="Storage class of the claim, if it is created.")] = "",
     namespace: NamespaceOption = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
@@ -184,7 +190,9 @@ def import_(
 @volume.command("trash")
 def list_trash(
     output: OutputOption = "table",
-    namespace: Annotated[str, typer.Option("--namespace", "-n", help="Only its deleted claims. Default: all.")] = "",
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", help="Only the deleted claims of this namespace. Default: all.")
+    ] = "",
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,

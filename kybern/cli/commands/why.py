@@ -33,7 +33,7 @@ _MARKS = {State.FINE: "+", State.WAITING: "…", State.BROKEN: "x", State.UNKNOW
 def why(
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1; or a Compose service."),
+        typer.Argument(metavar="KIND/NAME", help="An object, such as deploy/web or pod web-1; or a Compose service."),
     ] = None,
     namespace: NamespaceOption = "",
     output: OutputOption = "table",

@@ -32,7 +32,7 @@ _MAX_PRINTED = 50
 
 
 def report_for(access: Access) -> HealthReport:
-    """The findings that a kubeconfig's user may see. If no master tells, that is the finding.
+    """Return the findings that a kubeconfig's user may see, or a finding that no master answers.
 
     Raises:
         UserError: the kubeconfig cannot be used, or the API refuses its user.
@@ -60,7 +60,7 @@ def is_healthy(findings: Sequence[Finding]) -> bool:
 
 
 def format_findings(findings: Sequence[Finding], *, complete: bool) -> str:
-    """For people."""
+    """Format findings as text for a terminal."""
     blocks = []
     for finding in findings[:_MAX_PRINTED]:
         heading = printable(f"{finding.severity}: {_named(finding.object or CLUSTER)} ({finding.reason})")
@@ -73,7 +73,10 @@ def format_findings(findings: Sequence[Finding], *, complete: bool) -> str:
 
 
 def finding_lines(finding: Finding, prefix: str) -> Iterator[str]:
-    """Its cause after a prefix of seven characters, its output, what it affects, and the next step."""
+    """Yield the lines of a finding: its cause, output, affected objects and next step.
+
+    `prefix` goes before the cause, and must have seven characters.
+    """
     indent = " " * len(prefix)
 
     def wrapped(first: str, text: str) -> list[str]:
@@ -97,7 +100,7 @@ def _named(about: Ref) -> str:
 
 
 def table(status: ClusterStatus) -> str:
-    """For people."""
+    """Format the cluster's status as text for a terminal."""
     rows = [("KIND", "NAME", "ADDRESS", "STATE", "LEADER", "VERSION", "DETAIL")]
     rows += [
         (r.kind, r.name, r.address, r.state, "yes" if r.leader else "", r.version, r.detail) for r in status.daemons

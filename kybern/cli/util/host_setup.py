@@ -44,7 +44,7 @@ def complete_installation(layout: Layout) -> None:
     try:
         install_host(node=node)
     except UserError as error:
-        typer.echo(f"note: {error}; `kybern install{' --node' * node}` tries again", err=True)
+        typer.echo(f"note: {error}; `kybern install{' --node' if node else ''}` tries again", err=True)
 
 
 def install_host(*, node: bool, runtime: str = "", paths: InstallPaths | None = None, quiet: bool = True) -> None:
@@ -107,7 +107,8 @@ def set_up_master(layout: Layout, *, node: bool, api_address: str = "") -> list[
     if node and not (layout.folder / "node.yaml").exists():
         membership.add_local_node(layout, NodeOptions(cri=installer.cri_endpoint()), utc_now())
     complete_installation(layout)
-    return ["kybern-store", "kybern-master", *["kybern-node"] * (layout.folder / "node.yaml").exists()]
+    daemons = ["kybern-store", "kybern-master"]
+    return [*daemons, "kybern-node"] if (layout.folder / "node.yaml").exists() else daemons
 
 
 def can_start_alone(layout: Layout, members: Mapping[str, str]) -> bool:
@@ -126,5 +127,5 @@ def join_instructions(layout: Layout, *, node: bool) -> list[str]:
         join_token = join_tokens.new_token(master=master)
         run_with_spinner("asking the master", join_tokens.store_token(layout.folder, join_token))
         lines += [f"{purpose} ({join_tokens.describe_validity(join_token)}; `kybern token create` makes a new one):"]
-        lines += [f"  {join_tokens.join_command(layout.folder, join_token)}{' --node' * (node and master)}"]
+        lines += [f"  {join_tokens.join_command(layout.folder, join_token)}{' --node' if node and master else ''}"]
     return lines

@@ -28,11 +28,14 @@ NamespaceOption = Annotated[
     str, typer.Option("--namespace", "-n", help="Namespace of the object. Default: the kubeconfig's.")
 ]
 KubeconfigOption = Annotated[
-    Path | None, typer.Option("--kubeconfig", help="Default: $KUBECONFIG, ~/.kube/config, then this host's own.")
+    Path | None,
+    typer.Option(
+        "--kubeconfig", help="The kubeconfig file. Default: $KUBECONFIG, ~/.kube/config, then this host's own."
+    ),
 ]
 ContextOption = Annotated[str, typer.Option("--context", help="Context of the kubeconfig. Default: the current one.")]
 ObjectArgument = Annotated[
-    list[str], typer.Argument(metavar="KIND/NAME", help="As kubectl takes it: deploy/web, pod web-1, nodes/n1.")
+    list[str], typer.Argument(metavar="KIND/NAME", help="An object, such as deploy/web, pod web-1 or nodes/n1.")
 ]
 
 

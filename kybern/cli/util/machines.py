@@ -80,8 +80,9 @@ def run(
             warn("Interrupted. A step that has begun on a machine finishes there; run the command again.")
         raise
     except UserError as error:
-        again = isinstance(error, HostError) and not isinstance(error, BusyError)
-        hint = error.hint or "run the command again when that is fixed: it goes on from there" * again
+        hint = error.hint
+        if not hint and isinstance(error, HostError) and not isinstance(error, BusyError):
+            hint = "run the command again when that is fixed: it goes on from there"
         # What machines print must not control the terminal.
         raise UserError("\n".join(map(printable, str(error).splitlines())), hint) from error
 

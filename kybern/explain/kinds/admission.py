@@ -64,14 +64,14 @@ def _priority(case: _Case) -> Finding:
     cause = f"There is no PriorityClass {case['name']}."
     line = kubectl("", "create", "priorityclass", argument(case["name"]), "--value=1000")
     about = Ref("PriorityClass", case["name"], case.where.namespace)
-    return Finding(reasons.PRIORITY_CLASS_MISSING, cause, Next("Create it, or name one that exists", line), about)
+    return Finding(reasons.PRIORITY_CLASS_MISSING, cause, Next("Create it, or use an existing name", line), about)
 
 
 def _account(case: _Case) -> Finding:
     namespace, name = case.where.namespace, case["name"]
     cause = f"There is no ServiceAccount {name} in namespace {namespace}."
     line = kubectl(namespace, "create", "serviceaccount", argument(name))
-    return Finding(reasons.SERVICE_ACCOUNT_MISSING, cause, Next("Create it, or name one that exists", line))
+    return Finding(reasons.SERVICE_ACCOUNT_MISSING, cause, Next("Create it, or use an existing name", line))
 
 
 def _webhook(case: _Case) -> Finding:
@@ -135,7 +135,9 @@ def refused(message: str, where: Ref) -> Finding:
     reason = messages.substitute(_SUBJECT, "", text).removeprefix("Error creating: ")
     if _INTERNAL_ERROR in reason:
         cause = f"The API fails to create it: {sentence(reason.partition(_INTERNAL_ERROR)[2])}."
-        return Finding(reasons.API_FAILS, cause, Next("The fault is the cluster's, so look at that", "kybern status"))
+        return Finding(
+            reasons.API_FAILS, cause, Next("The fault is in the cluster, so check its status", "kybern status")
+        )
     return Finding(
         reasons.REFUSED, f"The API refuses to create it: {sentence(reason)}.", edit(where, "Fix the reported problem")
     )

@@ -103,7 +103,8 @@ def in_progress(claim: AnyObject) -> str:
     if request is None or request.action == "backup":
         return ""
     step = f" ({sentence(result.message, 120)})" if result is not None and result.id == request.id else ""
-    return f"is being {request.action.removesuffix('e')}ed{step}"
+    participles = {"restore": "restored", "move": "moved", "import": "imported", "convert": "converted"}
+    return f"is being {participles[request.action]}{step}"
 
 
 def deleted_in_use(world: ClusterState, claim: Object) -> Iterator[Finding]:
@@ -178,15 +179,20 @@ def _has_data(volume: AnyObject) -> bool:
 
 
 def _last_good(last: LastBackup | None, now: datetime) -> str:
-    return f"The last good one is {ago(last.succeeded, now)} old" if last and last.succeeded else "None has succeeded"
+    return (
+        f"The last good backup is {ago(last.succeeded, now)} old"
+        if last and last.succeeded
+        else "No backup has succeeded"
+    )
 
 
 def _failed(claim: AnyObject, now: datetime) -> Finding | None:
     last = volume_backups.last_backup(claim.metadata.annotations)
     if last is None or not last.error:
         return None
-    cause = f"Its backup failed {ago(last.attempted, now)} ago: {sentence(last.error, 600)}. {_last_good(last, now)}."
-    step = Next("Fix that, and try again", _command(claim.namespace, "run", claim.name))
+    age = ago(last.attempted, now)
+    cause = f"The claim's backup failed {age} ago: {sentence(last.error, 600)}. {_last_good(last, now)}."
+    step = Next("Fix the error, and try again", _command(claim.namespace, "run", claim.name))
     return Finding(reasons.BACKUP_FAILED, cause, step, ref(claim, "PersistentVolumeClaim"))
 
 
@@ -200,7 +206,8 @@ def _interrupted(claim: AnyObject, status: Status, now: datetime) -> Finding | N
     if due is None or due > now:
         return None
     good = _last_good(volume_backups.last_backup(claim.metadata.annotations), now)
-    cause = f"Its backup began {ago(unfinished.since, now)} ago, and keeps being interrupted and starting over. {good}."
+    age = ago(unfinished.since, now)
+    cause = f"The claim's backup began {age} ago, and keeps being interrupted and starting over. {good}."
     step = Next("Look for masters that restart, or that lack CPU or memory", "journalctl -u kybern-master")
     return Finding(reasons.BACKUP_OVERDUE, cause, step, ref(claim, "PersistentVolumeClaim"), severity=Severity.WARNING)
 
@@ -211,7 +218,7 @@ def _overdue(claim: AnyObject, status: Status, now: datetime) -> Finding | None:
     if (due := schedule.overdue_since(claim, status.schedule, status.destination, status.since, now)) is None:
         return None
     good = _last_good(volume_backups.last_backup(claim.metadata.annotations), now)
-    cause = f"Its backup was due {ago(due, now)} ago, and still runs or waits behind other work. {good}."
+    cause = f"The claim's backup was due {ago(due, now)} ago, and still runs or waits behind other work. {good}."
     step = Next("Look for a slow hook, backup or restore in the namespace", kubectl(claim.namespace, "describe", "pvc"))
     return Finding(reasons.BACKUP_OVERDUE, cause, step, ref(claim, "PersistentVolumeClaim"), severity=Severity.WARNING)
 
@@ -226,7 +233,7 @@ def _unusable(status: Status, claims: tuple[Ref, ...]) -> Finding:
     if status.problem == "NotOwner":
         step = Next("Only if this cluster replaces the other one, make it the owner", "kybern backup take-over")
         return Finding(reasons.BACKUP_NOT_OWNER, cause, step, CLUSTER, affected=claims)
-    step = Next("Fix that; the leading master tries again every minute", "kybern backup list")
+    step = Next("Fix the error; the leading master tries again every minute", "kybern backup list")
     return Finding(reasons.BACKUP_DESTINATION_UNUSABLE, cause, step, CLUSTER, affected=claims)
 
 
@@ -234,7 +241,7 @@ def _incomplete(status: Status) -> Iterator[Finding]:
     lead = "Volumes are backed up, but not the cluster itself"
     if status.password_exposed:
         cause = f"{lead}: nodes may have seen the password, so it must not protect the CAs."
-        step = Next("Change it, and keep a copy of the new one", "kybern backup password --change")
+        step = Next("Change the password, and keep a copy of the new one", "kybern backup password --change")
         yield Finding(reasons.BACKUP_PASSWORD_EXPOSED, cause, step, CLUSTER, severity=Severity.WARNING)
     if status.through_nodes:
         cause = (
@@ -255,10 +262,10 @@ def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: d
         first = tended[damaged[0]]
         cause = (
             f"The backups of {several(damaged)} could not all be read back {ago(first.checked, now)} ago: "
-            f"{sentence(first.damage, 400)}. New ones may be damaged too, and old ones are kept."
+            f"{sentence(first.damage, 400)}. New backups may be damaged too, and old ones are kept."
         )
         command = backup_state.repair_command(damaged[0] if len(damaged) == 1 else "")
-        step = Next("See to it that the destination's disk and network work, then repair the backups", command)
+        step = Next("Make sure that the destination's disk and network work, then repair the backups", command)
         affected = refs(
             c for c in claims if c.namespace in damaged and volume_backups.LAST_BACKUP in c.metadata.annotations
         )
@@ -278,6 +285,8 @@ def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: d
 
 def _of_upkeep(tended: Mapping[str, Tended]) -> Iterator[Finding]:
     if failing := [name for name, record in tended.items() if record.error]:
-        cause = f"The backups of {several(failing)} are not looked after: {sentence(tended[failing[0]].error, 400)}."
-        step = Next("Fix that; it is tried again every ten minutes", "kybern backup list")
+        cause = (
+            f"The maintenance of the backups of {several(failing)} fails: {sentence(tended[failing[0]].error, 400)}."
+        )
+        step = Next("Fix the error; the maintenance is tried again every ten minutes", "kybern backup list")
         yield Finding(reasons.BACKUP_UPKEEP_FAILED, cause, step, CLUSTER, severity=Severity.WARNING)

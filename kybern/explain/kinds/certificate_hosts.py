@@ -61,7 +61,9 @@ def _mismatch(world: ClusterState, about: Ref, named: Iterable[tuple[str, Sequen
     others = sentence(several(sorted(names)), 200) if names else "no host"
     cause = f"The certificate in Secret {secret} is for {others}, not for {host}, so clients refuse it."
     line = kubectl(about.namespace, "create", "secret", "tls", argument(secret), "--cert=FILE", "--key=FILE")
-    step = Next("Correct the host, or replace it", f"{line} --dry-run=client -o yaml | kubectl replace -f -")
+    step = Next(
+        "Correct the host, or replace the certificate", f"{line} --dry-run=client -o yaml | kubectl replace -f -"
+    )
     yield Finding(reasons.CERTIFICATE_UNUSABLE, cause, step, about)
 
 

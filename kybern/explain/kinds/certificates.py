@@ -122,7 +122,8 @@ def _expiry(secret: Secret, name: str, about: Ref, step: Next, now: datetime, *,
         return
     # Browsers may know another way to a root; other clients follow the chain that they are sent.
     own = certificate is chain[0]
-    subject, clients = (name, "clients") if own else (f"{name} has an issuer in its chain that", "some clients")
+    subject = name if own else f"{name} has an issuer in its chain that"
+    clients = "clients" if own else "some clients"
     if end <= now:
         cause = f"{subject} expired on {end:%Y-%m-%d %H:%M} UTC, so {clients} refuse it."
         yield Finding(reasons.CERTIFICATE_EXPIRED, cause, step, about)

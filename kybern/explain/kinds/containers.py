@@ -284,7 +284,9 @@ def _unready(world: ClusterState, pod: Pod, spec: Container, status: ContainerSt
     if kind == "readiness" and since and started and since > started:
         # The pod has been ready in this run, so the probe is right.
         line = kubectl(pod.namespace, "logs", pod.name, "-c", spec.name, "--tail=50")
-        return Finding(reasons.READINESS_PROBE_FAILS, cause, Next("It passed earlier; see what the program says", line))
+        return Finding(
+            reasons.READINESS_PROBE_FAILS, cause, Next("The probe passed earlier; see what the program says", line)
+        )
     hint = "Probe something that the program serves"
     if "connection refused" in why.lower():
         hint = "Probe the port that the program listens on"

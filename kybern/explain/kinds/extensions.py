@@ -143,7 +143,10 @@ def explain_definition(world: ClusterState, definition: AnyObject) -> Diagnosis:
         return waiting(about, says)
     # Without its finalizer, the objects would stay in the store.
     cause = f"The definition {definition.name} was deleted, but some of its objects are not gone."
-    step = Next("See which, and ask `kybern why` about one", kubectl("", "get", definition.name, "--all-namespaces"))
+    step = Next(
+        "See which objects are left, and run `kybern why` for one of them",
+        kubectl("", "get", definition.name, "--all-namespaces"),
+    )
     return broken(about, says, Finding(reasons.FINALIZER_HOLDS, cause, step))
 
 

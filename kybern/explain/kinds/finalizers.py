@@ -66,8 +66,12 @@ def explain_blocked(world: ClusterState, about: Object) -> Diagnosis | None:
 
 
 def _held(named: Ref, finalizers: list[str]) -> Finding:
-    which = f"finalizer {finalizers[0]} holds" if len(finalizers) == 1 else f"finalizers {several(finalizers)} hold"
-    cause = f"{named.kind} {named.name} was deleted, but the {which} it until its controller has cleaned up."
+    subject = f"{named.kind} {named.name}"
+    names = several(finalizers)
+    if len(finalizers) == 1:
+        cause = f"{subject} was deleted, but the finalizer {names} holds it until its controller has cleaned up."
+    else:
+        cause = f"{subject} was deleted, but the finalizers {names} hold it until their controllers have cleaned up."
     patch = '{"metadata":{"finalizers":null}}'
     line = kubectl(named.namespace, "patch", str(named), "--type=merge", "-p", patch)
     step = "Check that controller; remove the finalizer only if it is gone for good"

@@ -63,14 +63,14 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
     kind, name = str(target.get("kind", "")), str(target.get("name", ""))
     resource = world.registry.by_kind(str(target.get("apiVersion", "")), kind)
     if resource is None or world.missing(resource, name, scaler.namespace):
-        cause = f"It targets {kind} {name}, which does not exist."
+        cause = f"The autoscaler targets {kind} {name}, which does not exist."
         step = Next("Fix scaleTargetRef", kubectl(scaler.namespace, "edit", str(about)))
         return broken(about, "has nothing to scale", Finding(reasons.TARGET_MISSING, cause, step))
     scaled = world.get(resource, AnyObject, name, scaler.namespace)
     if scaled is not None and (missing_request := _without_request(scaler, scaled)):
         which, amount = missing_request
         cause = (
-            f"It scales on {amount} usage as a percentage of the request, "
+            f"The autoscaler scales on {amount} usage as a percentage of the request, "
             f"and container {which} of {kind} {name} requests none."
         )
         step = set_in(ref(scaled), "Set a request", "resources", "-c", argument(which), f"--requests={amount}=AMOUNT")
@@ -81,18 +81,18 @@ def explain_autoscaler(world: ClusterState, scaler: AnyObject) -> Diagnosis:
             return fine(about, f"does nothing while {kind} {name} is scaled to 0")
         if condition is not None and condition.status == "False":
             if condition_type == "AbleToScale":
-                cause = f"It cannot scale {kind} {name}: {sentence(condition.message or condition.reason)}."
+                cause = f"The autoscaler cannot scale {kind} {name}: {sentence(condition.message or condition.reason)}."
                 step = Next("Check the autoscaler's target", kubectl(scaler.namespace, "describe", str(about)))
                 finding = by_admission(condition.message, about) or Finding(reasons.FAILED_RESCALE, cause, step)
                 return broken(about, "does not scale", finding)
-            cause = f"It has no metrics: {sentence(condition.message or condition.reason)}."
+            cause = f"The autoscaler has no metrics: {sentence(condition.message or condition.reason)}."
             step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
             if group := _ADAPTER_GROUPS.get(condition.reason):
                 text = f"Check that an adapter serves {group}, and that it knows the metric"
                 step = Next(text, "kubectl get apiservices")
             return broken(about, "does not scale", Finding(reasons.NO_METRICS, cause, step))
     if not scaler.conditions:
-        cause = f"Nothing has acted on it: no metrics for {kind} {name} have reached an autoscaler."
+        cause = f"The autoscaler has not acted yet: it has received no metrics for {kind} {name}."
         step = Next("Check that metrics are available", kubectl(scaler.namespace, "top", "pods"))
         return broken(about, "does not scale", Finding(reasons.NO_METRICS, cause, step))
     current, max_replicas = scaler.found.get("currentReplicas", 0), scaler.wanted.get("maxReplicas", 0)
@@ -121,11 +121,11 @@ def explain_namespace(world: ClusterState, namespace: AnyObject) -> Diagnosis:
         return fine(about, "is there")
     for condition in namespace.conditions:
         if condition.true and condition.type in ("NamespaceFinalizersRemaining", "NamespaceContentRemaining"):
-            cause = f"It cannot be deleted until it is empty: {sentence(condition.message)}."
+            cause = f"The namespace cannot be deleted until it is empty: {sentence(condition.message)}."
             step = Next("Ask why one of those objects is not gone", f"kybern why KIND/NAME -n {namespace.name}")
             return broken(about, "is blocked by remaining objects", Finding(reasons.NAMESPACE_NOT_EMPTY, cause, step))
         if condition.true and condition.type.endswith("Failure"):
-            cause = f"Its contents cannot be deleted: {sentence(condition.message)}."
+            cause = f"The namespace's contents cannot be deleted: {sentence(condition.message)}."
             step = _unblocking(world, condition.message)
             return broken(about, "cannot be emptied", Finding(reasons.NAMESPACE_STUCK, cause, step))
     return waiting(about, "is being emptied")
@@ -155,7 +155,7 @@ def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
         bad = good
     step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
     if bad is not None:
-        text = f"It reports: {_said(bad)}."
+        text = f"The object reports: {_said(bad)}."
         return broken(named, f"its condition {bad.type} is {bad.status}", Finding(reasons.CONDITION_FAILS, text, step))
     if (late := unattended(about, named)) is not None and "observedGeneration" in about.found:
         return late
@@ -164,7 +164,7 @@ def explain_any(world: ClusterState, about: AnyObject) -> Diagnosis:
     # The operator of a custom resource may have rights in this namespace only.
     warning = next(warnings_about(world, about, of_tenants=True), None)
     if warning is not None:
-        cause = f"Its latest event: {warning.reason}: {sentence(warning.message)}."
+        cause = f"The object's latest event is {warning.reason}: {sentence(warning.message)}."
         finding = Finding(reasons.WARNED, cause, step, named, severity=Severity.WARNING)
         return Diagnosis(State.WAITING, waiting(named, "has a warning").chain, (finding,))
     return fine(named, "exists and reports no problems")

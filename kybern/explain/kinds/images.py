@@ -60,10 +60,10 @@ def _of_pushed(fault: PullFault, image: str, why: str, namespace: str) -> Findin
             reasons.IMAGE_NOT_RESOLVED, f"Image {image} waits: {why}.", step, Ref(REGISTRY, "cluster", namespace)
         )
     if fault.reason == "PushedPlatformMissing":
-        step = Next("Build it for this node's platform, and push it again", push)
+        step = Next("Build the image for this node's platform, and push it again", push)
         return Finding(reasons.IMAGE_PLATFORM_MISSING, f"Image {image} cannot run on the node: {why}.", step, about)
     if fault.reason == "PushedUnavailable":
-        step = Next("Bring back the nodes that store it, or push it again", push)
+        step = Next("Bring back the nodes that store the image, or push it again", push)
         return Finding(reasons.PUSHED_IMAGE_UNAVAILABLE, f"Image {image} cannot be fetched: {why}.", step, about)
     return None
 
@@ -77,24 +77,32 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Find
             return Finding(reasons.REGISTRY_SETTING_WRONG, f"Image {image} cannot be pulled: {why}.", step, about)
         case "CertificateInvalid":
             cause = f"The certificate of the registry {host} is not valid for its name or for this time: {why}."
-            step = Next("Renew it, or set the node's clock. To try again on the node", _by_hand(image).command)
+            step = Next(
+                "Renew the certificate, or set the node's clock. To try again on the node", _by_hand(image).command
+            )
             return Finding(reasons.REGISTRY_CERTIFICATE_INVALID, cause, step, about)
         case "CAUntrusted":
             cause = f"The node does not trust the CA of the registry {host}, so no login was sent: {why}."
             secret = kubectl("kube-system", "create", "secret", "generic", "NAME", "--from-file=ca.crt=FILE")
             line = f"{secret} && {_configure(host, 'ca_secret=NAME')}"
             return Finding(
-                reasons.REGISTRY_CA_UNTRUSTED, cause, Next("Give the cluster the CA that signed it", line), about
+                reasons.REGISTRY_CA_UNTRUSTED,
+                cause,
+                Next("Give the cluster the CA that signed the registry's certificate", line),
+                about,
             )
         case "WithoutTLS":
             step = Next(
-                "Give it a certificate, or allow plain HTTP", _configure(host, f"mirrors=http://{argument(host)}")
+                "Give the registry a certificate, or allow plain HTTP",
+                _configure(host, f"mirrors=http://{argument(host)}"),
             )
             return Finding(
                 reasons.REGISTRY_WITHOUT_TLS, f"The registry {host} answers without TLS: {why}.", step, about
             )
         case "RateLimited":
-            step = Next("Wait, or give the cluster a login or a mirror for it", _configure(host, "mirrors=URL"))
+            step = Next(
+                "Wait, or give the cluster a login or a mirror for the registry", _configure(host, "mirrors=URL")
+            )
             return Finding(
                 reasons.REGISTRY_RATE_LIMITED, f"The registry {host} allows no more pulls: {why}.", step, about
             )
@@ -116,7 +124,10 @@ def _of_login(fault: PullFault, image: str, why: str, namespace: str) -> Finding
         case "SecretMissing":
             cause = f"{needs} does not exist in namespace {home}."
             return Finding(
-                reasons.SECRET_MISSING, cause, Next("Create it, or fix its name in imagePullSecrets", create), about
+                reasons.SECRET_MISSING,
+                cause,
+                Next("Create the Secret, or fix its name in imagePullSecrets", create),
+                about,
             )
         case "SecretUnreadable":
             return Finding(
@@ -126,7 +137,7 @@ def _of_login(fault: PullFault, image: str, why: str, namespace: str) -> Finding
             cause = f"{needs} has none for {host}; or there is no such image."
             if fault.of_cluster:
                 return Finding(reasons.IMAGE_DENIED, cause, correct, about)
-            step = Next("Create a Secret with a login for it, and name that in imagePullSecrets", another)
+            step = Next("Create a Secret with a login for the registry, and name it in imagePullSecrets", another)
             return Finding(reasons.IMAGE_DENIED, cause + _or_push(image), step)
         case "Denied" if fault.secret:
             cause = f"The registry refuses the login for image {image}: it is wrong, or gives no access: {why}."

@@ -90,7 +90,7 @@ def explain_cron_job(world: ClusterState, cron: AnyObject) -> Diagnosis:
     schedule, zone = str(spec.get("schedule", "")), spec.get("timeZone")
     if wrong := check(schedule):
         step = Next("Fix the schedule", kubectl(cron.namespace, "edit", str(about)))
-        cause = f"Its schedule {schedule!r} cannot be read: {wrong}."
+        cause = f"The CronJob's schedule {schedule!r} cannot be read: {wrong}."
         return broken(about, "has an invalid schedule", Finding(reasons.SCHEDULE_WRONG, cause, step))
     if drills.ANNOTATION in cron.metadata.annotations:
         step = Next("Only if the original cluster is gone for good, end the drill", drills.TAKE_OVER)

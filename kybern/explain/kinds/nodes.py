@@ -137,7 +137,7 @@ def _cordoned(world: ClusterState, node: Node) -> Diagnosis:
     step = Next("To schedule pods there again", f"kubectl uncordon {node.name}")
     if reboots.CHANGES in node.metadata.annotations:
         cause = f"Node {node.name} is being rebooted, and takes no new pods until it is back."
-        step = Next("See how far it is", "kybern cluster reboot --watch")
+        step = Next("See the reboot's progress", "kybern cluster reboot --watch")
     return broken(about, "is cordoned", Finding(reasons.NODE_CORDONED, cause, step))
 
 
@@ -162,6 +162,9 @@ def _budget(world: ClusterState, pod: Pod) -> Finding | None:
         cause = (
             f"Pod {pod.name} cannot be evicted: the disruption budget {budget.name} currently allows no disruptions."
         )
-        step = Next("See why it allows none", command_line("kybern", "why", f"pdb/{budget.name}", "-n", pod.namespace))
+        step = Next(
+            "See why the budget allows no disruptions",
+            command_line("kybern", "why", f"pdb/{budget.name}", "-n", pod.namespace),
+        )
         return Finding(reasons.BUDGET_HOLDS, cause, step, ref(budget))
     return None

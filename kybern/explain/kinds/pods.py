@@ -118,7 +118,7 @@ def _terminating(world: ClusterState, pod: Pod) -> Diagnosis:
     node = world.get(NODES, Node, pod.spec.node_name) if pod.spec.node_name else None
     if node is not None and not node.ready:
         cause = (
-            f"It was deleted, but its node {node.name} does not answer, so it may still be running; "
+            f"The pod was deleted, but its node {node.name} does not answer, so it may still be running; "
             "its name stays taken until it is known to have stopped."
         )
         return broken(about, "is being deleted on a node that is gone", Finding(reasons.NODE_LOST, cause, _fence(node)))
@@ -134,7 +134,7 @@ def _waits_for_node(world: ClusterState, pod: Pod, node: Node) -> Iterator[Findi
     """Why a pod on a lost node is not replaced, as the eviction controller has said."""
     if not any(t.key == UNREACHABLE and t.effect == "NoExecute" for t in node.spec.taints):
         return
-    lost = f"Its node {node.name} does not answer, so it may still be running."
+    lost = f"The pod's node {node.name} does not answer, so the pod may still be running."
     mark = pod.condition(FAILOVER_CONDITION)
     if mark is not None and mark.true:
         step = Next("Check the node; a replacement that does not start says why", f"kybern why node/{node.name}")
@@ -150,7 +150,7 @@ def _waits_for_node(world: ClusterState, pod: Pod, node: Node) -> Iterator[Findi
 
 def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagnosis:
     if gates := [g.name for g in pod.spec.scheduling_gates]:
-        cause = f"Its scheduling gate {several(gates)} blocks scheduling until it is removed."
+        cause = f"The pod's scheduling gate {several(gates)} blocks scheduling until it is removed."
         patch = '{"spec":{"schedulingGates":null}}'
         line = kubectl(pod.namespace, "patch", "pod", pod.name, "-p", patch)
         step = Next("Let whoever set the gate remove it, or do it by hand", line)
@@ -167,7 +167,7 @@ def _unscheduled(world: ClusterState, pod: Pod, about: Ref, where: Ref) -> Diagn
     if (failure := next((e for e in world.events(pod) if e.reason == "FailedScheduling"), None)) is not None:
         return broken(about, "has no node", explain_unschedulable(world, pod, failure.message, where))
     if pod.spec.scheduler_name != _DEFAULT_SCHEDULER:
-        cause = f"It waits for the scheduler {pod.spec.scheduler_name}, which has not looked at it."
+        cause = f"The pod waits for the scheduler {pod.spec.scheduler_name}, which has not looked at it."
         step = edit(where, "Start that scheduler, or take schedulerName out of the pod template")
         scheduler = Ref(SCHEDULER, pod.spec.scheduler_name, pod.namespace)
         return broken(about, "has no node", Finding(reasons.SCHEDULER_MISSING, cause, step, scheduler))
@@ -180,28 +180,28 @@ def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> 
         step = edit(where, "Give the node more room, or set requests that match what the pod needs")
         # A pod that exceeds a limit of its own is no victim of a disruption.
         if not _holds(pod, "DisruptionTarget"):
-            step = edit(where, "Raise the limit that it has exceeded, or let it write less")
+            step = edit(where, "Raise the limit that the pod has exceeded, or let it write less")
         scarce = messages.search(_SCARCE_RESOURCE, message)
-        cause, details = f"Its node evicted it: {message}.", (scarce[1],) if scarce else ()
+        cause, details = f"The node evicted the pod: {message}.", (scarce[1],) if scarce else ()
         return broken(about, "was evicted", Finding(reasons.EVICTED, cause, step, details=details))
     if pod.status.message.startswith("Pod was rejected: "):
-        cause = f"Node {pod.spec.node_name} rejected it: {message.partition(': ')[2]}."
+        cause = f"Node {pod.spec.node_name} rejected the pod: {message.partition(': ')[2]}."
         step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")
         return broken(about, "was rejected by its node", Finding(FindingReason(reason), cause, step))
     if reason == "DeadlineExceeded":
-        cause = f"It ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."
+        cause = f"The pod ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."
         return broken(
             about, "was ended", Finding(reasons.DEADLINE_EXCEEDED, cause, edit(where, "Raise activeDeadlineSeconds"))
         )
     disruption = pod.condition("DisruptionTarget")
     if disruption is not None and disruption.true:
         # Its containers were stopped, whatever their exit codes.
-        cause = f"It was stopped from outside: {message or sentence(disruption.message or disruption.reason)}."
+        cause = f"The pod was stopped from outside: {message or sentence(disruption.message or disruption.reason)}."
         step = Next("See its events; only a controller replaces it", kubectl(pod.namespace, "describe", str(about)))
         return broken(about, "was stopped", Finding(reasons.POD_FAILED, cause, step))
     if findings:
         return broken(about, "has failed", *findings)
-    text = f"It has failed: {reason or 'its status does not say why'} {message}".rstrip()
+    text = f"The pod has failed: {reason or 'its status does not say why'} {message}".rstrip()
     step = read_log(where, "See its log", pod.name, "--all-containers")
     return broken(about, "has failed", Finding(reasons.POD_FAILED, f"{text}.", step))
 
@@ -211,8 +211,10 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
     unmet = [g.condition_type for g in pod.spec.readiness_gates if not _holds(pod, g.condition_type)]
     ready = pod.condition("ContainersReady")
     if unmet and ready is not None and ready.true:
-        cause = f"Its containers are ready, but the readiness gate {several(unmet)} is not: a controller has to set it."
-        step = Next("Check the controller that sets it", kubectl(pod.namespace, "get", "pod", pod.name, "-o", "yaml"))
+        cause = f"The pod's containers are ready, but the readiness gate {several(unmet)} is not: a controller sets it."
+        step = Next(
+            "Check the controller that sets the gate", kubectl(pod.namespace, "get", "pod", pod.name, "-o", "yaml")
+        )
         return broken(about, "waits at a readiness gate", Finding(reasons.READINESS_GATE, cause, step))
     events = world.events(pod)
     started = pod.status.start_time or pod.metadata.creation_timestamp
@@ -224,7 +226,7 @@ def _not_yet(world: ClusterState, pod: Pod, about: Ref, pod_status: str) -> Diag
         finding = volume_problem(world, pod, latest.message) or configuration(latest.message, home(world, pod, "Pod"))
         return broken(about, f"has been unable to start for {lasts}", finding)
     if not pod.status.container_statuses and started is not None and world.now - started > _UNTOUCHED:
-        cause = f"The agent of node {pod.spec.node_name} has not picked it up after {lasts}."
+        cause = f"The agent of node {pod.spec.node_name} has not picked up the pod after {lasts}."
         step = Next("Check the agent", f"kybern why node/{pod.spec.node_name}")
         return broken(about, "is scheduled but not started", Finding(reasons.NODE_SILENT, cause, step))
     pulling = next((e for e in events if e.reason in ("Pulling", "Pulled")), None)

@@ -23,7 +23,7 @@ from kybern.api.helpers.replication import (
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.formatting import kubectl, sentence, size
 
-_SPARE = "It takes a node that is ready, not cordoned, among the class's allowedTopologies, and has DRBD"
+_SPARE = "A copy needs a node that is ready, not cordoned, among the class's allowedTopologies, and has DRBD"
 _LAST_RESORT = "Only a copy that is gone for good calls for `kybern volume promote` or a backup"
 
 
@@ -32,9 +32,9 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
     yield from _left(record, claim, ready)
     for node in (node for node, fault in record.faults.items() if fault.of_disk and node in ready):
         cause = f"The disk of {PurePosixPath(record.folder).parent} on node {node} has failed, or does not answer."
-        text = "Repair or replace it"
+        text = "Repair or replace the disk"
         if record.needs(node):
-            text = "It may have writes that no other copy has, so reboot the machine before you replace it"
+            text = "The disk may have writes that no other copy has, so reboot the machine before you replace it"
         step = Next(f"{text}. On the node, see what the kernel says", "sudo dmesg --level=err,warn")
         yield Finding(reasons.VOLUME_DISK_FAILING, cause, step, Ref("Node", node), severity=Severity.WARNING)
     if not record.primary:
@@ -89,7 +89,7 @@ def can_be_promoted(record: Replication, node: str) -> bool:
 
 def _look(node: str) -> Next:
     return Next(
-        f"Put that right on node {node}; the volume recovers by itself", "sudo journalctl -u kybern-node -n 100"
+        f"Fix the problem on node {node}; the volume recovers by itself", "sudo journalctl -u kybern-node -n 100"
     )
 
 
@@ -117,7 +117,7 @@ def _lossless_step(record: Replication, node: str, ready: Container[str]) -> Nex
     has_failed = fault.of_disk and not record.hangs(node)
     if fault == OTHER_FILES or fault.message.startswith(FILES_FAULT_PREFIX) or has_failed:
         return None
-    text = f"Put that right on node {node}, or reboot it; the volume then recovers by itself. {_LAST_RESORT}"
+    text = f"Fix the problem on node {node}, or reboot it; the volume then recovers by itself. {_LAST_RESORT}"
     return Next(f"{text}. On the node, read the agent's log", _look(node).command)
 
 
@@ -203,13 +203,16 @@ def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding
         why, step = _no_connection(record)
     else:
         why = f"the copy on node {behind} is catching up"
-        step = Next("Wait for it. On either node, see how far it is", "cat /proc/drbd")
+        step = Next("Wait for the copy. On either node, see its progress", "cat /proc/drbd")
     if record.blank:
         if record.minor < 0 and record.peer:
             why, step = f"the cluster has {MAX_VOLUMES} replicated volumes, which is the limit", Next("Delete one")
         return Finding(reasons.VOLUME_NOT_CREATED, f"The volume of {claim.name} cannot be made: {why}.", step, claim)
-    stopped = " It takes no writes meanwhile, because its class has minCopies 2." * (record.policy.min_copies > 1)
+    stopped = record.policy.min_copies > 1
     severity = Severity.CRITICAL if stopped or failing or cut_off or not record.peer else Severity.WARNING
-    cause = f"The volume of {claim.name} has only one current copy: {why}.{stopped}"
-    cause += f" It grows to {size(record.size)} once it has two." * (record.size > record.grown > 0)
+    cause = f"The volume of {claim.name} has only one current copy: {why}."
+    if stopped:
+        cause += " It takes no writes meanwhile, because its class has minCopies 2."
+    if record.size > record.grown > 0:
+        cause += f" It grows to {size(record.size)} once it has two."
     return Finding(reasons.VOLUME_DEGRADED, cause, step, claim, severity=severity)

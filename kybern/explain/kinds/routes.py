@@ -98,7 +98,7 @@ def _explain_route(world: ClusterState, about: AnyObject) -> Diagnosis:
         for entry in entries if isinstance(entries, list) else ():
             for condition in AnyObject(status=entry).conditions:
                 if condition.status == "False" and condition.type in ("Accepted", "ResolvedRefs"):
-                    cause = f"It reports {condition.reason}: {sentence(condition.message or condition.type)}."
+                    cause = f"The object reports {condition.reason}: {sentence(condition.message or condition.type)}."
                     step = Next("See its details", kubectl(about.namespace, "describe", str(named)))
                     return broken(
                         named, "is not served as it is written", Finding(reasons.CONDITION_FAILS, cause, step)

@@ -105,15 +105,17 @@ def explain_unschedulable(world: ClusterState, pod: Pod, message: str, where: Re
         return finding
     if "persistentvolumeclaim" in message.lower() or (failed and messages.search(r"\b(persistent)?volumes? ", message)):
         return Finding(
-            VOLUME_NOT_BOUND, f"Its volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
+            VOLUME_NOT_BOUND, f"The pod's volume is not ready yet: {_told(message)}.", edit(where, "Fix the claim")
         )
     if failed:
         step = Next("Repair what fails, such as an extender; the scheduler keeps trying", "kybern status")
-        return Finding(SCHEDULING_FAILS, f"The scheduler fails to place it: {_told(message)}.", step)
+        return Finding(SCHEDULING_FAILS, f"The scheduler fails to place the pod: {_told(message)}.", step)
     nodes = world.find(NODES, Node)
     if not nodes:
         if world.may_find(NODES):
-            step = Next("Add one with `kybern cluster add`, or with the line that this prints", "kybern token create")
+            step = Next(
+                "Add a node with `kybern cluster add`, or with the line that this prints", "kybern token create"
+            )
             return Finding(NO_NODES, "The cluster has no node.", step)
         return _by_message(message, where)
     return _funnel(pod, nodes, where) or _at_volumes(world, pod, nodes, message, where) or _by_message(message, where)
@@ -126,22 +128,22 @@ def _at_volumes(world: ClusterState, pod: Pod, nodes: Sequence[Node], message: s
         volume = world.get(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-")
         if volume is not None and len(names := _nodes_of(volume, nodes)) < len(nodes):
             left = [node for node in left if node.name in names]
-            places.append(f"the data of {claim.name} is on {several(names) if names else 'no node of the cluster'}")
+            places.append(f"{claim.name} is on {several(names) if names else 'no node of the cluster'}")
     if not places:
         return None
-    said = "; ".join(places[:3])
+    locations = "; the data of ".join(places[:3])
     if not any(matches_node_affinity(pod, node) for node in left):
         if not left:
             step = Next(
                 "Bring its data together on a node that exists, with a move or a restore", "kybern volume --help"
             )
-            return Finding(VOLUME_ELSEWHERE, f"No node can run it: {said}.", step)
-        cause = f"No node can run it: {said}, and its nodeSelector or nodeAffinity does not allow that."
-        return Finding(VOLUME_ELSEWHERE, cause, edit(where, "Let it run there"))
+            return Finding(VOLUME_ELSEWHERE, f"No node can run the pod: the data of {locations}.", step)
+        cause = f"No node can run the pod: the data of {locations}, and its nodeSelector or nodeAffinity forbids that."
+        return Finding(VOLUME_ELSEWHERE, cause, edit(where, "Let the pod run there"))
     if (finding := _funnel(pod, left, where)) is not None:
-        return replace(finding, cause=f"T{said[1:]}. {finding.cause}")
+        return replace(finding, cause=f"The data of {locations}. {finding.cause}")
     # The scheduler's reasons are about all nodes, and a further one would not help.
-    cause = f"T{said[1:]}, and the pod does not fit there. The scheduler says: {_told(message)}."
+    cause = f"The data of {locations}, and the pod does not fit there. The scheduler says: {_told(message)}."
     step = Next("Move what is in its way there, or relax what it asks for", f"kubectl describe node {left[0].name}")
     return Finding(_by_message(message, where).reason, cause, step)
 
@@ -184,7 +186,7 @@ def _none_chosen(pod: Pod, nodes: Sequence[Node], where: Ref) -> Finding:
     if (finding := label_missing(selector, nodes)) is not None:
         return finding
     part = "nodeSelector and nodeAffinity" if selector else "nodeAffinity"
-    cause = f"Its {part} match{'' if selector else 'es'} none of the {count(len(nodes), 'node')}."
+    cause = f"None of the {count(len(nodes), 'node')} matches the pod's {part}."
     return Finding(
         NODE_SELECTOR_MATCHES_NONE, cause, edit(where, f"Fix {part}; `kubectl get nodes --show-labels` helps")
     )
@@ -204,10 +206,10 @@ def _tainted(hindering: Mapping[str, Taint], which: str, where: Ref) -> Finding:
     first = next(n for n in names if hindering[n] == taint)
     if all(t.key in _SICK for t in hindering.values()):
         state = " or ".join(sorted({_SICK[t.key] for t in hindering.values()}))
-        cause = f"It can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} {state}."
+        cause = f"The pod can only run on {several(names)}, which {'is' if len(names) == 1 else 'are'} {state}."
         return Finding(NODES_NOT_READY, cause, Next("See what is wrong there", f"kybern why node/{first}"))
     if taint.key == wellknown.TAINT_UNSCHEDULABLE:
-        cause = f"It can only run on {several(names)}, where scheduling is disabled (cordoned)."
+        cause = f"The pod can only run on {several(names)}, where scheduling is disabled (cordoned)."
         return Finding(NODES_CORDONED, cause, Next("Uncordon the node", f"kubectl uncordon {first}"))
     shown = f"{taint.key}={taint.value}:{taint.effect}" if taint.value else f"{taint.key}:{taint.effect}"
     keep = "keeps" if len(names) == 1 else "keep"
@@ -230,7 +232,9 @@ def _too_large(pod: Pod, left: Sequence[Node], where: Ref) -> Finding | None:
         available = _written(name, amount_of(name, allocatable))
         if available == _written(name, amount):
             available = "slightly less"
-        cause = f"It asks for {requested}, and the largest node that it may run on, {largest.name}, has {available}."
+        cause = (
+            f"The pod asks for {requested}, and the largest node that it may run on, {largest.name}, has {available}."
+        )
         step = set_in(where, "Ask for less, or add a larger node", "resources", f"--requests={name}=AMOUNT")
         return Finding(LARGER_THAN_ANY_NODE, cause, step)
     return None
@@ -256,13 +260,15 @@ def _by_message(message: str, where: Ref) -> Finding:
     for _, text in counted:
         if text.startswith("Insufficient "):
             name = text.removeprefix("Insufficient ")
-            cause = f"No node has enough {name} left for it: {_told(message)}."
+            cause = f"No node has enough {name} left for the pod: {_told(message)}."
             step = "Add a node, stop something, or ask for less"
             return Finding(NO_ROOM, cause, set_in(where, step, "resources", f"--requests={name}=AMOUNT"))
         for beginning, (reason, cause, step) in _RULES.items():
             if text.startswith(beginning):
-                return Finding(reason, f"No node can run it: {cause}.", edit(where, step))
-    return Finding(UNSCHEDULABLE, f"No node can run it: {_told(message)}.", edit(where, "Relax what the pod asks for"))
+                return Finding(reason, f"No node can run the pod: {cause}.", edit(where, step))
+    return Finding(
+        UNSCHEDULABLE, f"No node can run the pod: {_told(message)}.", edit(where, "Relax what the pod asks for")
+    )
 
 
 def _told(message: str) -> str:

@@ -60,10 +60,12 @@ def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
         return _no_address(world, service, about)
     refused = next((c for c in service.status.conditions if c.type == PORTS_ERROR and c.true), None)
     if refused is not None:
-        cause = f"Its load balancer does not serve all of its ports: {sentence(refused.message)}."
+        cause = f"The Service's load balancer does not serve all of its ports: {sentence(refused.message)}."
         step = Next("See which ports are in use", "kubectl get services -A")
         return broken(about, "has a port that is not served outside", Finding(reasons.PORT_NOT_SERVED, cause, step))
-    return fine(about, f"{count(len(ready), 'ready pod')} answer{'s' if len(ready) == 1 else ''} behind it")
+    if len(ready) == 1:
+        return fine(about, "1 ready pod answers behind it")
+    return fine(about, f"{len(ready)} ready pods answer behind it")
 
 
 def _selector_text(service: Service) -> str:
@@ -209,7 +211,7 @@ def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
         return fine(about, f"has {count(number, 'endpoint')}")
     line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
     step = Next("Ask someone with access to check the pods", line)
-    return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, "No ready pod is behind it.", step))
+    return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, "No ready pod is behind the Service.", step))
 
 
 def ready_endpoints(world: ClusterState, service: Service) -> int:
@@ -224,7 +226,7 @@ def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     event = next((e for e in world.events(service) if e.type == "Warning"), None)
     if event is None:
         return waiting(about, "answers inside the cluster, and waits for an external address")
-    cause = f"Its load balancer has no address: {sentence(event.message)}."
+    cause = f"The Service's load balancer has no address: {sentence(event.message)}."
     step = Next("See which addresses are in use", "kubectl get services -A")
     return broken(about, "has no external address", Finding(reasons.NO_LOAD_BALANCER, cause, step))
 
@@ -269,7 +271,7 @@ def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Findi
     cause = (
         f"There is no IngressClass {name}; {available}."
         if name
-        else f"It names no IngressClass, and none is the default; {available}."
+        else f"The Ingress names no IngressClass, and none is the default; {available}."
     )
     patch = f'{{"spec":{{"ingressClassName":"{class_names[0] if class_names else "NAME"}"}}}}'
     step = Next("Name a class that exists", kubectl(ingress.namespace, "patch", f"ingress/{ingress.name}", "-p", patch))

@@ -66,7 +66,7 @@ def _deleted_volume(world: ClusterState, claim: AnyObject) -> Iterator[Finding]:
     volume = world.get(PERSISTENT_VOLUMES, AnyObject, claim.wanted.get("volumeName") or "-")
     if volume is not None and volume.deleting:
         cause = f"The volume {volume.name} was deleted, and stays only as long as the claim {claim.name} does."
-        text = "If that was a mistake, keep the claim, and see to it that its data has a backup"
+        text = "If that was a mistake, keep the claim, and make sure that its data has a backup"
         step = Next(text, kubectl("", "describe", "pv", argument(volume.name)))
         yield Finding(reasons.FINALIZER_HOLDS, cause, step, severity=Severity.WARNING)
 
@@ -184,10 +184,12 @@ def explain_binding(world: ClusterState, claim: AnyObject) -> Diagnosis:
     if phase == "Bound":
         return fine(about, f"has the volume {claim.wanted.get('volumeName', '')}".rstrip())
     if phase == "Lost":
-        cause = f"Its volume {claim.wanted.get('volumeName', '')} is gone, along with its data."
+        cause = f"The claim's volume {claim.wanted.get('volumeName', '')} is gone, along with its data."
         line = kubectl(claim.namespace, "delete", "pvc", claim.name)
         return broken(
-            about, "has lost its volume", Finding(reasons.VOLUME_LOST, cause, Next("Delete and recreate it", line))
+            about,
+            "has lost its volume",
+            Finding(reasons.VOLUME_LOST, cause, Next("Delete and recreate the claim", line)),
         )
     return _pending(world, claim)
 
@@ -198,7 +200,7 @@ def _held(claim: AnyObject) -> Finding:
     why = f"the last attempt failed: {sentence(result.message, 600)}" if result and failed else "no restore is running"
     release = kubectl(claim.namespace, "annotate", "pvc", claim.name, f"{VOLUME_HOLD}-")
     step = Next(
-        f"Restore or import it. To let its pods start without the data, run `{release}`",
+        f"Restore or import the data. To let its pods start without the data, run `{release}`",
         f"kybern backup volume restore {claim.name} -n {claim.namespace}",
     )
     return Finding(

@@ -44,6 +44,7 @@ def over_grpc(dialer: AgentDialer) -> AskNode:
     """Return a function that runs a step on a node over gRPC, with a new connection for each call."""
 
     async def ask(node: Node, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Connect to a node's agent, send one request, and return the response."""
         connection = await connect_to(dialer, node)
         try:
             return await ask_over(connection, request)

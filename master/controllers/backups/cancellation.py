@@ -19,6 +19,7 @@ async def unless(watched: Informer[Any], ended: Callable[[], bool], work: Corout
     task = asyncio.ensure_future(work)
 
     def check(*_: object) -> None:
+        """Cancel the task if the condition that ends it has become true."""
         if not task.cancelling() and ended():
             task.cancel()
 

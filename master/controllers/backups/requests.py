@@ -182,6 +182,7 @@ class Requests:
         first, request = asked[0]
 
         async def progress(claim: Item, message: str) -> None:
+            """Publish a progress message in the claim's result annotation."""
             await self._annotate(claim, {RESULT: volume_backups.encode(Result(request.id, "Running", message))})
 
         if request.action != "backup":

@@ -103,6 +103,7 @@ class Routes:
         self.host = host
 
     async def _ready_nodes(self) -> list[Node]:
+        """Return the ready nodes, sorted by name."""
         nodes = (decode(item, Node) for item in (await self._client.list(resources.NODES)).items)
         return sorted((node for node in nodes if node.ready), key=lambda node: node.name)
 

@@ -88,6 +88,7 @@ class NamespaceWorker:
         """Run work, and cancel it as soon as a restore or import is requested in the namespace."""
 
         async def run() -> None:
+            """Do the work, unless an urgent request is already waiting."""
             if not self._requests.urgent(namespace):
                 await work()
 

@@ -233,7 +233,9 @@ class Device:
         direct = int((await self._host.read("/proc/sys/kernel/osrelease")).partition(".")[0]) >= _DIRECT_SINCE
         try:
             for file in (self._files.data, self._files.metadata):
-                said = await run("losetup", "--find", "--show", "--nooverlap", *["--direct-io=on"] * direct, file)
+                said = await run(
+                    "losetup", "--find", "--show", "--nooverlap", *(["--direct-io=on"] if direct else []), file
+                )
                 loops.append(said.stdout.strip())
             # Discards are switched off, or fstrim would free the file's reserved blocks.
             await self._host.write(f"/sys/block/{loops[0].rpartition('/')[2]}/queue/discard_max_bytes", "0")
@@ -254,7 +256,7 @@ class Device:
     async def connect(self, ends: Endpoints, *, stale: bool) -> None:
         """Start connecting to the peer. A `stale` copy discards its own changes if both copies have been written to."""
         addresses = (f"ipv4:{address}:{FIRST_PORT + self._minor}" for address in (ends.local, ends.remote))
-        options = (*_NETWORK, *["--discard-my-data"] * stale, f"--shared-secret={ends.secret}")
+        options = (*_NETWORK, *(["--discard-my-data"] if stale else []), f"--shared-secret={ends.secret}")
         # The exit code is checked below, because the usual error would quote the secret.
         done = await self._change("connect", self._name, *addresses, *options, check=False)
         if done.returncode:
@@ -276,7 +278,7 @@ class Device:
 
     async def promote(self, *, alone: bool) -> None:
         """Make this copy the DRBD primary. Unless `alone` forces it, DRBD refuses after losing an up-to-date peer."""
-        await self._setup("primary", *["--force"] * alone)
+        await self._setup("primary", *(["--force"] if alone else []))
 
     async def thaw(self) -> None:
         """Acknowledge the frozen writes, and go on without the peer."""
@@ -395,6 +397,7 @@ async def remove_all(host: Host) -> None:
     """Remove the devices of all volumes, whose pods are gone. Their files stay."""
 
     async def kill_nothing() -> None:
+        """Do nothing, in place of the callback that kills a volume's containers."""
         pass
 
     for name, device in (await all_devices(host)).values():

@@ -19,12 +19,15 @@ class ThisHost(Host):
 
     @override
     async def run(self, *words: str, check: bool = True) -> CommandResult:
+        """Run a command on this machine in a thread, and return its result."""
         # A thread is used because a program that waits for a frozen device cannot be killed, and must not hold up a
         # cancellation.
         return await run_in_thread(lambda: command.run(words, timeout=_TIMEOUT, check=check))
 
     @override
     async def read(self, path: str) -> str:
+        """Return a file's text, or an empty string if the file does not exist."""
+
         def read() -> str:
             try:
                 return Path(path).read_text(errors="surrogateescape")
@@ -35,6 +38,7 @@ class ThisHost(Host):
 
     @override
     async def write(self, path: str, text: str) -> None:
+        """Write a file: directly under /sys, and atomically elsewhere."""
         if path.startswith("/sys/"):
             await run_in_thread(lambda: Path(path).write_text(text))
         else:

@@ -211,6 +211,7 @@ class Replica:
         """Whether the copy's disk completes a test write within a few seconds."""
 
         async def probe() -> bool:
+            """Whether the disk of this copy passes an I/O probe."""
             try:
                 await self._device.wait_for_known_disks()
                 await self._files.probe()
@@ -479,6 +480,7 @@ class Replica:
         """Run work on the file system in a background task, record its failure as a fault, and then wake the loop."""
 
         async def run() -> None:
+            """Await the background work; after a failure, record the fault and schedule a retry."""
             try:
                 await work
             except OSError as error:

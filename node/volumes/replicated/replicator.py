@@ -169,6 +169,7 @@ class Replicator:
         self._closing = True
 
         async def stop(replica: Replica, task: asyncio.Task[None]) -> None:
+            """Cancel one replica's task and shut the replica down, logging a failure."""
             task.cancel()
             try:
                 async with asyncio.timeout(_SHUTDOWN_TIMEOUT):

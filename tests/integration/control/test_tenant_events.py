@@ -98,7 +98,7 @@ async def test_why_still_quotes_the_warning_of_an_operator_that_runs_in_one_name
         await tenant.create(resources.EVENTS, event | {"message": "no such key"}, NAMESPACE)
         finding = (await cluster.why(resources.CONFIG_MAPS, "note")).finding
         assert finding is not None
-        assert finding.cause == "Its latest event: Bad: no such key."
+        assert finding.cause == "The object's latest event is Bad: no such key."
 
 
 @pytest.mark.parametrize("resource", [resources.EVENTS, events.EVENTS], ids=["core", "events.k8s.io"])

@@ -16,7 +16,7 @@ _NO_IMAGE, _NO_KEY = "shop/api:9", "shop/login:1"
 FAULTS = {
     "api": ("Image shop/api:9 does not exist in its registry", "Use an image that exists"),
     "login": ("Secret accounts has no key password", "Add the key"),
-    "search": ("It asks for 64 CPUs, and the largest node", "Ask for less"),
+    "search": ("The pod asks for 64 CPUs, and the largest node", "Ask for less"),
     "front": ("No pod of namespace shop has the labels app=fornt", "If you meant those, select them"),
     "files": ("wants no StorageClass, and no free volume fits it", "Recreate the claim without storageClassName"),
 }

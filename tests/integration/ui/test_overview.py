@@ -45,7 +45,7 @@ async def test_faults_that_only_the_server_can_see(browse, cluster):
 
         await expect(page.get_by_role("heading", level=1)).to_have_text("3 things need attention")
         await expect(page.locator(".problems li > span > a")).to_have_text(["rollout", "port", "huge"])
-        await expect(page.locator(".problems")).to_contain_text("It asks for 900 TiB of memory")
+        await expect(page.locator(".problems")).to_contain_text("The pod asks for 900 TiB of memory")
         await expect(page.locator(".tile", has_text="Services")).to_contain_text("1 unhealthy")
     finally:
         await world.client.delete(resources.NAMESPACES, namespace)

@@ -54,7 +54,7 @@ class Source:
         except NoRepositoryError:
             backups = []
         except WrongPasswordError as error:
-            hint = "it is the one of the Secret kube-system/volume-backup-password, as it was last changed"
+            hint = "use the latest password of the Secret kube-system/volume-backup-password"
             raise UserError(f"the password does not open {self.location}", hint) from error
         if not backups:
             hint = "is it mounted here? If it has only volumes, `kybern backup volume restore` brings those back"
@@ -62,7 +62,9 @@ class Source:
         matching = [backup for backup in backups if backup.id.startswith(prefix)]
         if prefix and len(matching) != 1:
             hint = f"`kybern backup restore {self.location} --list` shows them"
-            raise UserError(f"--backup {prefix}: the ids of {len(matching)} backups of the cluster begin so", hint)
+            raise UserError(
+                f"--backup {prefix}: the ids of {len(matching)} backups of the cluster begin with this prefix", hint
+            )
         return matching
 
     async def read(self, backup: Backup) -> SavedState:

@@ -14,4 +14,4 @@ async def test_the_nodes_reason_is_the_cause() -> None:
     cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status})
     finding = (await cluster.why("pod", "large")).finding
     assert finding is not None
-    assert (finding.reason, finding.cause) == ("OutOfcpu", "Node n1 rejected it: not enough cpu.")
+    assert (finding.reason, finding.cause) == ("OutOfcpu", "Node n1 rejected the pod: not enough cpu.")

@@ -65,7 +65,7 @@ async def test_a_pod_that_was_disrupted_has_not_crashed() -> None:
     status = {"phase": "Failed", "conditions": conditions, "containerStatuses": [{"name": "c", "state": ended(143)}]}
     finding = (await with_pod(status).why("pod", "p")).finding
     assert finding is not None
-    assert finding.cause == "It was stopped from outside: the node shuts down."
+    assert finding.cause == "The pod was stopped from outside: the node shuts down."
 
 
 async def test_a_failed_pod_is_not_blamed_on_the_sidecar_that_was_stopped_after_it() -> None:

@@ -36,7 +36,7 @@ def test_a_backup_that_fails_is_late_or_lacks_something_is_a_finding():
 
     assert cause(GOOD, MIDNIGHT) is None
     assert "is overdue" in cause(GOOD, MIDNIGHT + timedelta(days=1))
-    assert "the disk is full. None has succeeded" in cause(Status(attempted=NOON, error="the disk is full"))
+    assert "the disk is full. No backup has succeeded" in cause(Status(attempted=NOON, error="the disk is full"))
     assert "no layers" in cause(Status(attempted=NOON, succeeded=NOON, warnings=("no layers",)))
     assert cause(Status(attempted=NOON, master="m1", starts=2)) is None
     assert "starting over" in cause(Status(attempted=NOON, master="m1", starts=3))

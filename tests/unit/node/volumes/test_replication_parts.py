@@ -113,7 +113,7 @@ def test_what_a_resynchronization_has_yet_to_copy_is_no_difference():
     machine, record = FakeMachine("n1", {}), Replication("/v", 1, "", Policy(), "n1", "n2", standing=Standing.CURRENT)
     files = CopyFiles(machine, "/v")
     upkeep = Upkeep(Device(machine, "v", 1, files), files, SystemClock())
-    assert upkeep.news(record, "n1", Status(Copy(link=Link.CONNECTED), "SyncTarget", 4096)) is None
+    assert upkeep.updated_record(record, "n1", Status(Copy(link=Link.CONNECTED), "SyncTarget", 4096)) is None
 
 
 @pytest.fixture

@@ -31,7 +31,8 @@ KINDS = ("store", "master", "node")
 _RESTART_TIMEOUT = 180.0
 # A subfolder of the saved version, which is there only while that is whole; `install.sh` uses the same name.
 _SETTINGS = "settings"
-_AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+_AT_FDCWD = -100
+_RENAME_EXCHANGE = 2
 
 
 class UpgradeError(Exception):

@@ -27,7 +27,8 @@ from kybern.struct import replace
 T = TypeVar("T", bound=Object)
 
 LOG_LINES = 10
-_MAX_DEPENDENCIES, _MAX_PULL_SECRETS = 500, 10
+_MAX_DEPENDENCIES = 500
+_MAX_PULL_SECRETS = 10
 
 
 class AnyObject(Object):

@@ -53,10 +53,12 @@ _OVERDUE_FRACTION = 0.25
 _CA_NOTICE = timedelta(days=90)
 _QUOTA_WARNING = 0.8
 # A disk is filling up when it has less than both of these free.
-_FREE_FRACTION, _FREE_BYTES = 0.15, 10 << 30
+_FREE_FRACTION = 0.15
+_FREE_BYTES = 10 << 30
 _MAX_MISSED_BACKUPS = 2
 # Seconds between two masters' clocks.
-_SKEW_WARNING, _SKEW_CRITICAL = 5.0, 60.0
+_SKEW_WARNING = 5.0
+_SKEW_CRITICAL = 60.0
 _WARNING = Severity.WARNING
 _MEMBERS = Next("On a master, see each member", "sudo kybern store status")
 

@@ -6,7 +6,9 @@ from kybern import reasons
 from kybern.findings import WEBHOOK, Finding, Next, Ref, Severity
 from kybern.formatting import kubectl
 
-SKIPPED, FAILS, CONVERSION_FAILS = reasons.ADMISSION_SKIPPED, reasons.WEBHOOK_FAILS, reasons.CONVERSION_FAILS
+SKIPPED = reasons.ADMISSION_SKIPPED
+FAILS = reasons.WEBHOOK_FAILS
+CONVERSION_FAILS = reasons.CONVERSION_FAILS
 
 
 def skipped(owner: Ref, what: str, why: str) -> Finding:

@@ -31,7 +31,8 @@ from master.controllers.backups.repository import OwnDestination
 from master.images.placement import Agent
 
 _BLOBS_TAG = "blobs"
-_NODE_INTERVAL, _RETRY_INTERVAL = 1.0, 15.0
+_NODE_INTERVAL = 1.0
+_RETRY_INTERVAL = 15.0
 
 
 def blobs_by_image(entries: Iterable[bytes]) -> dict[str, list[Blob]]:

@@ -48,7 +48,8 @@ T = TypeVar("T")
 _MAX_AGE = 3.0
 # Seconds between two queries for a node's settings: while they differ from the master's, and otherwise. Any change of
 # a Node, as when its agent restarts, causes a new query.
-_DIFFERING_INTERVAL, _SETTINGS_INTERVAL = 10.0, 600.0
+_DIFFERING_INTERVAL = 10.0
+_SETTINGS_INTERVAL = 600.0
 # Kinds whose faults show only in the objects that need them.
 _KNOWN_BY_USE = frozenset({"Secret", "ConfigMap", "ResourceQuota"})
 _SERVED_BY_NODES = frozenset({"Ingress", "Gateway"})

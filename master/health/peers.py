@@ -43,7 +43,8 @@ from master.health.ca_replacement import check_replacement
 from master.storage import keys
 
 SERVICE_NAME = pb.DESCRIPTOR.services_by_name["MasterHealth"].full_name
-_STORE_TIMEOUT, _HANDSHAKE_TIMEOUT = 2.0, 1.0
+_STORE_TIMEOUT = 2.0
+_HANDSHAKE_TIMEOUT = 1.0
 _X509_V_ERR_CERT_HAS_EXPIRED = 10
 
 

@@ -15,7 +15,9 @@ from node.findings import on_node
 from node.volumes.interface import Blocking
 
 # Renewal is due when a third of the lifetime is left, so less than a quarter means that it fails.
-_WARNING_PERIOD, _WARNING_SHARE, _CRITICAL_PERIOD = timedelta(days=30), 4, timedelta(days=7)
+_WARNING_PERIOD = timedelta(days=30)
+_WARNING_SHARE = 4
+_CRITICAL_PERIOD = timedelta(days=7)
 _JOIN_AGAIN = Next("Run this on a master, and the printed command on the node with --force", "sudo kybern token create")
 
 

@@ -25,7 +25,8 @@ from node.volumes.fs.prober import PathProber
 from node.volumes.interface import VolumeError
 
 # Seconds between two real writes, and while a pod waits for its start.
-WRITE_INTERVAL, _PENDING_WRITE_INTERVAL = 3600.0, 60.0
+WRITE_INTERVAL = 3600.0
+_PENDING_WRITE_INTERVAL = 60.0
 # Seconds after which a disk counts as hung. A busy SD card is slow too.
 HANG_TIMEOUT = 45.0
 _TEST_FILE = "write-test"

@@ -14,9 +14,11 @@ from kybern.findings import Severity
 from kybern.formatting import size
 
 # The free shares below which there is a warning, and below which it is critical.
-WARNING_SHARE, _CRITICAL_SHARE = 0.15, 0.03
+WARNING_SHARE = 0.15
+_CRITICAL_SHARE = 0.03
 # On a disk with eviction thresholds, the warning comes at these multiples of them: by default at 15 % too.
-_BYTES_FACTOR, _INODES_FACTOR = 1.5, 3.0
+_BYTES_FACTOR = 1.5
+_INODES_FACTOR = 3.0
 
 
 @dataclass(frozen=True, slots=True)

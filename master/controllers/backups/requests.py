@@ -30,7 +30,8 @@ from master.controllers.backups.transfer import Asked, Outcome, Transfers
 from master.controllers.util.volumes import Item
 
 # Seconds that a command has to write the requests of a group, and to read the result before its claim is deleted.
-_GROUP_TIMEOUT, _RESULT_TIMEOUT = 20.0, 20.0
+_GROUP_TIMEOUT = 20.0
+_RESULT_TIMEOUT = 20.0
 _POLL_INTERVAL = 0.1
 
 

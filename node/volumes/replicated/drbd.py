@@ -28,7 +28,8 @@ _MAJOR = 147
 _DIRECT_SINCE = 6
 REMOVAL_TIMEOUT = 120.0
 # DRBD calls one program for all events. Success lets a resynchronization begin, and leaves a frozen device frozen.
-_HELPER, _NO_HELPER = "/sys/module/drbd/parameters/usermode_helper", "/bin/true"
+_HELPER = "/sys/module/drbd/parameters/usermode_helper"
+_NO_HELPER = "/bin/true"
 _DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
 # A device that is not frozen and expects nothing of its peer (pe), but has requests (ap). dw and dr count finished KiB.
 _BUSY = re.compile(r" r\S+\n.* (dw:\d+ dr:\d+) .* pe:0 .* ap:[1-9]")
@@ -49,9 +50,12 @@ _NETWORK = (
     "--csums-alg=sha256", "--csums-after-crash-only=yes",
 )  # fmt: skip
 _DISK = ("--fencing=resource-and-stonith", "--on-io-error=detach", "--disk-flushes=no", "--c-fill-target=2048")
-_BLKID_NOTHING_FOUND, _FSCK_UNCORRECTED = 2, 4
+_BLKID_NOTHING_FOUND = 2
+_FSCK_UNCORRECTED = 4
 # Columns of a block device's `stat`.
-_READS, _WRITES, _IN_FLIGHT = 0, 4, 8
+_READS = 0
+_WRITES = 4
+_IN_FLIGHT = 8
 
 
 @dataclass(frozen=True, slots=True)

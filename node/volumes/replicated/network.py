@@ -31,7 +31,9 @@ _HOOKS = {
     "forward": "{ type filter hook forward priority filter - 10; policy accept; }",
     "prerouting": "{ type nat hook prerouting priority dstnat - 10; policy accept; }",
 }
-_RESYNC_INTERVAL, _MAX_DUTY_CYCLE, _WRITE_TIMEOUT = 10.0, 0.02, 10.0
+_RESYNC_INTERVAL = 10.0
+_MAX_DUTY_CYCLE = 0.02
+_WRITE_TIMEOUT = 10.0
 
 
 def rules_for(local: IPv4Address, peers: Iterable[tuple[int, IPv4Address | None]]) -> RulesetFragment:

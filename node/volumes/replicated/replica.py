@@ -46,7 +46,8 @@ from node.volumes.trash_keeper import TrashKeeper
 log = logging.getLogger(__name__)
 
 # Seconds between two looks at the kernel's state, and between two at the files and the mount.
-POLL_INTERVAL, _INSPECTION_INTERVAL = 0.5, 10.0
+POLL_INTERVAL = 0.5
+_INSPECTION_INTERVAL = 10.0
 _API_TIMEOUT = 5.0
 _PROBE_TIMEOUT = 5.0
 # Seconds that an agent's first step waits for a remount.

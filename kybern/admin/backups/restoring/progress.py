@@ -19,7 +19,8 @@ from kybern.errors import UserError
 
 _POLL_INTERVAL = 1.0
 # Seconds for which the API may be away, and for which all that is left may fail, before the command gives up.
-_API_TIMEOUT, _FAILURE_TIMEOUT = 120.0, 45.0
+_API_TIMEOUT = 120.0
+_FAILURE_TIMEOUT = 45.0
 _IMAGES = "pushed images"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
@@ -22,6 +23,7 @@ from master.auth.node_authorizer import token_audiences
 from master.auth.service_account_tokens import BoundObject, TokenSubject
 from master.auth.users import node_name
 from master.interface import Body, Target, User, WriteOptions, Written
+from master.storage.entry import Entry
 
 TOKEN_REQUEST = Resource("authentication.k8s.io", "v1", "TokenRequest", "tokenrequests")
 _MIN_EXPIRATION_SECONDS, _MAX_EXPIRATION_SECONDS = 600, 1 << 32
@@ -52,9 +54,16 @@ class TokenIssuer:
         spec = request["spec"]
         seconds = int(spec["expirationSeconds"])
         _check_seconds(seconds)
-        subject = await self._subject(user, target, spec.get("boundObjectRef"))
+        reference = spec.get("boundObjectRef") or {}
+        # Reads that begin together share one round trip to the store.
+        account, bound = await asyncio.gather(
+            self._context.lookup.fresh(resources.SERVICE_ACCOUNTS, target.namespace, target.name),
+            self._bound_object(target, reference),
+        )
+        subject = await self._subject(user, target, reference, account, bound)
         if node_name(user):
-            await self._check_audiences(user, target, spec["boundObjectRef"], spec.get("audiences") or [""])
+            assert bound is not None  # noqa: S101 - a node's subject has a pod
+            await self._check_audiences(user, target, bound, spec.get("audiences") or [""])
         spec["audiences"] = spec.get("audiences") or [self._context.signer.issuer]
         # A user who impersonates a node has no certified hosts.
         if self._context.signer.only_for_nodes and not user.certified_hosts:
@@ -62,14 +71,15 @@ class TokenIssuer:
         token, lifetime = self._context.signer.sign(subject, spec["audiences"], seconds)
         return Written(self._answer(target, request, token, lifetime), created=True, warnings=warnings)
 
-    async def _check_audiences(
-        self, user: User, target: Target, reference: Mapping[str, Any], audiences: Sequence[str]
-    ) -> None:
+    async def _bound_object(self, target: Target, reference: Mapping[str, Any]) -> Entry | None:
+        if (resource := _BINDABLE.get(str(reference.get("kind")))) is None:
+            return None
+        namespace = target.namespace if resource.namespaced else ""
+        return await self._context.lookup.fresh(resource, namespace, str(reference.get("name") or ""))
+
+    async def _check_audiences(self, user: User, target: Target, pod: Entry, audiences: Sequence[str]) -> None:
         """A node gets the tokens that the pod's volumes ask for, not one for any service that trusts the cluster."""
         lookup = self._context.lookup
-        pod = await lookup.fresh(resources.PODS, target.namespace, reference["name"])
-        if pod is None:
-            raise errors.not_found("pods", "", reference["name"])
         if not set(audiences) <= token_audiences(lookup, pod):
             # A claim may have been bound a moment ago.
             await lookup.catch_up()
@@ -92,13 +102,15 @@ class TokenIssuer:
             }
         )
 
-    async def _subject(self, user: User, target: Target, reference: Mapping[str, Any] | None) -> TokenSubject:
-        account = await self._context.lookup.fresh(resources.SERVICE_ACCOUNTS, target.namespace, target.name)
+    async def _subject(
+        self, user: User, target: Target, reference: Mapping[str, Any], account: Entry | None, entry: Entry | None
+    ) -> TokenSubject:
+        """`entry` is the object that `reference` names."""
         if account is None:
             raise errors.not_found("serviceaccounts", "", target.name)
         bound = BoundObject(target.name, account.document()["metadata"]["uid"])
         node = node_name(user)
-        if node and (reference or {}).get("kind") != "Pod":
+        if node and reference.get("kind") != "Pod":
             raise errors.forbidden("serviceaccounts", "", target.name, "node requested token not bound to a pod")
         if not reference:
             return TokenSubject(target.namespace, bound)
@@ -107,7 +119,6 @@ class TokenIssuer:
         if resource is None:
             text = f"cannot bind token for serviceaccount {target.name!r} to object of type {kind!r}"
             raise errors.bad_request(text)
-        entry = await self._context.lookup.fresh(resource, target.namespace if resource.namespaced else "", name)
         if entry is None:
             raise errors.not_found(resource.plural, resource.group, name)
         document = entry.document()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import ipaddress
 from dataclasses import replace
@@ -135,6 +136,24 @@ async def test_a_node_gets_tokens_only_for_the_audiences_of_its_pod(api: Api) ->
     await token("disks")
     await forbidden(token("vault"), 'audience "vault" not found')
     await forbidden(token("", uid=""), "without a uid")
+
+
+async def test_a_token_takes_one_round_trip_to_the_store(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    await csi_volume(api)
+    await api.create(resources.NODES, {"metadata": {"name": "n1"}})
+    bound = {"kind": "Pod", "name": "user", "uid": (await api.get(resources.PODS, "user"))["metadata"]["uid"]}
+    await api.server.lookup.catch_up()
+    steps, read = [], api.server.lookup.fresh
+
+    async def noted(*arguments: Any) -> object:
+        steps.append("asked")
+        await asyncio.sleep(0)
+        steps.append("answered")
+        return await read(*arguments)
+
+    monkeypatch.setattr(api.server.lookup, "fresh", noted)
+    await api.as_user(N1).post(resources.SERVICE_ACCOUNTS, "default", "token", {"spec": {"boundObjectRef": bound}})
+    assert steps == ["asked", "asked", "answered", "answered"]
 
 
 def serving_request(name: str, host: x509.GeneralName) -> dict[str, Any]:

@@ -42,6 +42,8 @@ _SYNC_TIMEOUT = 10.0
 _BLOCKED_TIMEOUT = 30.0
 # How many deleted custom objects are remembered as owners.
 _MAX_DELETED_OWNERS = 100_000
+# How many owners are remembered that a live read did not find.
+_MAX_ABSENT_OWNERS = 500
 # Events are numerous, have no owners and expire on their own.
 _IGNORED = frozenset((resources.EVENTS,))
 
@@ -55,6 +57,8 @@ class GarbageCollector(Controller):
     """One key is one object of any kind, as `pack` writes it."""
 
     name = "generic-garbage-collector"
+    # As in Kubernetes. Deletions that are in flight together share an entry of the store's log.
+    workers = 20
 
     def __init__(self, context: ControllerContext, contents: Iterable[Resource] = resources.BUILT_IN) -> None:
         super().__init__(context)
@@ -64,6 +68,8 @@ class GarbageCollector(Controller):
         self._caches: dict[str, Informer[Object]] = {}
         # The uids of custom objects that were seen to go. Once their definition has gone too, no read can tell.
         self._deleted: OrderedDict[str, None] = OrderedDict()
+        # Owners that a live read did not find. A uid is never used again, so their other dependents need no read.
+        self._absent: OrderedDict[tuple[str, Key, str], None] = OrderedDict()
         # The queue's keys of the objects that are being deleted, by uid.
         self._terminating: dict[str, Key] = {}
         self._unsubscribe: dict[str, Callable[[], None]] = {}
@@ -242,17 +248,30 @@ class GarbageCollector(Controller):
         key = Key(item.namespace if resource.namespaced else "", ref.name)
         current = self._caches[resource.qualified].get(key)
         if current is None or current.uid != ref.uid:
-            try:
-                current = decode(await self.client.get(_unconverted(resource), key.name, key.namespace), Object)
-            except StatusError as error:
-                # A 404 that names no object is about the kind, and says nothing about the owner.
-                if error.reason != Reason.NOT_FOUND or not error.name:
-                    raise
-                return OwnerState.GONE
-        if current.uid != ref.uid:
+            current = await self._read_owner(resource, key, ref.uid)
+        if current is None:
             return OwnerState.GONE
         waits = current.deleting and references.FOREGROUND in current.metadata.finalizers
         return OwnerState.WAITING if waits else OwnerState.THERE
+
+    async def _read_owner(self, resource: Resource, key: Key, uid: str) -> Object | None:
+        """The owner as of now; None if it is gone."""
+        # Not the uid alone: a reference with a wrong name must not condemn the dependents of a living owner.
+        identity = resource.qualified, key, uid
+        if identity in self._absent:
+            return None
+        try:
+            owner = decode(await self.client.get(_unconverted(resource), key.name, key.namespace), Object)
+            if owner.uid == uid:
+                return owner
+        except StatusError as error:
+            # A 404 that names no object is about the kind, and says nothing about the owner.
+            if error.reason != Reason.NOT_FOUND or not error.name:
+                raise
+        self._absent[identity] = None
+        if len(self._absent) > _MAX_ABSENT_OWNERS:
+            self._absent.popitem(last=False)
+        return None
 
     def _elsewhere(self, resource: Resource, item: Object, ref: OwnerReference) -> bool:
         """Whether an owner exists, but in another namespace than its dependent."""

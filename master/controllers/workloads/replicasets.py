@@ -6,6 +6,7 @@ a lost node held is replaced without its confirmation.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -40,6 +41,9 @@ _FAILURE = "ReplicaFailure"
 # Every change of the status triggers another attempt, and a webhook may word each refusal differently.
 _FAILURE_STANDS = timedelta(seconds=10)
 _MAX_BACKOFF = 300.0
+# While more pods than this are starting or stopping, their progress is written once in so many seconds. A write for
+# each pod, and the Deployment's that follows it, would cost more than the pods' own.
+_MANY_IN_PROGRESS, _PROGRESS_INTERVAL = 5, 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +160,19 @@ def differs(owner: ReplicaSet, new: Mapping[str, Any]) -> bool:
     )
 
 
+def may_wait(owner: ReplicaSet, new: Mapping[str, Any]) -> bool:
+    """Whether a status only tells of progress, with much more to come. A loss never waits: rollouts go by the count."""
+    old = owner.status
+    ready, available = new["readyReplicas"] or 0, new["availableReplicas"] or 0
+    return (
+        max(new["replicas"] - available, new.get("terminatingReplicas", 0)) > _MANY_IN_PROGRESS
+        and (new["replicas"], new["observedGeneration"] or 0) == (old.replicas, old.observed_generation)
+        and ready >= old.ready_replicas
+        and available >= old.available_replicas
+        and not (new["conditions"] or old.conditions)
+    )
+
+
 class ReplicaSetController(Controller):
     """One key is one ReplicaSet."""
 
@@ -171,6 +188,7 @@ class ReplicaSetController(Controller):
         indices.by_controller(self._sets)
         indices.by_controller(self._pods)
         self._pod_control = PodControl(self.client, self.events)
+        self._status_written_at: dict[Key, float] = {}
 
     def _affected_keys(self, pod: Pod) -> Iterable[Key]:
         controller = pod.controller
@@ -193,6 +211,7 @@ class ReplicaSetController(Controller):
         """Adopt and release pods, create or delete to reach the count, then update the status."""
         owner = self._sets.get(key)
         if owner is None:
+            self._status_written_at.pop(key, None)
             return None
         selector = self.selector(owner)
         if selector is None:
@@ -216,20 +235,29 @@ class ReplicaSetController(Controller):
             evictions = (taint_eviction.evict(self.client, self.events, self.clock, pod) for pod in step.evict)
             refused += await batches.gather_bounded(evictions)
         failure = _failure(refused, owner, creating) if refused else None
-        await self._update_status(owner, await self.decide(key, len(owned), lambda: status(owner, owned, failure, now)))
+        new = await self.decide(key, len(owned), lambda: status(owner, owned, failure, now))
+        postponed = await self._update_status(owner, new)
         if refused:
             raise refused[0]
         available = pods.next_available([p for p in owned if pods.live(p)], owner.spec.min_ready_seconds, now)
-        return min(wait, available or wait) if wait else available
+        return min((delay for delay in (wait or None, available, postponed) if delay is not None), default=None)
 
-    async def _update_status(self, owner: ReplicaSet, new: Mapping[str, Any]) -> None:
-        if differs(owner, new):
-            patch = {"metadata": {"uid": owner.uid}, "status": new}
-            try:
-                await self.client.patch(self.kind.resource, owner.name, patch, owner.namespace, subresource="status")
-            except StatusError as error:
-                if error.reason != Reason.NOT_FOUND:
-                    raise
+    async def _update_status(self, owner: ReplicaSet, new: Mapping[str, Any]) -> float | None:
+        """Write a changed status, or return the seconds for which it waits."""
+        if not differs(owner, new):
+            return None
+        now = self.clock.monotonic()
+        left = self._status_written_at.get(owner.key, -math.inf) + _PROGRESS_INTERVAL - now
+        if left > 0 and may_wait(owner, new):
+            return left
+        self._status_written_at[owner.key] = now
+        patch = {"metadata": {"uid": owner.uid}, "status": new}
+        try:
+            await self.client.patch(self.kind.resource, owner.name, patch, owner.namespace, subresource="status")
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+        return None
 
     def _pods_of_family(self, owner: ReplicaSet) -> list[Pod]:
         """The pods of this set and of its siblings under the same Deployment."""

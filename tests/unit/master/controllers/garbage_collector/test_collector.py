@@ -230,3 +230,32 @@ def test_an_event_names_the_dependent_that_blocks_a_deletion(in_grace_period: bo
         assert all("waits for nodes/last, which" in event["message"] for event in said.values())
 
     run_virtual(scenario())
+
+
+def test_an_absent_owner_is_read_once_for_all_its_dependents() -> None:
+    async def scenario() -> None:
+        world = World()
+        for name in ("first", "child"):
+            put(world, SECRETS, name, ref("owner"))
+        async with collecting(world) as collector:
+            await collector.reconcile(pack(SECRETS, Key(NAMESPACE, "first")))
+            world.client.fail_next("get", errors.unavailable("a second read"))
+            await collector.reconcile(CHILD)
+        assert not world.client.all(SECRETS)
+
+    run_virtual(scenario())
+
+
+@pytest.mark.parametrize("wrong", [ref("other", uid="owner"), ref("owner", uid="earlier"), ref("owner", "Secret")])
+def test_an_absent_owner_is_not_mistaken_for_a_similar_one(wrong: Document) -> None:
+    async def scenario() -> None:
+        world = World()
+        put(world, SECRETS, "first", wrong)
+        put(world, SECRETS, "child", ref("owner"))
+        async with collecting(world) as collector:
+            put(world, CONFIG_MAPS, "owner")
+            await collector.reconcile(pack(SECRETS, Key(NAMESPACE, "first")))
+            await collector.reconcile(CHILD)
+        assert [secret["metadata"]["name"] for secret in world.client.all(SECRETS)] == ["child"]
+
+    run_virtual(scenario())

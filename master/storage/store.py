@@ -6,7 +6,8 @@ namespace, the leader's fence, and the claims on shared values that it makes and
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -99,6 +100,8 @@ class Storage:
 
     def __init__(self, store: StoreClient) -> None:
         self.store = store
+        # Told the loop time at which a read or a write began, and the store's revision at some moment after that.
+        self.on_revision: Callable[[float, int], None] = lambda _began, _revision: None
 
     async def revision(self) -> int:
         """The store's current revision; concurrent callers share one request."""
@@ -107,8 +110,10 @@ class Storage:
 
     async def read(self, resource: Resource, namespace: str, name: str) -> Entry | None:
         """An object as of now."""
+        began = asyncio.get_running_loop().time()
         with store_errors():
             page = await self.store.range(keys.object_key(resource, namespace, name))
+        self.on_revision(began, page.revision)
         return from_store(page.items[0], namespace, name) if page.items else None
 
     async def range(self, start: bytes, end: bytes | None, *, limit: int = 0, revision: int = 0) -> RangeResult:
@@ -134,6 +139,7 @@ class Storage:
             compares.append(Compare(keys.fence_key(change.fence), Target.MOD_REVISION, change.fence.revision))
         operations, releases = _operations(change), [Delete(claim.key) for claim in change.releases]
         room = max(MAX_OPERATIONS - len(operations), 0)
+        began = asyncio.get_running_loop().time()
         with store_errors():
             try:
                 result = await self.store.txn(compares, [*operations, *releases[:room]], _reads_on_failure(change))
@@ -142,6 +148,7 @@ class Storage:
                     raise LeaseEndedError from error
                 raise
         if result.succeeded:
+            self.on_revision(began, result.revision)
             # Releasing late is safe: a crash in between leaves values reserved, but never shared.
             for at in range(room, len(releases), MAX_OPERATIONS):
                 with store_errors():

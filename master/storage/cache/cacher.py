@@ -53,6 +53,9 @@ class Cacher:
         self.revision = 0
         # The cache holds everything that was stored before this loop time.
         self._fresh_at = -math.inf
+        # A later such time, which holds once the cache has reached this revision.
+        self._next_fresh: tuple[float, int] | None = None
+        storage.on_revision = self._note_revision
         # Whether it has been behind the store, or cut off from it, for `STALE_AFTER`.
         self.stale = False
         self._waiters: list[tuple[int, int, asyncio.Future[None]]] = []
@@ -175,7 +178,7 @@ class Cacher:
         if revision < known <= self.revision and not self._ahead:
             # The store's watch would wait in silence until that revision comes again.
             log.warning("the store has gone back from revision %d to %d, reloading the watch cache", known, revision)
-            self._ahead, self._fresh_at = True, -math.inf
+            self._ahead, self._fresh_at, self._next_fresh = True, -math.inf, None
             if self._interrupt is not None:
                 self._interrupt.reschedule(0)
         if self._ahead:
@@ -183,6 +186,13 @@ class Cacher:
         if not await self._wait_for(revision):
             raise errors.not_synced(f"the watch cache is at revision {self.revision}, behind the store's {revision}")
         self._fresh_at, self.stale = max(self._fresh_at, began), False
+
+    def _note_revision(self, began: float, revision: int) -> None:
+        """Take the answer to another request for that of `fresh`, so that a busy master need not ask."""
+        # A lower revision may be that of a store that has gone back, which `fresh` must find out.
+        if revision >= self.revision and not self._ahead and not self._filling:
+            self._next_fresh = self._next_fresh or (began, revision)
+            self._advance(self.revision)
 
     def fresh_within(self, seconds: float) -> bool:
         """Whether the cache is known to hold everything that was stored more than `seconds` ago."""
@@ -203,7 +213,7 @@ class Cacher:
         await self._synced.wait()
         while True:
             await asyncio.sleep(until_tick(_SYNC_CHECK_INTERVAL))
-            if not self.fresh_within(_SYNC_CHECK_INTERVAL / 2):
+            if self.stale or not self.fresh_within(_SYNC_CHECK_INTERVAL / 2):
                 try:
                     await self.fresh()
                 except StatusError as error:
@@ -252,6 +262,8 @@ class Cacher:
 
     def _advance(self, revision: int) -> None:
         self.revision = max(self.revision, revision)
+        if self._next_fresh is not None and self._next_fresh[1] <= self.revision:
+            self._fresh_at, self._next_fresh = max(self._fresh_at, self._next_fresh[0]), None
         while self._waiters and self._waiters[0][0] <= self.revision:
             future = heapq.heappop(self._waiters)[2]
             if not future.done():
@@ -286,7 +298,7 @@ class Cacher:
                 await asyncio.sleep(wait)
 
     async def _fill(self) -> None:
-        self._filling = True
+        self._filling, self._next_fresh = True, None
         by_prefix: dict[bytes, list[Entry]] = {prefix: [] for prefix in self._caches}
         for resource_cache in self._caches.values():
             for key in list(resource_cache.unreadable):

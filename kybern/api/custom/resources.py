@@ -183,6 +183,10 @@ class _Version:
         return schema.schema_of(self.structural)
 
     @cached_property
+    def _may_have_rules(self) -> bool:
+        return b"x-kubernetes-validations" in self._raw
+
+    @cached_property
     def _ruled(self) -> cel_rules.RuleNode | None:
         return cel_rules.compile_rules(self.structural)
 
@@ -199,12 +203,11 @@ class _Version:
         out += [cause for cause in _scale_errors(scale, new) if cause not in _scale_errors(scale, old)]
 
     def _rules(self, new: Document, old: Document | None, limit: int) -> Causes:
-        if "_ruled" not in self.__dict__:
-            if b"x-kubernetes-validations" not in self._raw:
-                return []
-            if limit <= INLINE_COST_LIMIT:
-                # Compiling a large definition's rules takes seconds, so it is left to the attempt in a worker.
-                raise cel.BudgetError("the rules are not compiled yet")
+        if not self._may_have_rules:
+            return []
+        if "_ruled" not in self.__dict__ and limit <= INLINE_COST_LIMIT:
+            # Compiling a large definition's rules takes seconds, so it is left to the attempt in a worker.
+            raise cel.BudgetError("the rules are not compiled yet")
         return cel_rules.evaluate(self._ruled, new, old, cel.Budget(limit))
 
 

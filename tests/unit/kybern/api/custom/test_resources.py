@@ -37,3 +37,20 @@ def test_an_object_in_an_earlier_storage_version_gets_the_defaults_of_that_versi
     stored = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {}}
     [read] = run_virtual(conversion.from_stored([stored]))
     assert (read["apiVersion"], read["spec"]) == (f"example.com/{asked}", {"size": 1})
+
+
+def test_a_definition_without_rules_is_not_searched_for_them_at_each_write() -> None:
+    searches: list[object] = []
+
+    class Text(bytes):
+        def __contains__(self, part: Any) -> bool:
+            searches.append(part)
+            return super().__contains__(part)
+
+    spec = {"group": "example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"}}
+    definition = {"metadata": {"uid": "u", "generation": 1}, "spec": spec | {"versions": [version("v1", storage=True)]}}
+    [resource] = resources_of(Text(msgspec.json.encode(definition)), no_webhook).served
+    rules = resource.definition.costly_rules
+    assert rules is not None
+    assert [rules({}, None, 1) for _ in range(3)] == [[], [], []]
+    assert searches.count(b"x-kubernetes-validations") == 1

@@ -2,6 +2,7 @@
 
 Each has one store member with fsync and one master, and runs in a network namespace with only loopback. The output is a
 line of JSON for each figure, then a table of medians. Without Kubernetes' programs, only Kybern is measured.
+With `--baseline`, the Kybern of another checkout is measured too.
 
 - `idle`: an empty control plane
 - `disk`: the bytes and fsyncs that it writes while idle; needs strace
@@ -183,7 +184,7 @@ async def lists(plane: Plane, options: Options) -> None:
     }
     for row, work in rows.items():
         if chosen(options, row):
-            await plane.beside(row, work())
+            await plane.repeated(row, work)
     plane.say("memory after the lists: % of before", plane.megabytes() / before * 100)
 
 
@@ -447,16 +448,19 @@ async def measure(name: str, parts: Sequence[str], options: Options, figures: Fi
     """Start a control plane, and run some parts on it."""
     with tempfile.TemporaryDirectory() as temporary:
         folder, began = Path(temporary), time.monotonic()
-        if name == "kybern":
+        if name != "kubernetes":
             first, *others = masters(options)
-            starting = control_planes.kybern(folder, address=first, others=others, init=["--pod-cidr", "10.128.0.0/10"])
+            source = options.baseline if name == "baseline" else None
+            init = ["--pod-cidr", "10.128.0.0/10"]
+            starting = control_planes.kybern(folder, address=first, others=others, source=source, init=init)
         else:
             starting = control_planes.kubernetes(options.kubernetes, folder, flags=KUBERNETES_FLAGS)
         try:
             async with starting as control, follower_session(control, options) as http:
                 plane = Plane(name, control, http, figures)
+                plane.repeats = options.repeats
                 plane.say("start, with certificates: s", time.monotonic() - began)
-                if name == "kybern" and options.api_workers is not None:
+                if name != "kubernetes" and options.api_workers is not None:
                     await set_api_workers(plane, options)
                 await run_parts(plane, parts, options)
         finally:
@@ -464,12 +468,13 @@ async def measure(name: str, parts: Sequence[str], options: Options, figures: Fi
                 shutil.copy(log, options.logs / log.name)
 
 
-def print_table(figures: Figures) -> None:
-    """The medians, and their ratios."""
-    print(f"\n{'less is better':66}{'Kybern':>10}{'Kubernetes':>12}{'ratio':>8}")
+def print_table(figures: Figures, peers: Sequence[str]) -> None:
+    """The medians, and Kybern's ratio to each peer."""
+    print(f"\n{'less is better':66}{'Kybern':>10}" + "".join(f"{peer.title():>12}{'ratio':>8}" for peer in peers))
     for row, values in figures.items():
-        ours, theirs = (statistics.median(values.get(name, [math.nan])) for name in ("kybern", "kubernetes"))
-        print(f"{row:66}{ours:10.2f}{theirs:12.2f}{ours / theirs if theirs else math.nan:8.2f}")
+        ours, *others = (statistics.median(values.get(name, [math.nan])) for name in ("kybern", *peers))
+        columns = (f"{theirs:12.2f}{ours / theirs if theirs else math.nan:8.2f}" for theirs in others)
+        print(f"{row:66}{ours:10.2f}{''.join(columns)}")
 
 
 def warn_of_old_etcd(tools: Path) -> None:
@@ -487,6 +492,10 @@ def check(options: Options, parser: argparse.ArgumentParser) -> None:
         parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
     if options.logs and not options.logs.is_dir():
         parser.error(f"--logs: there is no folder {options.logs}")
+    if options.baseline and not (options.baseline / "kybern/pb").is_dir():
+        parser.error(f"--baseline: {options.baseline} is not a checkout in which `make proto` has run")
+    if options.repeats < 1:
+        parser.error("--repeats must be at least 1")
     if options.masters > 1 and options.only != "kybern":
         parser.error("--masters above 1 needs --only kybern")
 
@@ -507,7 +516,9 @@ def main() -> None:
     parser.add_argument("--proxies", type=int, default=10, help="how many nodes follow the rollout's EndpointSlices")
     parser.add_argument("--pods", type=int, default=10_000)
     parser.add_argument("--api-workers", type=int, help="the setting of Kybern's master")
-    parser.add_argument("--rounds", type=int, default=1)
+    parser.add_argument("--rounds", type=int, default=1, help="how often each control plane is started")
+    parser.add_argument("--repeats", type=int, default=5, help="measurements of each request within a round")
+    parser.add_argument("--baseline", type=lambda text: Path(text).resolve(), help="another checkout to compare with")
     parser.add_argument("--rows", nargs="+", help="of the optional rows, only those with one of these texts")
     parser.add_argument("--seconds", type=float, default=20, help="for each measurement of idle use")
     parser.add_argument("--disk-seconds", type=float, default=240, help="for the measurement of idle writes")
@@ -526,19 +537,21 @@ def main() -> None:
             parser.error(str(error))
         print(f"measuring only Kybern: {error}", file=sys.stderr)
         names = ["kybern"]
+    names += ["baseline"] if options.baseline else []
     control_planes.isolate()
     for address in masters(options) if options.masters > 1 else ():
         subprocess.run(["/sbin/ip", "address", "add", f"{address}/32", "dev", "lo"], check=True)
     if "kubernetes" in names:
         warn_of_old_etcd(options.kubernetes)
     # As pip does. With PYTHONDONTWRITEBYTECODE, each start would compile the source, which also takes memory.
-    for package in ("kybern", "master", "store"):
-        compileall.compile_dir(control_planes.ROOT / package, quiet=1)
+    for root in filter(None, (control_planes.ROOT, options.baseline)):
+        for package in ("kybern", "master", "store"):
+            compileall.compile_dir(root / package, quiet=1)
     figures: Figures = {}
     for group in GROUPS * options.rounds:
         for name in names if (parts := [part for part in group if part in options.parts]) else ():
             uvloop.run(measure(name, parts, options, figures))
-    print_table(figures)
+    print_table(figures, [name for name in names if name != "kybern"])
 
 
 if __name__ == "__main__":

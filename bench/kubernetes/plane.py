@@ -7,9 +7,10 @@ import contextlib
 import json
 import os
 import re
+import statistics
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,8 @@ class Plane:
         self._figures = figures
         # Whether `many` also tells the shares of the store, the master and its API workers.
         self.by_process = False
+        # The number of measurements of which `many` and `repeated` take the median.
+        self.repeats = 1
 
     def _pids(self) -> list[int]:
         pids = [process.pid for process in self.control.processes if process.returncode is None]
@@ -123,19 +126,25 @@ class Plane:
         self.say(f"{row}: fsyncs a day", syncs / days)
 
     async def many(self, row: str, count: int, request: Callable[[int], Awaitable[Any]], width: int = 32) -> None:
-        """Make numbered requests, `width` at a time; without a `row`, nothing is recorded."""
-        numbers, times = iter(range(count)), list[float]()
+        """Make numbered requests, `width` at a time; without a `row`, nothing is recorded.
 
-        async def client() -> None:
+        The time of each is the median of `repeats` batches. The CPU time and the percentile are those of all requests.
+        """
+        times, paces = list[float](), list[float]()
+
+        async def client(numbers: Iterator[int]) -> None:
             for number in numbers:
                 asked = time.monotonic()
                 await request(number)
                 times.append(time.monotonic() - asked)
 
-        before, began = self.cpu_by_process(), time.monotonic()
-        await asyncio.gather(*(client() for _ in range(width)))
+        before, batches = self.cpu_by_process(), min(self.repeats if row else 1, count)
+        for index in range(batches):
+            batch, began = range(count * index // batches, count * (index + 1) // batches), time.monotonic()
+            await asyncio.gather(*map(client, [iter(batch)] * width))
+            paces.append((time.monotonic() - began) / len(batch))
         if row:
-            self.say(f"{row}: ms each, {width} at a time", (time.monotonic() - began) / count * 1000)
+            self.say(f"{row}: ms each, {width} at a time", statistics.median(paces) * 1000)
             used = [(seconds - before.get(pid, 0.0)) / count * 1000 for pid, seconds in self.cpu_by_process().items()]
             self.say(f"{row}: ms of CPU", sum(used))
             if self.by_process:
@@ -145,6 +154,17 @@ class Plane:
 
     async def beside(self, row: str, work: Awaitable[Any]) -> None:
         """Record how long heavy work takes, and how long it makes somebody else's small request wait."""
+        for figure, value in (await self._beside(work)).items():
+            self.say(f"{row}: {figure}", value)
+
+    async def repeated(self, row: str, work: Callable[[], Awaitable[Any]]) -> None:
+        """As `beside`, with the medians of `repeats` measurements."""
+        runs = [await self._beside(work()) for _ in range(self.repeats)]
+        for figure in runs[0]:
+            if all(figure in run for run in runs):
+                self.say(f"{row}: {figure}", statistics.median(run[figure] for run in runs))
+
+    async def _beside(self, work: Awaitable[Any]) -> dict[str, float]:
         cpu, began, waits = self.cpu(), time.monotonic(), list[float]()
 
         async def timed() -> float:
@@ -157,11 +177,10 @@ class Plane:
             await self.call("GET", SMALL_REQUEST)
             waits.append(time.monotonic() - asked)
             await asyncio.wait([task], timeout=0.02)
-        self.say(f"{row}: s", task.result())
-        self.say(f"{row}: s of CPU", self.cpu() - cpu)
-        self.say(f"{row}: longest wait of others, ms", max(waits) * 1000)
+        figures = {"s": task.result(), "s of CPU": self.cpu() - cpu, "longest wait of others, ms": max(waits) * 1000}
         if len(waits) >= 200:
-            self.say(f"{row}: p99 wait of others, ms", _p99(waits) * 1000)
+            figures["p99 wait of others, ms"] = _p99(waits) * 1000
+        return figures
 
 
 def _p99(values: list[float]) -> float:

@@ -34,6 +34,7 @@ class Dispatcher:
         if self._replica.running:
             self._replica.raft.disconnected(peer)
             self._replica.changes.disconnected(peer)
+            self._replica.end_rest()
 
     def on_drained(self, _peer: str) -> None:
         """A peer's send buffer has room again."""
@@ -47,11 +48,20 @@ class Dispatcher:
         match message:
             case messages.Forward() | messages.ForwardRefused():
                 self._on_forwarding(peer, message)
+                replica.schedule_turn()
             case messages.ReadRequest() | messages.ReadReply() | messages.Question() | messages.Answer():
                 self._on_read(peer, message)
             case messages.Append() | messages.AppendReply():
-                if not self._on_replication(peer, message):
-                    return
+                self._on_replication(peer, message)
+            case _:
+                self._on_rare(peer, message)
+                replica.end_rest()
+                replica.kick()
+
+    def _on_rare(self, peer: str, message: messages.Message) -> None:
+        """Handle snapshots, changes of the membership and elections."""
+        replica = self._replica
+        match message:
             case messages.SnapshotPart():
                 replica.snapshots.on_part(peer, message)
             case messages.SnapshotReply():
@@ -66,21 +76,24 @@ class Dispatcher:
                 log.debug("no vote for %s: no group has recognized this member yet", peer)
             case _:
                 replica.step(peer, message)
-        replica.kick()
 
-    def _on_replication(self, peer: str, message: messages.Append | messages.AppendReply) -> bool:
-        """Handle appends and their replies; returns whether a turn is needed."""
+    def _on_replication(self, peer: str, message: messages.Append | messages.AppendReply) -> None:
         replica = self._replica
         replica.step(peer, message)
         if isinstance(message, messages.AppendReply):
-            # Raft itself asks for a turn when the reply changes something.
-            return replica.reads.pending
+            # Raft itself asks for a tick when the reply changes something.
+            if replica.reads.pending:
+                replica.schedule_turn()
+            return
         replica.disk.pump()
-        if not replica.membership.id or replica.awaits_leader:
-            return True
+        writing = replica.disk.writing
+        if writing and message.sequence and not message.entries:
+            # The write has lasted until a heartbeat. The timer finds out whether it hangs.
+            replica.end_rest()
         # Defer applying until the write finishes, so that its thread gets the GIL and the leader its acknowledgement
         # sooner. The disk or the timer triggers the next turn.
-        return replica.raft.may_advance() and not replica.disk.writing
+        if not replica.membership.id or replica.awaits_leader or (replica.raft.may_advance() and not writing):
+            replica.kick()
 
     def _on_forwarding(self, peer: str, message: messages.Forward | messages.ForwardRefused) -> None:
         match message:
@@ -96,8 +109,10 @@ class Dispatcher:
         match message:
             case messages.ReadRequest():
                 replica.reads.add(Reader(replica.deadline(), None, peer, message.id))
+                replica.schedule_turn()
             case messages.ReadReply():
                 replica.reads.answered(peer, message)
+                replica.schedule_turn()
             case messages.Question():
                 replica.transport.send(peer, messages.Answer(message.id, replica.answer(message.body)))
             case messages.Answer():

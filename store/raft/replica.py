@@ -55,6 +55,8 @@ from store.raft.transport.tls import Listener, Transport
 log = logging.getLogger(__name__)
 
 _EXPIRY_INTERVAL = 0.25
+# Event loops round their timers to milliseconds, and a turn begins a moment after its timer.
+_TIMER_SLACK = 0.003
 
 
 @dataclass(slots=True)
@@ -92,8 +94,10 @@ class Replica:
         self.failure.add_done_callback(lambda future: future.cancelled() or future.exception())
         self._disconnecting: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
+        # Whether this is a follower whose timer is set far ahead.
+        self._resting = False
         self._turn_scheduled = False
-        # A turn that needs no tick only appends and forwards proposals.
+        # A turn that needs no tick only appends and forwards proposals, and advances reads.
         self._tick_due = True
         self._housekeeping_due = False
         self._next_expiry = 0.0
@@ -103,7 +107,7 @@ class Replica:
 
         self._proposals = Proposals(secrets.randbits(63), partial(refuse, transport))
         self._applier = Applier(machine, self._proposals)
-        self._group_commit = GroupCommit(self._schedule_turn)
+        self._group_commit = GroupCommit(self.schedule_turn)
         self._cluster_version = ClusterVersionMonitor()
         self.reads = ReadIndexQueue(config.name, self._send_read, timeout=5 * config.heartbeat_interval)
         self.questions = Questions(transport.send, timeout=5 * config.heartbeat_interval)
@@ -201,7 +205,7 @@ class Replica:
         size = self._proposals.to_append
         # On a leader, commands that are not appended now go into the next entry.
         if not self.raft.leads or (self.raft.appends_now(size) and self._group_commit.takes(size)):
-            self._schedule_turn()
+            self.schedule_turn()
         return future
 
     def read_barrier(self) -> asyncio.Future[None]:
@@ -209,7 +213,7 @@ class Replica:
         future: asyncio.Future[None] = self._loop.create_future()
         self.reads.add(Reader(self.deadline(), future))
         self._counters["reads"] += 1
-        self.kick()
+        self.schedule_turn()
         return future
 
     def change(self, change: Change) -> asyncio.Future[Member]:
@@ -304,9 +308,10 @@ class Replica:
     def kick(self) -> None:
         """Schedule one full turn for the next loop iteration."""
         self._tick_due = True
-        self._schedule_turn()
+        self.schedule_turn()
 
-    def _schedule_turn(self) -> None:
+    def schedule_turn(self) -> None:
+        """Schedule a turn for proposals and reads, which need no tick."""
         if not self._turn_scheduled:
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
@@ -314,14 +319,34 @@ class Replica:
     def _on_timer(self) -> None:
         if not self.running:
             return
-        # A leader without peers sends no heartbeats, so it can wake up less often.
-        sole = self.raft.leads and len(self.raft.configurations.current.members) == 1
-        heartbeat = self._config.heartbeat_interval
-        interval = until_tick(heartbeat * 5) if sole else heartbeat / 2
+        interval = self._timer_interval()
+        self._resting = not self.raft.leads and interval > self._config.heartbeat_interval / 2
         self._timer = self._loop.call_later(interval, self._on_timer)
         self.disk.waited(interval)
         self._housekeeping_due = True
         self.kick()
+
+    def _timer_interval(self) -> float:
+        """Waking up is most of what a quiet member costs, so it does that less often while nothing can be due."""
+        raft, heartbeat = self.raft, self._config.heartbeat_interval
+        if raft.leads and len(raft.configurations.current.members) == 1:
+            return until_tick(heartbeat * 5)
+        if raft.leader is None or self.disk.writing or self.awaits_leader:
+            return heartbeat / 2
+        left = raft.until_due()
+        if raft.leads:
+            # A heartbeat that is due is sent in this turn.
+            return max(heartbeat / 2, (left if left > 0 else heartbeat) + _TIMER_SLACK)
+        # A follower's election timeout may be drawn anew meanwhile, but it then ends after this rest.
+        rest = until_tick(min(heartbeat * 5, self._config.election_timeout_min / 2))
+        return rest if left > rest else heartbeat / 2
+
+    def end_rest(self) -> None:
+        """Something has happened that a follower's timer must attend to."""
+        if self._resting and self._timer is not None:
+            self._timer.cancel()
+            self._resting = False
+            self._timer = self._loop.call_later(self._config.heartbeat_interval / 2, self._on_timer)
 
     def _turn(self) -> None:
         self._turn_scheduled = False
@@ -344,11 +369,13 @@ class Replica:
             self._vote_not_saved(error)
         if self._proposals.waiting:
             self.forwarder.forward()
+            if self._proposals.waiting:
+                self.end_rest()
+        now = self._clock.monotonic()
+        self.reads.advance(raft, raft.applied_index, now)
         if not tick:
             disk.pump()
             return
-        now = self._clock.monotonic()
-        self.reads.advance(raft, raft.applied_index, now)
         if not membership.id:
             membership.learn_id()
         housekeeping, self._housekeeping_due = self._housekeeping_due, False
@@ -419,6 +446,7 @@ class Replica:
     def leading(self, leads: bool) -> None:
         """Notify the leadership handlers."""
         log.info("%s %s", self._config.name, "became leader" if leads else "lost leadership")
+        self.end_rest()
         if not leads:
             self._transfer.on_deposed()
             self._proposals.drop_forwarded()

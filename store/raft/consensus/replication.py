@@ -109,6 +109,11 @@ class HardenedRaft(ElectingRaft):
         """Do what is due: elections, commit, apply, append, send."""
         self._onTick(0.0)
 
+    def until_due(self) -> float:
+        """Seconds until a leader's next heartbeat, or until another member's election timeout."""
+        due = self._SyncObj__newAppendEntriesTime if self._isLeader() else self._SyncObj__raftElectionDeadline
+        return float(due - stock.monotonicTime())
+
     def append_waiting(self) -> None:
         """As the leader, append and send pending commands: the part of a tick that a proposal needs."""
         self._checkCommandsToApply()

@@ -11,16 +11,13 @@ import errno
 import logging
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO, TypeVar
-
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
 
 from kybern import atomic_file
 from kybern.backoff import Backoff
@@ -31,13 +28,12 @@ from store.mvcc.dump import dump
 from store.raft import failpoints
 from store.raft.interface import RaftUnavailableError
 from store.raft.pacing import paced
-from store.server.core import BackupMetrics, Core
+from store.server.core import Core
 
 log = logging.getLogger(__name__)
 
 R = TypeVar("R")
 
-_PREFIX = "kybern_store_backup"
 # Seconds after a failure, then twice as long each time.
 _RETRY_DELAY = 15.0
 _MAX_RETRY_DELAY = 1800.0
@@ -56,28 +52,6 @@ class Schedule:
     member: str
     interval: float
     keep: int
-
-
-class BackupCollector(Collector):
-    """Exports the metrics of scheduled backups."""
-
-    def __init__(self, metrics: BackupMetrics) -> None:
-        self._figures = metrics
-
-    def collect(self) -> Iterable[Metric]:
-        """Collect all metrics."""
-        metrics = self._figures
-        gauges = {
-            "success_timestamp_seconds": ("Start time of the last successful backup", metrics.succeeded),
-            "revision": ("Revision of the last backup", metrics.revision),
-            "bytes": ("Size of the last backup", metrics.size),
-            "seconds": ("Duration of the last backup", metrics.seconds),
-            "failing": ("Whether the last attempt failed", float(metrics.failing)),
-        }
-        for name, (text, value) in gauges.items():
-            yield GaugeMetricFamily(f"{_PREFIX}_last_{name}", text, value)
-        yield CounterMetricFamily(f"{_PREFIX}s", "Successful backups", metrics.taken)
-        yield CounterMetricFamily(f"{_PREFIX}_failures", "Failed backups", metrics.failures)
 
 
 class Backups:

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Self
 
 from kybern.clock import Clock, until_tick
 from kybern.config.models import StoreConfig
+from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS
 from kybern.rpc.server import RpcServer
 from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Raft, RaftUnavailableError
-from store.server.backups import BackupCollector, Backups, Schedule
+from store.server.backups import Backups, Schedule
 from store.server.compaction import Compactor
 from store.server.core import Core, Guard, admit
 from store.server.host_check import HostCheck
@@ -61,6 +62,7 @@ class StoreMember:
             config.tls,
             SERVICES,
             max_message=_MAX_MESSAGE,
+            options=FIXED_WINDOW_OPTIONS,
             admit=admit,
         )
         guard = Guard()
@@ -74,13 +76,16 @@ class StoreMember:
                 maintenance.maintenance_handlers(core, guard, HostCheck(config.data_dir, config.tls.cert)),
             )
         )
+        backups = _backups(config, core, clock)
         http: HttpServer | None = None
         if config.metrics_address:
             # Imported lazily: aiohttp accounts for a third of the startup time.
-            from store.server.metrics import HttpServer  # noqa: PLC0415
+            from store.server.metrics import BackupCollector, HttpServer  # noqa: PLC0415
 
             http = HttpServer(config.metrics_address, config.tls, core, hub)
-        return cls(core, hub, server, lease_clock, compactor, [], http, _backups(config, core, clock))
+            if backups is not None:
+                http.show(BackupCollector(backups.metrics))
+        return cls(core, hub, server, lease_clock, compactor, [], http, backups)
 
     async def start(self) -> None:
         """Listen for clients and join the group.
@@ -93,8 +98,6 @@ class StoreMember:
         await self.server.serving(False)
         try:
             if self._http is not None:
-                if self._backups is not None:
-                    self._http.show(BackupCollector(self._backups.metrics))
                 await self._http.start()
             await self.core.raft.start(self.core.machine)
         except BaseException:

@@ -12,6 +12,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.metrics_core import (
+    CounterMetricFamily,
     GaugeMetricFamily,
     HistogramMetricFamily,
     Metric,
@@ -24,11 +25,33 @@ from kybern.daemon import StartupError
 from kybern.pki import identity_of_der
 from kybern.rpc.server import check_address
 from kybern.tls import server_context
-from store.server.core import Core, admitted
+from store.server.core import BackupMetrics, Core, admitted
 from store.server.loop_lag import LoopLag
 from store.watch.hub import WatchHub
 
 _PREFIX = "kybern_store_"
+
+
+class BackupCollector(Collector):
+    """Exports the metrics of scheduled backups."""
+
+    def __init__(self, metrics: BackupMetrics) -> None:
+        self._figures = metrics
+
+    def collect(self) -> Iterable[Metric]:
+        """Collect all metrics."""
+        metrics = self._figures
+        gauges = {
+            "success_timestamp_seconds": ("Start time of the last successful backup", metrics.succeeded),
+            "revision": ("Revision of the last backup", metrics.revision),
+            "bytes": ("Size of the last backup", metrics.size),
+            "seconds": ("Duration of the last backup", metrics.seconds),
+            "failing": ("Whether the last attempt failed", float(metrics.failing)),
+        }
+        for name, (text, value) in gauges.items():
+            yield GaugeMetricFamily(f"{_PREFIX}backup_last_{name}", text, value)
+        yield CounterMetricFamily(f"{_PREFIX}backups", "Successful backups", metrics.taken)
+        yield CounterMetricFamily(f"{_PREFIX}backup_failures", "Failed backups", metrics.failures)
 
 
 class StoreCollector(Collector):

@@ -37,6 +37,7 @@ class KeepAliveStreams:
             raise
         if not isinstance(response, LeaseKeepAliveResponse):
             raise EndpointFailedError(endpoint.address, "it has ended the stream")
+        endpoint.heard()
         if len(self._idle) < _MAX_IDLE_STREAMS:
             self._idle.append((endpoint, stream))
         else:

@@ -19,7 +19,7 @@ from kybern.config.models import Tls
 from kybern.daemon import StartupError
 from kybern.pb.etcd import kv_pb2
 from kybern.rpc.connections import PATIENT_OPTIONS
-from kybern.rpc.credentials import channel_credentials, open_channel
+from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS, channel_credentials, open_channel
 from kybern.tasks import spawn, spawn_supervised
 from kybern.tls import Stamp, stamp
 
@@ -39,6 +39,7 @@ _CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     ("grpc.keepalive_time_ms", 6_000),
     # The probes notice a member that hangs.
     *PATIENT_OPTIONS,
+    *FIXED_WINDOW_OPTIONS,
 ]
 # An empty serializable read: only checks that the member is alive.
 _PROBE = kv_pb2.RangeRequest(key=b"\0", count_only=True, serializable=True)

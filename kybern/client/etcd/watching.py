@@ -97,6 +97,7 @@ class Watching:
                     await endpoint.run(send(call, watch_pb2.WatchRequest(create_request=create)))
                     asking = spawn(self._send_progress_requests(call), name="store-watch-progress")
                     async for response in call:
+                        endpoint.heard()
                         yield self._batch(response, endpoint)
                 except asyncio.CancelledError:
                     # Either we cancelled the call, or this task was cancelled.

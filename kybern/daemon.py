@@ -40,7 +40,8 @@ EXIT_FAILURE = 1
 # Seconds after which a daemon that is waiting for its peers reports that it has started.
 _WAITING_NOTICE_DELAY = 5.0
 # CPU seconds from which a full collection counts as long, and seconds after which frozen objects are walked again.
-_LONG_COLLECTION, _THAW_INTERVAL = 0.02, 86_400.0
+_LONG_COLLECTION = 0.02
+_THAW_INTERVAL = 86_400.0
 # Errors that say that a configured path is wrong. All others tell of the machine's state, which changes.
 _WRONG_PATH_ERRNOS = frozenset(
     {errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EEXIST, errno.ELOOP, errno.ENAMETOOLONG}

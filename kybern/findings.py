@@ -52,9 +52,14 @@ class Ref(_Record):
 
 
 # What findings are about besides objects of the API.
-CLUSTER, STORE = Ref("Cluster", "cluster"), Ref("Store", "store")
-MASTER, STORE_MEMBER = "Master", "StoreMember"
-REGISTRY, IMAGE, WEBHOOK, SCHEDULER = "Registry", "Image", "Webhook", "Scheduler"
+CLUSTER = Ref("Cluster", "cluster")
+STORE = Ref("Store", "store")
+MASTER = "Master"
+STORE_MEMBER = "StoreMember"
+REGISTRY = "Registry"
+IMAGE = "Image"
+WEBHOOK = "Webhook"
+SCHEDULER = "Scheduler"
 # What workloads of any namespace may need. A finding about one of these has the namespace that it hits.
 _SHARED_KINDS = frozenset({REGISTRY, IMAGE, WEBHOOK, SCHEDULER, "PriorityClass", "CSIDriver"})
 

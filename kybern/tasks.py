@@ -20,7 +20,8 @@ from kybern.problems import problems
 
 T = TypeVar("T")
 # A second crash within the first of these seconds is a finding, which lasts for the second after the restart.
-_CRASH_MEMORY, _CRASH_TTL = 300.0, 45.0
+_CRASH_MEMORY = 300.0
+_CRASH_TTL = 45.0
 
 # The event loop keeps only weak references to tasks.
 _running: set[asyncio.Task[Any]] = set()

@@ -9,16 +9,25 @@ from kybern.config.models import Cluster
 # Up to this many nodes, the settings hold as they are. Beyond, the masters get no more heartbeats than from so many.
 _NODES_AT_FULL_PACE = 500
 # With these, a loss is noticed within the 50 s that Kubernetes takes.
-_MAX_HEARTBEAT_INTERVAL, _MAX_GRACE_PERIOD = 15.0, 45.0
+_MAX_HEARTBEAT_INTERVAL = 15.0
+_MAX_GRACE_PERIOD = 45.0
 # What one master is asked to take in a second.
-_CONNECTIONS_PER_SECOND, _LEASES_PER_SECOND, _REFRESHES_PER_SECOND = 250, 10, 5
+_CONNECTIONS_PER_SECOND = 250
+_LEASES_PER_SECOND = 10
+_REFRESHES_PER_SECOND = 5
 # An idle cluster should hardly write. The second is the kubelet's interval for an unchanged status.
-_MIN_LEASE_INTERVAL, _MIN_REFRESH_INTERVAL = 120.0, 300.0
+_MIN_LEASE_INTERVAL = 120.0
+_MIN_REFRESH_INTERVAL = 300.0
 # The leader's Lease lasts a second longer for each so many nodes or pods beyond the first few such steps.
-_NODES_PER_SECOND, _PODS_PER_SECOND, _FREE_SECONDS, _MAX_EXTENSION = 200, 6000, 5, 20
+_NODES_PER_SECOND = 200
+_PODS_PER_SECOND = 6000
+_FREE_SECONDS = 5
+_MAX_EXTENSION = 20
 # Seconds between two readings of a node's usage. A minute without one would be a gap in the history.
-MIN_USAGE_INTERVAL, MAX_USAGE_INTERVAL = 15.0, 55.0
-_READINGS_PER_SECOND, _HANDSHAKES_PER_SECOND = 40, 50
+MIN_USAGE_INTERVAL = 15.0
+MAX_USAGE_INTERVAL = 55.0
+_READINGS_PER_SECOND = 40
+_HANDSHAKES_PER_SECOND = 50
 # Seconds that a cluster's only master adds to its Lease, and the least grace period of the node on its machine. No
 # other master could take over, so short limits would only make a starved machine abandon its work again and again.
 LONE_MASTER_PATIENCE = 60.0

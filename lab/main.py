@@ -134,7 +134,8 @@ def add(
         raise LabError("--as, --clone and --no-join exclude each other")
     lab = _open(name, "adding a host")
     host = new_hosts.add(lab, clone, nat=nat)
-    typer.echo(f"{host} has the address {lab.address(host)}" + f", behind a NAT at {lab.subnet.host(host)}" * nat)
+    line = f"{host} has the address {lab.address(host)}"
+    typer.echo(f"{line}, behind a NAT at {lab.subnet.host(host)}" if nat else line)
     if not join:
         typer.echo(f"`kybern join node` on it needs --no-start {shlex.join(provision.node_options(lab, host))}")
     elif not clone:

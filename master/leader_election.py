@@ -30,7 +30,8 @@ from master.controllers.reboots.machines import MachineAccess
 from master.heartbeats import Heartbeats
 from master.scheduler.main import run_scheduler
 
-SCHEDULER, CONTROLLERS = "scheduler", "controllers"
+SCHEDULER = "scheduler"
+CONTROLLERS = "controllers"
 # The Lease whose holder runs the controllers.
 ELECTION = Key("kube-system", "kybern-controllers")
 # The settings that the election and the controllers read only when they start.

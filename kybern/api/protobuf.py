@@ -84,7 +84,10 @@ class _MalformedError(Exception):
 
 
 # Field numbers of the envelope, runtime.Unknown.
-_TYPE_META, _RAW, _CONTENT_ENCODING, _CONTENT_TYPE = 1, 2, 3, 4
+_TYPE_META = 1
+_RAW = 2
+_CONTENT_ENCODING = 3
+_CONTENT_TYPE = 4
 
 
 def _envelope(body: bytes, depth: int = 0) -> dict[str, Any]:

@@ -35,9 +35,11 @@ LARGE_WEIGHT = 30_000
 # The objects that one reconcile may build.
 MAX_RECONCILE_WEIGHT = 200_000
 # Large requests of one tenant that run at once, and that may wait.
-MAX_LARGE_RUNNING, MAX_LARGE_WAITING = 2, 100
+MAX_LARGE_RUNNING = 2
+MAX_LARGE_WAITING = 100
 # The weight that one iteration of the loop takes on, and the weight up to which work never waits (a Lease).
-_ITERATION_WEIGHT, _TRIVIAL_WEIGHT = 10_000, 64
+_ITERATION_WEIGHT = 10_000
+_TRIVIAL_WEIGHT = 64
 # The steps of a write. One turn covers them all, so that they run while the object is in the processor's caches.
 _STEPS_PER_TURN = 5
 # The weight that a tenant is granted before it is the next one's turn.

@@ -24,8 +24,11 @@ from kybern.struct import replace
 
 _Config = TypeVar("_Config")
 
-_CA_KEY, _TOKEN_KEY = "pki/ca.key", "pki/service-account.key"
-_AUTHENTICATION, _AUDIT_POLICY, _POWER_OFF = "authentication.yaml", "audit-policy.yaml", "power-off"
+_CA_KEY = "pki/ca.key"
+_TOKEN_KEY = "pki/service-account.key"  # noqa: S105 - a file name
+_AUTHENTICATION = "authentication.yaml"
+_AUDIT_POLICY = "audit-policy.yaml"
+_POWER_OFF = "power-off"
 _MAX_SCRIPT_BYTES = 1 << 20
 
 

@@ -52,14 +52,18 @@ MAX_WORKERS = 64
 # The longest backoff of a key that keeps asking to be requeued at once, in seconds.
 _MAX_IMMEDIATE_BACKOFF = 5.0
 # The longest backoff after a refusal that has become a warning event, while there are few enough for this rate.
-_MAX_REFUSED_BACKOFF, _REFUSALS_PER_SECOND = 10.0, 1.0
+_MAX_REFUSED_BACKOFF = 10.0
+_REFUSALS_PER_SECOND = 1.0
 # A worker hands the event loop on after this many seconds or keys.
-_TIME_SLICE, _KEYS_PER_SLICE = 0.005, 64
+_TIME_SLICE = 0.005
+_KEYS_PER_SLICE = 64
 # Seconds between two checks of a key whose objects cannot be decoded.
 _UNDECODABLE_RETRY = 30.0
 # A key with more objects than this is large. Each reconciliation reads them all, so its changes are batched for a
 # second longer for each so many, up to a limit.
-_LARGE_KEY, _OBJECTS_PER_SECOND, _MAX_BATCH_PERIOD = 1000, 10_000, 5.0
+_LARGE_KEY = 1000
+_OBJECTS_PER_SECOND = 10_000
+_MAX_BATCH_PERIOD = 5.0
 
 
 @dataclass

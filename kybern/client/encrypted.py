@@ -33,8 +33,11 @@ from kybern.client.store import (
 from kybern.config.encryption import IDENTITY, Key, Rule
 
 REGISTRY = b"/registry/"
-_MARK, _UNREADABLE = b"kybern:enc:", b"kybern:unreadable:"
-_SALT, _BLOCK, _MAC = 16, 16, 32
+_MARK = b"kybern:enc:"
+_UNREADABLE = b"kybern:unreadable:"
+_SALT = 16
+_BLOCK = 16
+_MAC = 32
 # Each value has a key of its own, so one nonce will do.
 _NONCE = bytes(12)
 

@@ -33,10 +33,12 @@ _MAX_CACHED_EVENTS = 4096
 _TRICKLE = 1.0
 # The limit for Normal events with the same object and reason, and the period that it applies to. A ReplicaSet would
 # otherwise cost a second write for every pod that it creates.
-_BURST, _BURST_SECONDS = 25, 10.0
+_BURST = 25
+_BURST_SECONDS = 10.0
 # Events are sent one by one. When one takes this many seconds (a slow webhook), other namespaces go on without it.
 _SLOW_SEND = 1.0
-_MAX_SENDERS, _MAX_BACKLOG = 16, _MAX_QUEUED
+_MAX_SENDERS = 16
+_MAX_BACKLOG = _MAX_QUEUED
 
 
 @dataclass

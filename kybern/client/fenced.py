@@ -26,7 +26,8 @@ from kybern.client.interface import (
 
 # The writes that a component has in flight, and those that each namespace may add when these are taken. Lease renewals
 # share the store and the event loop with them, and a namespace behind a slow webhook must not hold them all.
-_SHARED_WRITES, _RESERVED_WRITES = 256, 4
+_SHARED_WRITES = 256
+_RESERVED_WRITES = 4
 
 
 class LeadershipLostError(StatusError):

@@ -22,7 +22,8 @@ K = TypeVar("K", bound=Hashable)
 
 # A token bucket per key: a key is handed out this often at once, and then this often per second. It bounds writes that
 # trigger themselves and controllers that undo each other's work. No change is lost: changes are merged meanwhile.
-KEY_BURST, KEY_RATE = 100, 5.0
+KEY_BURST = 100
+KEY_RATE = 5.0
 # The longest delay, in seconds. Delays are computed from the wall clock, which may be set while the timer runs.
 MAX_DELAY = 3600.0
 # Event loops round their timers to milliseconds.

@@ -28,7 +28,8 @@ from kybern.struct import replace
 log = logging.getLogger(__name__)
 
 # How long a daemon waits for the API before it starts with its file alone, and with its saved copy.
-_FIRST_READ_TIMEOUT, _REFRESH_TIMEOUT = 2.0, 1.0
+_FIRST_READ_TIMEOUT = 2.0
+_REFRESH_TIMEOUT = 1.0
 
 
 class SettingsFollower:

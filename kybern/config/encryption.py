@@ -14,7 +14,8 @@ from kybern.config.loading import load
 from kybern.daemon import StartupError
 from kybern.struct import Frozen
 
-_API_VERSION, _KIND = "apiserver.config.k8s.io/v1", "EncryptionConfiguration"
+_API_VERSION = "apiserver.config.k8s.io/v1"
+_KIND = "EncryptionConfiguration"
 _KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 IDENTITY = "identity"
 

@@ -19,7 +19,8 @@ Seconds = Annotated[float, msgspec.Meta(gt=0, le=1e9)]
 # able to read our files and bundles during a rolling upgrade and after a rollback. So every new field has this mark.
 OMIT_DEFAULT = msgspec.Meta(extra={"omit_default": True})
 # Upper bounds that only keep a number within what the API, the kernel and other programs can hold.
-_MAX_INT32, _MAX_INT64 = 2**31 - 1, 2**63 - 1
+_MAX_INT32 = 2**31 - 1
+_MAX_INT64 = 2**63 - 1
 _Count = Annotated[int, msgspec.Meta(gt=0, le=_MAX_INT32)]
 _Weight = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 # In `load_balancer_addresses`.

@@ -17,7 +17,9 @@ from kybern.config.models import Cluster
 from kybern.config.validation import check_cluster
 from kybern.document import Document
 
-NAMESPACE, NAME, KEY = "kube-system", "kybern-settings", "settings.yaml"
+NAMESPACE = "kube-system"
+NAME = "kybern-settings"
+KEY = "settings.yaml"
 # Every node holds and parses the settings.
 MAX_BYTES = 128 * 1024
 

@@ -43,7 +43,7 @@ def _splices(text: str, node: yaml.Node, old: Any, new: Any) -> Iterator[_Splice
     else:
         start, end = node.start_mark.index, node.end_mark.index
         # A key without a value ends at its colon.
-        yield _Splice(start, end, " " * (start == end) + _flow(new))
+        yield _Splice(start, end, (" " if start == end else "") + _flow(new))
 
 
 def _mapping_splices(text: str, node: yaml.Node, old: Any, new: Any) -> Iterator[_Splice]:

@@ -21,7 +21,8 @@ MAX_ALIASED = 3_000_000
 # The values of one document, not counting keys.
 MAX_VALUES = 250_000
 # libyaml compares each %TAG directive with all earlier ones, and PyYAML takes quadratic time for `!!int 1:1:1:...`.
-_MAX_DIRECTIVES, _MAX_TAGGED_NUMBER = 1000, 1000
+_MAX_DIRECTIVES = 1000
+_MAX_TAGGED_NUMBER = 1000
 # What each value counts beside its text, so that empty ones add up too.
 _PER_VALUE = 4
 

@@ -56,10 +56,12 @@ _NODE_PROGRAMS = {
 # A node works without them, so they are asked for only where they can be installed.
 _OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils", "dmsetup": "dmsetup"}
 # Copied from kybern.config.validation, which needs more than the standard library.
-MAX_NODE_NAME_LENGTH, MAX_MASTER_NAME_LENGTH = 52, 43
+MAX_NODE_NAME_LENGTH = 52
+MAX_MASTER_NAME_LENGTH = 43
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
 # A quarter of an hour.
-_APT_ATTEMPTS, _APT_INTERVAL = 300, 3.0
+_APT_ATTEMPTS = 300
+_APT_INTERVAL = 3.0
 _CONTROLLERS = ("cpu", "memory", "pids")
 # Without these, the engine starts no container or pods have no network.
 _KERNEL_OPTIONS = ("NET_NS", "OVERLAY_FS", "VETH", "BRIDGE", "NF_CONNTRACK", "NF_NAT", "NF_TABLES")

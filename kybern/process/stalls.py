@@ -21,7 +21,8 @@ log = logging.getLogger("kybern.stalls")
 # CPU seconds between samples. A stall is overestimated by at most this much.
 SAMPLE_INTERVAL = 0.02
 # CPU seconds from which a stall is logged at level INFO, and from which it is a warning.
-LOG_THRESHOLD, WARN_THRESHOLD = 0.1, 0.25
+LOG_THRESHOLD = 0.1
+WARN_THRESHOLD = 0.25
 # For this many seconds, a place is logged again only if it stalls for longer.
 _REPEAT_INTERVAL = 60.0
 _MAX_FRAMES = 8

@@ -108,7 +108,12 @@ class GoAway:
 
 Frame = SynStream | SynReply | Headers | Data | RstStream | Ping | GoAway
 
-_SYN_STREAM, _SYN_REPLY, _RST_STREAM, _PING, _GOAWAY, _HEADERS = 1, 2, 3, 6, 7, 8
+_SYN_STREAM = 1
+_SYN_REPLY = 2
+_RST_STREAM = 3
+_PING = 6
+_GOAWAY = 7
+_HEADERS = 8
 _CONTROL = 0x8003
 
 

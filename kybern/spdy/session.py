@@ -15,7 +15,9 @@ _MAX_STREAMS = 1024
 # Many streams share this much instead.
 _MAX_SHARED_BYTES = 8 << 20
 _CHUNK_SIZE = 64 * 1024
-_PROTOCOL_ERROR, _REFUSED, _CANCEL = 1, 3, 5
+_PROTOCOL_ERROR = 1
+_REFUSED = 3
+_CANCEL = 5
 
 
 class Transport(Protocol):

@@ -25,7 +25,8 @@ from lab.progress import Progress
 # The pseudo-host for processes that run directly on the machine.
 MACHINE = "machine"
 BALANCER = "balancer"
-MAX_MASTERS, MAX_NODES = 9, 50
+MAX_MASTERS = 9
+MAX_NODES = 50
 DEFAULT_HOST_COUNTS = (3, 2)
 
 

@@ -22,10 +22,12 @@ from lab.host.processes import Process
 from lab.paths import kybern_home
 
 # What a lab's masters can run on; the daemon is called `store` either way.
-KYBERN_STORE, ETCD = "kybern", "etcd"
+KYBERN_STORE = "kybern"
+ETCD = "etcd"
 KNOWN_STORES = (KYBERN_STORE, ETCD)
 # What its nodes run pods with.
-DOCKER, CONTAINERD = "docker", "containerd"
+DOCKER = "docker"
+CONTAINERD = "containerd"
 CRIO = "crio"
 KNOWN_RUNTIMES = (DOCKER, CONTAINERD, CRIO)
 # Created at import: hosts are handled in threads, and msgspec crashes if two first use a type at once.

@@ -26,11 +26,15 @@ UPLINK = "eth0"
 # Where labs take their networks from; each takes a /24.
 POOL = [IPv4Network("10.99.0.0/16"), IPv4Network("10.98.0.0/16"), IPv4Network("10.97.0.0/16")]
 # Numbers within a lab's /24.
-MACHINE, FIRST_MASTER, FIRST_NODE, GATEWAY = 1, 11, 101, 254
+MACHINE = 1
+FIRST_MASTER = 11
+FIRST_NODE = 101
+GATEWAY = 254
 # A NAT's second address is so far from its first.
 _SECOND_ADDRESS = 50
 # Every host behind NAT has the same address, as in most homes.
-HOME_ROUTER, HOME_HOST = "192.168.1.1", "192.168.1.10"
+HOME_ROUTER = "192.168.1.1"
+HOME_HOST = "192.168.1.10"
 # Each flow gets a port of its own, so two hosts behind NATs cannot reach each other.
 _NAT_RULES = f"""table ip nat {{
     chain out {{ type nat hook postrouting priority 100; oifname {UPLINK} masquerade fully-random; }}

@@ -25,15 +25,14 @@ class Flow:
 
     def __str__(self) -> str:
         words = ["--to" if self.outbound else "--from", ",".join(self.peers) or "all"]
-        words += [f"--port {self.port}"] * bool(self.port) + [f"--source-port {self.source_port}"] * bool(
-            self.source_port
-        )
-        return " ".join(
-            words
-            + ["--new"] * self.new
-            + ["--foreign"] * bool(self.not_from)
-            + [f"--over {self.over}"] * bool(self.over)
-        )
+        options = {
+            f"--port {self.port}": self.port,
+            f"--source-port {self.source_port}": self.source_port,
+            "--new": self.new,
+            "--foreign": self.not_from,
+            f"--over {self.over}": self.over,
+        }
+        return " ".join(words + [option for option, value in options.items() if value])
 
 
 def drop(names: Names, host: str, flow: Flow) -> None:

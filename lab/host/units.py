@@ -42,7 +42,7 @@ def confinement(daemon: str, paths: Iterable[Path]) -> list[str]:
     return [
         *("sh", "-c", f'umask {umask} && ulimit -n {files} && exec "$@"', "sh"),
         *("setpriv", "--inh-caps=-all", f"--bounding-set={bounds}"),
-        *["--no-new-privs"] * (unit.get("NoNewPrivileges") == ["yes"]),
+        *(["--no-new-privs"] if unit.get("NoNewPrivileges") == ["yes"] else []),
         "--",
     ]
 

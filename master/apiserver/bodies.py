@@ -19,7 +19,8 @@ from master.interface import Body, Target, User, WriteOptions
 
 _JSON = ("", "application/json")
 _YAML = ("application/yaml", "application/x-yaml", "text/yaml")
-_STRICT, _IGNORE = "Strict", "Ignore"
+_STRICT = "Strict"
+_IGNORE = "Ignore"
 # The store takes transactions of 1.5 MiB.
 _MAX_OBJECT_BYTES = 1_400_000
 # What a document may still lose before it is stored: its resourceVersion, or fields that a webhook removes.

@@ -27,7 +27,8 @@ from master.storage.entry import Entry, from_store
 INITIAL_EVENTS_END = "k8s.io/initial-events-end"
 # A page from the store ends at this size, whatever its limit: unlike one from the cache, it is a copy.
 MAX_PAGE_BYTES = 32 << 20
-_EXACT, _NOT_OLDER = "Exact", "NotOlderThan"
+_EXACT = "Exact"
+_NOT_OLDER = "NotOlderThan"
 
 
 class Reader:

@@ -14,7 +14,8 @@ from master.interface import User
 
 _PREFIX = "impersonate-"
 _EXTRA = "extra-"
-_USERS, _GROUPS = Resource("", "v1", "", "users"), Resource("", "v1", "", "groups")
+_USERS = Resource("", "v1", "", "users")
+_GROUPS = Resource("", "v1", "", "groups")
 _UIDS = Resource("authentication.k8s.io", "v1", "", "uids")
 _EXTRAS = Resource("authentication.k8s.io", "v1", "", "userextras")
 

@@ -33,8 +33,10 @@ NODE_LEASES = "kube-node-lease"
 
 _READ = frozenset({"get", "list", "watch"})
 _WRITE = frozenset({"create", "update", "patch", "delete"})
-_CLAIMS, _VOLUMES = "persistentvolumeclaims", "persistentvolumes"
-_ATTACHMENTS, _CSI_NODES = "volumeattachments.storage.k8s.io", "csinodes.storage.k8s.io"
+_CLAIMS = "persistentvolumeclaims"
+_VOLUMES = "persistentvolumes"
+_ATTACHMENTS = "volumeattachments.storage.k8s.io"
+_CSI_NODES = "csinodes.storage.k8s.io"
 _EVENTS = frozenset({"create", "update", "patch"})
 _CREATE = frozenset({"create"})
 # What every node may do with all objects of a kind: service routing, DNS and pod network need some of them whole.

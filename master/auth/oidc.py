@@ -34,10 +34,12 @@ log = logging.getLogger(__name__)
 _ALGORITHMS = [f"{family}{bits}" for family in ("RS", "ES", "PS") for bits in (256, 384, 512)]
 # Seconds for the discovery document and the keys together, and how long a token with a known key waits for them.
 _UNREACHABLE = reasons.ISSUER_UNREACHABLE
-_FETCH_TIMEOUT, _REFRESH_WAIT = 10.0, 0.5
+_FETCH_TIMEOUT = 10.0
+_REFRESH_WAIT = 0.5
 _MAX_RESPONSE_BYTES = 1 << 20
 # The maximum age of cached keys, and the minimum interval between fetches for an unknown key.
-_MAX_KEY_AGE, _MIN_FETCH_INTERVAL = 3600.0, 5.0
+_MAX_KEY_AGE = 3600.0
+_MIN_FETCH_INTERVAL = 5.0
 # How far the issuer's clock may be off, in seconds.
 _LEEWAY = 10.0
 

@@ -31,7 +31,8 @@ _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----[\sA-Za-z0-9+/=]*-----END CERTIF
 # X509_V_ERR_CERT_SIGNATURE_FAILURE and X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT.
 _WRONG_ISSUER = (7, 18)
 # What OpenSSL asks of a chain.
-_MIN_RSA_BITS, _MIN_DIGEST_BYTES = 2048, 28
+_MIN_RSA_BITS = 2048
+_MIN_DIGEST_BYTES = 28
 _FOR_SERVERS = {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE}
 _UNDERSTOOD = (x509.BasicConstraints, x509.KeyUsage, x509.ExtendedKeyUsage, x509.SubjectAlternativeName)
 _UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)

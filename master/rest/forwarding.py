@@ -28,7 +28,8 @@ USER_HEADER = "Kybern-Forwarded-User"
 # Where such a request keeps its user.
 FORWARDED_USER = web.RequestKey("forwarded_user", User)
 MAIN = "main"
-_TIMEOUT, _METRICS_TIMEOUT = 60.0, 5.0
+_TIMEOUT = 60.0
+_METRICS_TIMEOUT = 5.0
 
 
 @dataclass(frozen=True, slots=True)

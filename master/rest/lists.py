@@ -23,7 +23,8 @@ from master.rest.http.response_encoding import GZIP_LEVEL, accepts_gzip
 from master.rest.http.responses import JSON_HEADERS, OutputFormat, encode_list, items_encoder, list_envelope, respond
 
 # A list of up to this many bytes is sent at once, and a longer one in pieces of the second size.
-MAX_WHOLE_BYTES, CHUNK_BYTES = 1 << 20, 256 << 10
+MAX_WHOLE_BYTES = 1 << 20
+CHUNK_BYTES = 256 << 10
 # The bytes and the number of objects whose rows are light enough for the loop. In a worker thread they would take
 # twice as long, and several times while it competes with a busy loop for the GIL.
 _SLICE = 96 << 10, 40

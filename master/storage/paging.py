@@ -9,7 +9,8 @@ from kybern.client.store import RangeResult
 
 PAGE_BYTES = 4 << 20
 # The most keeps a page of the largest objects below what one gRPC message can have (2 GiB).
-MIN_KEYS, MAX_KEYS = 8, 500
+MIN_KEYS = 8
+MAX_KEYS = 500
 
 
 def limit_after(page: RangeResult) -> int:

@@ -34,7 +34,8 @@ _BURST_INTERVAL = 1.0
 STALE_INTERVALS = 3
 _MINUTE = 60
 # Seconds for which a Ready node may be out of reach, as while its agent restarts; and how many are looked at.
-_SILENCE_TIMEOUT, _MAX_SILENT = 30.0, 50
+_SILENCE_TIMEOUT = 30.0
+_MAX_SILENT = 50
 
 FetchStats = Callable[[PodLocation], Awaitable[pb.StatsResponse]]
 

@@ -27,7 +27,8 @@ log = logging.getLogger(__name__)
 
 LEASE = Key(*VIRTUAL_ADDRESS_LEASE)
 # The others notice within one interval that the Lease has ended: they take over within 4 s of the last renewal.
-LEASE_DURATION, RENEW_INTERVAL = 3.0, 0.5
+LEASE_DURATION = 3.0
+RENEW_INTERVAL = 0.5
 # The kernel keeps the address for 2 s, and a leader stops a fifth of the duration before the Lease ends.
 _MIN_REMAINING = 2.0 - LEASE_DURATION / 5
 _HOLD_INTERVAL = 0.25

@@ -30,12 +30,15 @@ from master.rest.forwarding import Processes
 log = logging.getLogger(__name__)
 
 # A worker writes one of these to its standard output every second, and at times a line with its findings as JSON.
-STARTING, READY = b"-", b"+"
+STARTING = b"-"
+READY = b"+"
 FINDINGS_INTERVAL = 10
 # Seconds that a replacement may take, and within which a second failure counts as repeated.
-_REPLACEMENT_TIMEOUT, _FAILURE_MEMORY = 30.0, 300.0
+_REPLACEMENT_TIMEOUT = 30.0
+_FAILURE_MEMORY = 300.0
 # Like the unit's WatchdogSec, with room for a start on a busy machine.
-_WATCHDOG_TIMEOUT, _START_TIMEOUT = 30.0, 300.0
+_WATCHDOG_TIMEOUT = 30.0
+_START_TIMEOUT = 300.0
 _STOP_TIMEOUT = 10.0
 # Only the main process speaks to systemd.
 _PRIVATE_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID", "KYBERN_READY_FILE")

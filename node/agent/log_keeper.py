@@ -34,11 +34,13 @@ log = logging.getLogger(__name__)
 
 NOT_KEPT = reasons.LOGS_NOT_KEPT
 # Seconds between two rounds, and while the folder fails.
-_INTERVAL, _RETRY_INTERVAL = 60.0, 10.0
+_INTERVAL = 60.0
+_RETRY_INTERVAL = 10.0
 # Seconds over which new pods are gathered, so that those of one namespace share a request.
 _DEBOUNCE = 1.0
 # The longest that the API, and then the disk, may hold up a container's removal.
-_API_TIMEOUT, _DISK_TIMEOUT = 3.0, 10.0
+_API_TIMEOUT = 3.0
+_DISK_TIMEOUT = 10.0
 
 
 class LogKeeper:

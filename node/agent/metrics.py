@@ -26,7 +26,8 @@ from node.volumes.persistent import CLAIMS, claim_of
 log = logging.getLogger(__name__)
 
 # Seconds for which a claim's figures are reused, and that a scrape waits for new ones.
-_CACHE_TTL, _SCRAPE_TIMEOUT = 60.0, 3.0
+_CACHE_TTL = 60.0
+_SCRAPE_TIMEOUT = 3.0
 _MEASURE_TIMEOUT = 1.0
 # A claim's figures, as the metrics and the summary name them.
 _SIZES = {

@@ -21,12 +21,16 @@ from node.runtime.interface import (
     SandboxConfig,
 )
 
-_INTERVAL, _RETRY_INTERVAL, _TIMEOUT = 5.0, 1.0, 10.0
+_INTERVAL = 5.0
+_RETRY_INTERVAL = 1.0
+_TIMEOUT = 10.0
 # Seconds without a successful read of the containers until that is a finding, and until the node is not ready. The
 # second is the kubelet's: moving the pods of an engine that is merely busy would spread the load.
-_READ_WARNING, MAX_READ_DELAY = 45.0, 180.0
+_READ_WARNING = 45.0
+MAX_READ_DELAY = 180.0
 # Seconds between two trials while they work, and while they fail.
-_TRIAL_INTERVAL, _TRIAL_RETRY_INTERVAL = 60.0, 10.0
+_TRIAL_INTERVAL = 60.0
+_TRIAL_RETRY_INTERVAL = 10.0
 _TRIALS_UNTIL_NOT_READY = 2
 # A starved runtime misses some deadlines. A runtime that refuses the connection makes the node not ready at once.
 _TIMEOUTS_UNTIL_NOT_READY = 4

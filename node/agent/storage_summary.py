@@ -20,7 +20,8 @@ from node.volumes.interface import Blocking
 log = logging.getLogger(__name__)
 
 # Seconds for which the pods' figures are reused, and that a request waits for new ones.
-_CACHE_TTL, _REQUEST_TIMEOUT = 60.0, 3.0
+_CACHE_TTL = 60.0
+_REQUEST_TIMEOUT = 3.0
 
 
 class StorageSummary:

@@ -29,7 +29,8 @@ from node.connection.stream import MasterStream, State
 T = TypeVar("T")
 
 # Seconds for which a call waits for a master, and for which one is repeated while masters are not synced.
-_CONNECT_TIMEOUT, _NOT_SYNCED_TIMEOUT = 5.0, 10.0
+_CONNECT_TIMEOUT = 5.0
+_NOT_SYNCED_TIMEOUT = 10.0
 _DEFAULT_TIMING = timing(Cluster(), 1)
 _EVENT_TYPES = {objects_pb2.WatchEventType.Value(f"WATCH_EVENT_TYPE_{kind.name}"): kind for kind in EventType}
 

@@ -21,7 +21,8 @@ log = logging.getLogger(__name__)
 # Seconds that one master has to answer before the next is asked too.
 _HEAD_START = 0.25
 # Seconds for the TCP and TLS handshakes, and for the first answer, which a starting master holds back.
-_CONNECT_TIMEOUT, _ANSWER_TIMEOUT = 3.0, 60.0
+_CONNECT_TIMEOUT = 3.0
+_ANSWER_TIMEOUT = 60.0
 # A stream that has lasted so many seconds was no failed attempt.
 _STABLE = 10.0
 # Seconds after which a master without kybern.v1.Nodes is asked again.

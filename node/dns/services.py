@@ -13,7 +13,9 @@ from kybern.key import Key
 from node.network.informers import NetworkInformers, service_of
 from node.network.ipam import Address
 
-_NAMESPACE, _ADDRESS, _NAME = "dns-namespace", "dns-address", "dns-name"
+_NAMESPACE = "dns-namespace"
+_ADDRESS = "dns-address"
+_NAME = "dns-name"
 # Further names of one Service that are read.
 MAX_DNS_NAMES = 256
 

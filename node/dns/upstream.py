@@ -39,7 +39,8 @@ _RELOAD_INTERVAL = 5.0
 _QUIET_PERIOD = 20.0
 # Servers that have never answered may be of a host that needs none. They count while clients keep asking in vain: for
 # the first of these seconds, with pauses shorter than the second.
-_DEMAND_PERIOD, _DEMAND_PAUSE = 10.0, 60.0
+_DEMAND_PERIOD = 10.0
+_DEMAND_PAUSE = 60.0
 _RESOLV_CONF = Path("/etc/resolv.conf")
 
 _ERRORS = (Rcode.SERVFAIL, Rcode.REFUSED)

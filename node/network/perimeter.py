@@ -55,7 +55,8 @@ _SETS = {
 _TUNNELS = f"{VXLAN}, {WIREGUARD}"
 # The bridges of a host's own containers and virtual machines: Docker, Podman, libvirt, LXC, LXD and Incus.
 _GUEST_BRIDGES = ("docker*", "br-*", "podman*", "cni-podman*", "virbr*", "lxcbr*", "lxdbr*", "incusbr*")
-_RESYNC_INTERVAL, _RESYNC_DUTY_CYCLE = 60.0, 0.02
+_RESYNC_INTERVAL = 60.0
+_RESYNC_DUTY_CYCLE = 0.02
 
 
 @dataclass(frozen=True)

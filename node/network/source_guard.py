@@ -42,7 +42,8 @@ _BRIDGE_HOOKS = {
     "prerouting": "{ type filter hook prerouting priority -300; policy accept; }",
     "input": "{ type filter hook input priority -300; policy accept; }",
 }
-_RESYNC_INTERVAL, _RESYNC_DUTY_CYCLE = 60.0, 0.02
+_RESYNC_INTERVAL = 60.0
+_RESYNC_DUTY_CYCLE = 0.02
 # Legacy (0.1.0): its masters do not let nodes read Namespaces; then no pod is exempt.
 _NAMESPACES_TIMEOUT = 10.0
 

@@ -33,7 +33,8 @@ from node.network.linux.netlink import REPLACE, Netlink, Request, message, read
 LIFETIME = 2
 _PROBE_TIMEOUT = 0.2
 # Neighbours may ignore or lose the first announcements, so every one of the first renewals sends one.
-_EAGER_PERIOD, _ANNOUNCE_INTERVAL = 3.0, 5.0
+_EAGER_PERIOD = 3.0
+_ANNOUNCE_INTERVAL = 5.0
 
 
 class RefusedError(Exception):

@@ -21,7 +21,8 @@ from node.network.settings import OUTSIDE_MARK
 from node.proxy.model import ALL_PROTOCOLS, PortRoute, Target
 from node.proxy.rules import NOTHING, Chain, Compiled, Entry, chain_name
 
-NAT, FILTER = "nat", "filter"
+NAT = "nat"
+FILTER = "filter"
 
 CLUSTER_IPS = Chain(NAT, "KYB-CLUSTER-IPS")
 EXTERNAL_IPS = Chain(NAT, "KYB-EXTERNAL-IPS")

@@ -23,7 +23,8 @@ from kybern.struct import replace as replace_view
 from node.network.ipam import Address, Network, parse_any
 
 # Services with the first label belong to another proxy. kube-proxy also skips those with the second.
-OTHER_PROXY, _HEADLESS = "service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"
+OTHER_PROXY = "service.kubernetes.io/service-proxy-name"
+_HEADLESS = "service.kubernetes.io/headless"
 
 PROTOCOLS = ("tcp", "udp", "sctp")
 # The protocol of a route that translates only the address. Its port and those of its targets are 0.
@@ -33,10 +34,12 @@ ALL_PROTOCOLS = "all"
 MAX_SERVICE_ENTRIES = 50_000
 # With an affinity, each endpoint of each port has a list of clients, which costs the kernel as much as this many rules.
 _AFFINITY_ENTRIES = 50
-_DEFAULT_AFFINITY, _MAX_AFFINITY = 10800, 86400
+_DEFAULT_AFFINITY = 10800
+_MAX_AFFINITY = 86400
 _MAX_SEARCHED_SLICES = 16
 # What iptables takes in a comment, and prints back unchanged.
-_UNSAFE, _MAX_COMMENT = re.compile(r"[^-\w./:@]", re.ASCII), 255
+_UNSAFE = re.compile(r"[^-\w./:@]", re.ASCII)
+_MAX_COMMENT = 255
 _WITH_NODE_PORTS = ("NodePort", "LoadBalancer")
 _NO_HINTS = EndpointHints()
 _LAST_RESORT = EndpointConditions(ready=False, serving=True, terminating=True)
@@ -110,7 +113,9 @@ def entries_of(routes: Iterable[PortRoute]) -> int:
     """The size of routes in the packet filter: for each port, its addresses times its endpoints and source ranges."""
     total = 0
     for route in routes:
-        addresses = len(route.cluster_ips) + len(route.external_ips) + len(route.ingress_ips) + bool(route.node_port)
+        addresses = len(route.cluster_ips) + len(route.external_ips) + len(route.ingress_ips)
+        if route.node_port:
+            addresses += 1
         endpoints = max(1, len(route.endpoints), len(route.local))
         total += (addresses + (_AFFINITY_ENTRIES if route.affinity else 0)) * endpoints
         total += len(route.ingress_ips) * len(route.sources or ())
@@ -148,7 +153,9 @@ def resolve(
     affinity = _affinity(service)
     outside = _ExternalAddresses.of(service, family, problems)
     # Entries for each port and endpoint.
-    width = len(cluster_ips) + (_AFFINITY_ENTRIES if affinity else 0) + any(port.node_port for port in spec.ports)
+    width = len(cluster_ips) + (_AFFINITY_ENTRIES if affinity else 0)
+    if any(port.node_port for port in spec.ports):
+        width += 1
     room = limit // max(1, len(spec.ports))
     max_endpoints = (room - len(outside.ingress) * len(outside.sources or ())) // (width + outside.size)
     excess = f"it exceeds the limit of {MAX_SERVICE_ENTRIES:,} entries on a node, or what its namespace has left"

@@ -26,7 +26,9 @@ PAUSE_COMMAND = "/pause"
 
 _BASE = 0x400000
 _HEADERS = 64 + 56
-_SIGINT, _SIGTERM, _SIGCHLD = 2, 15, 17
+_SIGINT = 2
+_SIGTERM = 15
+_SIGCHLD = 17
 _SIG_BLOCK = 0
 _SIG_IGN = 1
 _SET_BYTES = 8
@@ -34,7 +36,8 @@ _SET_BYTES = 8
 # the mask begins there and the last word is not read), mask.
 _SIGNALS = struct.pack("<Q", 1 << (_SIGINT - 1) | 1 << (_SIGTERM - 1))
 _DATA = _SIGNALS + struct.pack("<QQQQ", _SIG_IGN, 0, 0, 0)
-_SET_AT, _ACTION_AT = 0, len(_SIGNALS)
+_SET_AT = 0
+_ACTION_AT = len(_SIGNALS)
 
 
 def _x86_64(data: int) -> bytes:

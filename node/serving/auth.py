@@ -27,7 +27,8 @@ _SUBRESOURCES = {
     "pods": ("pods", "proxy"),
 }
 # Seconds for which the API's yes and no are remembered.
-ALLOWED_TTL, DENIED_TTL = 120.0, 10.0
+ALLOWED_TTL = 120.0
+DENIED_TTL = 10.0
 # A person's token is checked again sooner, so that `kybern user remove` takes effect here too.
 USER_TTL = 2.0
 _MAX_CACHE_ENTRIES = 1024

@@ -31,9 +31,11 @@ from node.volumes.replicated.replicator import Replicator
 # Reads an object as a document: plural, name, namespace; None when there is none. Raises StatusError.
 Read: TypeAlias = Callable[[str, str, str], Awaitable[Mapping[str, Any] | None]]
 
-CLAIMS, VOLUMES = "persistentvolumeclaims", "persistentvolumes"
+CLAIMS = "persistentvolumeclaims"
+VOLUMES = "persistentvolumes"
 # What fsGroup adds to the modes.
-_FILE_BITS, _DIRECTORY_BITS = 0o660, 0o2770
+_FILE_BITS = 0o660
+_DIRECTORY_BITS = 0o2770
 
 
 def claim_of(pod: Pod, volume: Volume) -> str:

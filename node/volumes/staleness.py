@@ -11,7 +11,8 @@ from kybern.problems import problems
 from node.findings import warning
 
 # Volumes are refreshed every 45 s. So the second failure in a row counts, and the first success ends it.
-_AFTER, _TTL = 56.0, 55.0
+_AFTER = 56.0
+_TTL = 55.0
 
 
 def report_stale(pod: Pod, what: str, error: Exception) -> None:

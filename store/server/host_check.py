@@ -18,7 +18,8 @@ from kybern.daemon import StartupError
 from kybern.pb.etcd.maintenance_pb2 import HostState
 
 # Seconds for which an answer waits for the disk, and after which the disk counts as hung.
-_WAIT, _HUNG_AFTER = 1.0, 10.0
+_WAIT = 1.0
+_HUNG_AFTER = 10.0
 # Seconds between two trial writes to a disk that shows no sign of a fault.
 _WRITE_INTERVAL = 30.0
 _BLOCK = bytes(4096)

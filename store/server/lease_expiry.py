@@ -33,7 +33,8 @@ _TIMER_SLACK = 0.002
 # Leases expired per check, matching etcd's leaseRevokeRate.
 _MAX_REVOKES_PER_CHECK = 500
 # A question to the leader: a lease, and whether to renew it. The answer: its remaining seconds.
-_QUESTION, _ANSWER = struct.Struct(">q?"), struct.Struct(">q")
+_QUESTION = struct.Struct(">q?")
+_ANSWER = struct.Struct(">q")
 
 
 class LeaseClock(LeaseObserver):

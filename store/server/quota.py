@@ -20,7 +20,8 @@ log = logging.getLogger(__name__)
 
 _INTERVAL = 1.0
 # Both are several of the largest requests.
-_MIN_RESERVE, _MIN_ROOM = 8 * 1024**2, 3 * 1024**2
+_MIN_RESERVE = 8 * 1024**2
+_MIN_ROOM = 3 * 1024**2
 
 
 class Quota:

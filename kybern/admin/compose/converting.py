@@ -20,7 +20,9 @@ from kybern.admin.compose.storage import binds, claims, grouping, volumes
 from kybern.admin.compose.storage.model import DataFolder, Origin, Storage
 from kybern.document import Document
 
-HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
+HEALTHY = "service_healthy"
+COMPLETED = "service_completed_successfully"
+STARTED = "service_started"
 
 
 @dataclass(frozen=True)

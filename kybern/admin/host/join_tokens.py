@@ -37,7 +37,8 @@ AdminClient: TypeAlias = "GrpcClient | ObjectsClient"
 # A second apart.
 _MAX_RETRIES = 20
 # A token for masters opens the whole cluster to whoever has it.
-NODE_TOKEN_TTL, MASTER_TOKEN_TTL = timedelta(hours=24), timedelta(hours=2)
+NODE_TOKEN_TTL = timedelta(hours=24)
+MASTER_TOKEN_TTL = timedelta(hours=2)
 
 
 def new_token(*, master: bool = False, ttl: timedelta | None = None) -> Token:

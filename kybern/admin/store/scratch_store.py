@@ -24,7 +24,8 @@ _NAME = "scratch"
 # A large store takes a while to read.
 _START_TIMEOUT = 300.0
 _PAGE_SIZE = 1000
-_RANGE_START, _RANGE_END = b"\0", b"\xff" * 8
+_RANGE_START = b"\0"
+_RANGE_END = b"\xff" * 8
 
 
 @dataclass(frozen=True, slots=True)

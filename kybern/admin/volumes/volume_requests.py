@@ -38,7 +38,8 @@ _POLL_SHARE = 0.02
 # Several nodes may be asked in turn.
 _LIST_TIMEOUT = 200.0
 # Seconds for which the API may be away, or a request unanswered, before the user is told.
-_API_TIMEOUT, _QUEUED_NOTICE = 120.0, 5.0
+_API_TIMEOUT = 120.0
+_QUEUED_NOTICE = 5.0
 # Seconds for which the answer to a cancelled request is waited for.
 _CANCEL_TIMEOUT = 10.0
 # A node gives an import up if it hears nothing.

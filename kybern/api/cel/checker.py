@@ -26,7 +26,8 @@ from kybern.pb.cel import syntax_pb2 as syntax
 MAX_EXPRESSION_LENGTH = 64 * 1024
 # The type checker holds the GIL. Each map with a computed key may double its work (`.map(x, {x: x})`), and lists and
 # maps cost it quadratic time. Beyond these numbers it is left out, and wrong types are errors of the evaluation.
-_MAX_COMPUTED_KEYS, _MAX_LITERALS = 6, 300
+_MAX_COMPUTED_KEYS = 6
+_MAX_LITERALS = 300
 
 _Field = descriptor_pb2.FieldDescriptorProto
 _VALUE = ".google.protobuf.Value"

@@ -9,7 +9,8 @@ from typing import Any
 
 from kybern.api.cel.values import EvaluationError, UInt, type_name
 
-_MIN_INT64, _MAX_INT64 = -(2**63), 2**63 - 1
+_MIN_INT64 = -(2**63)
+_MAX_INT64 = 2**63 - 1
 _NUMBERS = frozenset({int, UInt, float})
 _ORDERED = frozenset({str, bytes, bool, datetime, timedelta})
 

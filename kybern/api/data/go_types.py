@@ -12,13 +12,26 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 # reflect.Kind
-BOOL, INT, INT32, INT64, UINT8, FLOAT64, MAP, POINTER, SLICE, STRING, STRUCT = 1, 2, 5, 6, 8, 14, 21, 22, 23, 24, 25
+BOOL = 1
+INT = 2
+INT32 = 5
+INT64 = 6
+UINT8 = 8
+FLOAT64 = 14
+MAP = 21
+POINTER = 22
+SLICE = 23
+STRING = 24
+STRUCT = 25
 
 _TYPE_SIZE = 48
 # What follows the common part of a type, and precedes its package and methods.
 _EXTRA_SIZE = {POINTER: 8, SLICE: 8, STRUCT: 32}
-_FLAG_UNCOMMON, _FLAG_EXTRA_STAR, _FLAG_NAMED = 1, 2, 4
-_NAME_HAS_TAG, _NAME_EMBEDDED = 2, 8
+_FLAG_UNCOMMON = 1
+_FLAG_EXTRA_STAR = 2
+_FLAG_NAMED = 4
+_NAME_HAS_TAG = 2
+_NAME_EMBEDDED = 8
 
 
 class FormatError(Exception):

@@ -11,9 +11,11 @@ import msgspec
 
 from kybern.api.helpers.backups.volume_backups import Record
 
-NAMESPACE, NAME = "kube-system", "kybern-reboots"
+NAMESPACE = "kube-system"
+NAME = "kybern-reboots"
 # Its keys, with a `Request` and a `State`.
-REQUEST, STATE = "request", "state"
+REQUEST = "request"
+STATE = "state"
 # On a Node: what was changed there for its reboot and is to be undone, with commas between the words.
 CHANGES = "kybern.io/reboot-changes"
 REBOOTED = "rebooted"

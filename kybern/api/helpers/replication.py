@@ -32,9 +32,11 @@ FAILOVER = "kybern.io/volume-failover"
 FEATURE = "ReplicatedVolumes"
 INSTALL = "apt-get install drbd-utils dmsetup; on Ubuntu, if `modinfo drbd` fails, also linux-image-generic"
 # A volume's port is this plus its minor.
-FIRST_PORT, MAX_VOLUMES = 22300, 1000
+FIRST_PORT = 22300
+MAX_VOLUMES = 1000
 # The largest file of ext4.
-MIN_SIZE, MAX_SIZE = 16 << 20, (16 << 40) - (1 << 20)
+MIN_SIZE = 16 << 20
+MAX_SIZE = (16 << 40) - (1 << 20)
 # A link in a copy's folder. It dangles unless the file system is mounted, so nothing can create files in its place.
 FILES = "files"
 FOLDER_SUFFIX = "_replicated"

@@ -22,7 +22,8 @@ _MAX_INTERVAL = timedelta(days=36500)
 # The longest new schedule; listing every value of every field takes 400 characters.
 MAX_LENGTH = 1024
 # Schedules are evaluated between these times, which keeps all arithmetic within the range of `datetime`.
-_MIN_TIME, _MAX_TIME = datetime(1970, 1, 1, tzinfo=UTC), datetime(9000, 1, 1, tzinfo=UTC)
+_MIN_TIME = datetime(1970, 1, 1, tzinfo=UTC)
+_MAX_TIME = datetime(9000, 1, 1, tzinfo=UTC)
 _MINUTE = timedelta(minutes=1)
 
 # On a CronJob whose failed Jobs are deleted by themselves: the first that has failed since the last success.

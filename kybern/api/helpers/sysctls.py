@@ -22,7 +22,8 @@ SAFE_SINCE: Mapping[str, int] = {
     "net.ipv4.tcp_notsent_lowat": 37,
     "net.ipv4.tcp_slow_start_after_idle": 37,
 }
-NETWORK, IPC = "net", "ipc"
+NETWORK = "net"
+IPC = "ipc"
 
 _IPC_NAMES = frozenset({
     "kernel.sem", "kernel.shm", "kernel.shmall", "kernel.shmmax", "kernel.shmmni", "kernel.shm_rmid_forced",

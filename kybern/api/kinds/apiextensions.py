@@ -11,7 +11,9 @@ from kybern.api.kinds.validators import crd
 from kybern.api.printers.base import NAME, Column, table
 from kybern.document import Document
 
-ACCEPTED, ESTABLISHED, TERMINATING = "NamesAccepted", "Established", "Terminating"
+ACCEPTED = "NamesAccepted"
+ESTABLISHED = "Established"
+TERMINATING = "Terminating"
 # The reason of `Terminating` once every object of a deleted definition is gone.
 DELETION_COMPLETED = "InstanceDeletionCompleted"
 

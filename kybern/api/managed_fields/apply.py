@@ -22,7 +22,8 @@ from kybern.clock import rfc3339
 # Owns the fields that an object had before ownership was tracked.
 _BEFORE_FIRST_APPLY = "before-first-apply"
 # What one refusal reports.
-_MAX_CONFLICTS, _MAX_PATH_LENGTH = 1000, 2048
+_MAX_CONFLICTS = 1000
+_MAX_PATH_LENGTH = 2048
 # The object is named in metadata, which therefore stays.
 ALWAYS_KEPT: Fields = {"f:metadata": {"f:name": {}}}
 

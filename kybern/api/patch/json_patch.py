@@ -80,7 +80,9 @@ def _locate(document: Any, path: str, *, inserting: bool) -> tuple[str, bool]:
     for position, part in enumerate(parts):
         last = position == len(parts) - 1
         if isinstance(document, list) and _INDEX.fullmatch(part):
-            index = int(part) + (len(document) + (inserting and last) if int(part) < 0 else 0)
+            index = int(part)
+            if index < 0:
+                index += len(document) + 1 if inserting and last else len(document)
             parts[position] = str(index)
             document = document[index] if 0 <= index < len(document) else None
         elif isinstance(document, dict):

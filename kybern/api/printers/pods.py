@@ -99,7 +99,7 @@ def _init_containers(pod: Pod, sidecars: set[str], summary: Summary, of_sidecars
         if ended is not None and ended.exit_code == 0:
             continue
         if sidecar and status.started:
-            summary.ready += status.ready
+            summary.ready += 1 if status.ready else 0
             continue
         waiting = status.state.waiting
         if ended is not None:

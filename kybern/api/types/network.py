@@ -72,7 +72,8 @@ PORT_ERRORS = "LoadBalancerPortErrors"
 PORTS_ERROR = "LoadBalancerPortsError"
 # Reasons of a node's events about an object whose rules it leaves out, and then has again. The first is repeated after
 # this many seconds for as long as it holds.
-RULES_REFUSED, RULES_APPLIED = "NetworkRulesRefused", "NetworkRulesApplied"
+RULES_REFUSED = "NetworkRulesRefused"
+RULES_APPLIED = "NetworkRulesApplied"
 RULES_REFUSED_INTERVAL = 300.0
 # Type of the condition of a node whose rules or routes are not as they should be.
 NETWORK_DEGRADED = "NetworkDegraded"

@@ -69,7 +69,8 @@ def _relative(name: str) -> tuple[str, ...]:
 
 
 LABEL, SUBDOMAIN, QUALIFIED, SEGMENT = map(named, (names.label, names.subdomain, names.qualified, names.path_segment))
-LABEL_VALUE, RELATIVE = named(names.label_value), named(_relative)
+LABEL_VALUE = named(names.label_value)
+RELATIVE = named(_relative)
 API_VERSION = matching(r"([^/]*/)?[^/]+", "must be VERSION or GROUP/VERSION")
 DRIVER = named(lambda value: names.subdomain(value.lower()))
 

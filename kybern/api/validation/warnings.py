@@ -55,8 +55,8 @@ def warnings_of(resource: Resource, new: Struct, old: Struct | None) -> list[str
 def _warnings(kind: str, new: Struct, old: Struct | None) -> Iterator[str]:
     spec, name = new.get("spec") or {}, new["metadata"]["name"]
     if old is None and kind in _NAMED_AFTER and (len(name) > names.LABEL_LENGTH or "." in name):
-        wrong = ["must be no more than 63 characters"] * (len(name) > names.LABEL_LENGTH)
-        wrong += ["must not contain dots"] * ("." in name)
+        wrong = ["must be no more than 63 characters"] if len(name) > names.LABEL_LENGTH else []
+        wrong += ["must not contain dots"] if "." in name else []
         yield (
             f"metadata.name: this is used in {_NAMED_AFTER[kind]}, which can result in surprising behavior; "
             f"a DNS label is recommended: [{' '.join(wrong)}]"

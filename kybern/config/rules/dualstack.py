@@ -14,7 +14,8 @@ from kybern.config.models import Cluster
 
 # The smallest range of Services, and the bits of an IPv4 and an IPv6 address.
 _MIN_SERVICES = 16
-_BITS, _BITS6 = 32, 128
+_BITS = 32
+_BITS6 = 128
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,8 @@ from kybern.config.models import Acme, AcmeDns, ClusterIngress
 from kybern.config.rules.dns import name_server
 
 MAX_BALANCER_RANGES = 1000
-MAX_DNS_DOMAINS, MAX_RESOLVERS = 200, 4
+MAX_DNS_DOMAINS = 200
+MAX_RESOLVERS = 4
 # A zone of its own for `_acme-challenge.NAME` has an underscore.
 _DOMAIN = re.compile(r"(?=.{1,253}$)[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 _NO_PROVIDERS = {

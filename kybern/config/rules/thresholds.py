@@ -7,13 +7,18 @@ from dataclasses import dataclass
 
 from kybern.api import quantity
 
-MEMORY, NODE_DISK, IMAGE_DISK = "memory.available", "nodefs.available", "imagefs.available"
-NODE_INODES, IMAGE_INODES, PIDS = "nodefs.inodesFree", "imagefs.inodesFree", "pid.available"
+MEMORY = "memory.available"
+NODE_DISK = "nodefs.available"
+IMAGE_DISK = "imagefs.available"
+NODE_INODES = "nodefs.inodesFree"
+IMAGE_INODES = "imagefs.inodesFree"
+PIDS = "pid.available"
 # In the order in which the node acts on them.
 SIGNALS = (MEMORY, NODE_DISK, IMAGE_DISK, NODE_INODES, IMAGE_INODES, PIDS)
 # A disk whose space is watched has its inodes watched too.
 # Legacy (0.1.0): the inode thresholds are not among the defaults in node.yaml, which it must be able to read.
-_INODES_OF, _DEFAULT_INODES = {NODE_DISK: NODE_INODES, IMAGE_DISK: IMAGE_INODES}, "5%"
+_INODES_OF = {NODE_DISK: NODE_INODES, IMAGE_DISK: IMAGE_INODES}
+_DEFAULT_INODES = "5%"
 
 
 @dataclass(frozen=True, slots=True)

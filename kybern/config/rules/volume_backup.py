@@ -13,7 +13,9 @@ from kybern.config.models import Cluster
 NEVER = "never"
 _MAX_DESTINATION_LENGTH = 512
 _BUCKET = re.compile(r"s3:(https?://)?([A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+\])(:[0-9]{1,5})?(/[A-Za-z0-9][\w.=+-]*)+/?", re.A)
-_USER, _HOST, _FOLDER = r"\w[\w.-]*", r"[A-Za-z0-9][A-Za-z0-9.-]*", r"/?\w[\w.=+ -]*(/\w[\w.=+ -]*)*/?"
+_USER = r"\w[\w.-]*"
+_HOST = r"[A-Za-z0-9][A-Za-z0-9.-]*"
+_FOLDER = r"/?\w[\w.=+ -]*(/\w[\w.=+ -]*)*/?"
 # Neither user nor host can begin with a dash, which ssh would take for an option.
 _SFTP = re.compile(rf"sftp:({_USER}@{_HOST}:|//{_USER}@({_HOST}|\[[0-9A-Fa-f:]+\])(:[0-9]{{1,5}})?/){_FOLDER}", re.A)
 

@@ -35,7 +35,8 @@ log = logging.getLogger(__name__)
 
 
 # Characters of one webhook's warnings. As in Kubernetes, each is shortened only if they are too long together.
-_MAX_WARNINGS_LENGTH, _SHORT_WARNING_LENGTH = 4096, 256
+_MAX_WARNINGS_LENGTH = 4096
+_SHORT_WARNING_LENGTH = 256
 
 
 class _Details(msgspec.Struct):

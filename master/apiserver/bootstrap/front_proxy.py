@@ -25,9 +25,12 @@ from master.storage.lookup import Lookup
 
 log = logging.getLogger(__name__)
 
-NAME, NAMESPACE = "extension-apiserver-authentication", "kube-system"
+NAME = "extension-apiserver-authentication"
+NAMESPACE = "kube-system"
 _INTERVAL = 30.0
-_CLIENTS, _PROXIES, _NAMES = "client-ca-file", "requestheader-client-ca-file", "requestheader-allowed-names"
+_CLIENTS = "client-ca-file"
+_PROXIES = "requestheader-client-ca-file"
+_NAMES = "requestheader-allowed-names"
 _HEADERS = {
     "requestheader-username-headers": '["X-Remote-User"]',
     "requestheader-group-headers": '["X-Remote-Group"]',

@@ -20,7 +20,8 @@ Document = Mapping[str, Any]
 
 # Always exempt, so that administrators can repair a broken configuration.
 _EXEMPT_GROUPS = frozenset({SYSTEM_MASTERS, "kybern:masters"})
-EXEMPT, CATCH_ALL = "exempt", "catch-all"
+EXEMPT = "exempt"
+CATCH_ALL = "catch-all"
 # Each of 5,000 nodes has a few kinds of requests.
 _CACHE_SIZE = 32_768
 

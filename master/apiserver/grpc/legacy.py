@@ -21,11 +21,14 @@ from master.storage.cache.cacher import BOOKMARK_INTERVAL
 SERVICE_NAME = pb.DESCRIPTOR.services_by_name["Heartbeats"].full_name
 # These agents cannot slow their heartbeats down. Asked for rare pings, they also wait for a slow master instead of
 # opening new streams, and spread their reconnections. That is for a cluster whose reconnections take over 1 s.
-_RARE_PING_INTERVAL, _MAX_WINDOW_OF_FREQUENT_PINGS = 30.0, 1.0
+_RARE_PING_INTERVAL = 30.0
+_MAX_WINDOW_OF_FREQUENT_PINGS = 1.0
 # Their Lease lasts for four intervals, and all of that is their grace period after a stall, until the next renewal.
-_MIN_LEASE_INTERVAL, _WINDOWS_PER_LEASE_INTERVAL = 10.0, 10
+_MIN_LEASE_INTERVAL = 10.0
+_WINDOWS_PER_LEASE_INTERVAL = 10
 # They open a call for each watch, and the usual bookmarks of all would take most of a core.
-_WATCHES_PER_SKIPPED_BOOKMARK, _RAREST_BOOKMARKS = 50, 60
+_WATCHES_PER_SKIPPED_BOOKMARK = 50
+_RAREST_BOOKMARKS = 60
 
 
 def bookmark_every(user: User, request: objects_pb2.WatchRequest, watches: int) -> int:

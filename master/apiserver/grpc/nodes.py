@@ -37,7 +37,8 @@ SERVICE_NAME = pb.DESCRIPTOR.services_by_name["Nodes"].full_name
 # So many nodes start their reads at a time, and the others wait in order. That adapts to what the master can afford.
 SEATS = 16
 # A turn covers so many reads, and ends after so many seconds even if the node is slow to take its lists.
-_READS_PER_TURN, TURN_SECONDS = 16, 5.0
+_READS_PER_TURN = 16
+TURN_SECONDS = 5.0
 # Of one stream. An Ingress proxy watches each Secret by itself.
 MAX_READS = 20_000
 

@@ -23,7 +23,8 @@ from kybern.config.rules.dualstack import ipv6_ranges
 from kybern.document import Document
 from master.storage.keys import Claim
 
-IPV4, IPV6 = "IPv4", "IPv6"
+IPV4 = "IPv4"
+IPV6 = "IPv6"
 CLUSTER_IP = "clusterip"
 NODE_PORT = "nodeport"
 POD_CIDR = "podcidr"

@@ -29,7 +29,8 @@ from master.storage.store import Change, LeaseEndedError, Outcome
 log = logging.getLogger(__name__)
 
 # Attempts before a write gives up on conflicts.
-_MAX_ATTEMPTS, _BLIND_GUESSES = 25, 3
+_MAX_ATTEMPTS = 25
+_BLIND_GUESSES = 3
 
 Guards = list[tuple[bytes, int]]
 # Bounds the memory for updates that the watch cache has not seen yet.

@@ -26,7 +26,8 @@ from master.interface import Body, Target, User, WriteOptions, Written
 from master.storage.entry import Entry
 
 TOKEN_REQUEST = Resource("authentication.k8s.io", "v1", "TokenRequest", "tokenrequests")
-_MIN_EXPIRATION_SECONDS, _MAX_EXPIRATION_SECONDS = 600, 1 << 32
+_MIN_EXPIRATION_SECONDS = 600
+_MAX_EXPIRATION_SECONDS = 1 << 32
 # The verb by which a role grants nodes further audiences; the audience is the resource.
 _ANY_AUDIENCE = "request-serviceaccounts-token-audience"
 _BINDABLE: Mapping[str, Resource] = {

@@ -27,7 +27,8 @@ from master.controllers.util import batches, served_resources
 
 # Seconds until a definition that still has objects is looked at again.
 RECHECK_INTERVAL = 0.5
-_GROUP, _UNACCEPTED = "group", "unaccepted"
+_GROUP = "group"
+_UNACCEPTED = "unaccepted"
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,8 @@ FINALIZER = "kubernetes"
 # Seconds until a namespace that still has something in it is looked at again.
 RECHECK_INTERVAL = 1.0
 # Each round lists every kind, so the interval of a stuck namespace grows to this fraction of its wait, up to a limit.
-_SLOWDOWN, _MAX_INTERVAL = 30, 15.0
+_SLOWDOWN = 30
+_MAX_INTERVAL = 15.0
 # The failures that a condition names.
 _MAX_FAILURES = 10
 

@@ -36,7 +36,8 @@ NODE_CLIENT = _DOMAIN + "kube-apiserver-client-kubelet"
 _MAX_DURATION = timedelta(days=365)
 _ALWAYS = frozenset({"digital signature", "key encipherment"})
 # How long requests are kept after creation.
-_DECIDED, _UNDECIDED = timedelta(hours=1), timedelta(hours=24)
+_DECIDED = timedelta(hours=1)
+_UNDECIDED = timedelta(hours=24)
 _OF_PODS = timedelta(minutes=30)
 
 

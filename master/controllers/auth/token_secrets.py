@@ -21,7 +21,8 @@ from kybern.client.informer import Informer
 from kybern.key import Key
 
 TYPE = wellknown.SECRET_TYPE_SERVICE_ACCOUNT_TOKEN
-NAME, UID = wellknown.ANNOTATION_SERVICE_ACCOUNT_NAME, "kubernetes.io/service-account.uid"
+NAME = wellknown.ANNOTATION_SERVICE_ACCOUNT_NAME
+UID = "kubernetes.io/service-account.uid"
 # The longest life that a TokenRequest may ask for, in seconds.
 _FOR_GOOD = 1 << 32
 

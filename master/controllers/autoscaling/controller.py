@@ -33,7 +33,9 @@ from master.controllers.util import indices, served_resources
 # How often each autoscaler looks at its metrics, in seconds.
 INTERVAL = 15.0
 
-ABLE, ACTIVE, LIMITED = "AbleToScale", "ScalingActive", "ScalingLimited"
+ABLE = "AbleToScale"
+ACTIVE = "ScalingActive"
+LIMITED = "ScalingLimited"
 _UNABLE = "the HPA controller was unable to get the target's current scale: "
 
 

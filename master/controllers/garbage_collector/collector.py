@@ -33,7 +33,9 @@ from master.controllers.garbage_collector import references
 from master.controllers.garbage_collector.references import Action, GcDecision, OwnerState
 from master.controllers.util import batches, served_resources
 
-_OWNER, _OWNER_KIND, _UID = "owner", "owner-kind", "uid"
+_OWNER = "owner"
+_OWNER_KIND = "owner-kind"
+_UID = "uid"
 # Seconds before retrying a deletion while some caches are still syncing.
 _UNSYNCED = 0.2
 # Seconds that the first list of a kind is waited for.

@@ -64,5 +64,5 @@ def summary(reasons: Mapping[str, str]) -> str:
     names: dict[str, list[str]] = {}
     for name, reason in sorted(reasons.items()):
         names.setdefault(reason, []).append(name)
-    shown = {reason: ", ".join(nodes[:3] + ["others"] * (len(nodes) > 3)) for reason, nodes in names.items()}
+    shown = {reason: ", ".join([*nodes[:3], "others"] if len(nodes) > 3 else nodes) for reason, nodes in names.items()}
     return "; ".join(f"on {nodes}, {reason}" for reason, nodes in list(shown.items())[:3])

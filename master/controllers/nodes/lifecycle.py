@@ -27,9 +27,12 @@ from master.controllers.util import batches, indices
 
 log = logging.getLogger(__name__)
 
-REGION, ZONE = wellknown.LABEL_REGION, wellknown.LABEL_ZONE
+REGION = wellknown.LABEL_REGION
+ZONE = wellknown.LABEL_ZONE
 # Node indices. Zone names contain a slash, so none collides with `_ANY_ZONE`.
-_IN_ZONE, _READY_IN_ZONE, _ANY_ZONE = "zone", "ready-in-zone", "*"
+_IN_ZONE = "zone"
+_READY_IN_ZONE = "ready-in-zone"
+_ANY_ZONE = "*"
 
 LEASE_NAMESPACE = "kube-node-lease"
 # Seconds for which a lost node's taint waits until its pods are marked not ready, and until a conflict is retried.

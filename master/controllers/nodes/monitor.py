@@ -26,7 +26,8 @@ _OVERDUE_SHARE = 1 / 3
 # A master is silent when a report takes so many intervals. That is before the deadline of any node that it has heard.
 _REPORT_TIMEOUT_INTERVALS = 3
 # Seconds before a deadline at which the masters are asked once more, and the least between two rounds.
-_LAST_CALL, _MIN_DELAY = 0.15, 0.05
+_LAST_CALL = 0.15
+_MIN_DELAY = 0.05
 
 
 class NodeMonitor:

@@ -60,9 +60,12 @@ log = logging.getLogger(__name__)
 
 _RECORD = Key(NAMESPACE, NAME)
 # Seconds between two looks during a turn, and once it is blocked or stopped.
-_TURN_INTERVAL, _STUCK_INTERVAL = 1.0, 10.0
+_TURN_INTERVAL = 1.0
+_STUCK_INTERVAL = 10.0
 # Seconds between two rounds of asking all machines: in the window, while one is due, and otherwise.
-_WINDOW_INTERVAL, _DUE_INTERVAL, _IDLE_INTERVAL = 60.0, 300.0, 3600.0
+_WINDOW_INTERVAL = 60.0
+_DUE_INTERVAL = 300.0
+_IDLE_INTERVAL = 3600.0
 _ORDER_INTERVAL = 30.0
 # Seconds for which a budget may refuse before that is a finding.
 _BUDGET_TIMEOUT = 60.0

@@ -13,7 +13,8 @@ from kybern.api.types import Node
 from kybern.api.wellknown import LABEL_EXCLUDE_FROM_LOAD_BALANCERS
 from kybern.document import Document
 
-CORDON, EXCLUSION = "cordon", "exclude-from-load-balancers"
+CORDON = "cordon"
+EXCLUSION = "exclude-from-load-balancers"
 
 
 def is_cordoned_by_user(node: Node) -> bool:

@@ -26,7 +26,8 @@ from master.controllers.util import indices
 from master.controllers.util.volumes import Item, claims_of
 
 # Seconds between checks of a volume attached elsewhere, and until an unobserved creation is forgotten.
-_RETRY, _CACHE_LAG = 5.0, 300.0
+_RETRY = 5.0
+_CACHE_LAG = 300.0
 # Seconds after which a volume is detached from a node that is not ready, although it has not unmounted it.
 FORCE_DETACH = 360.0
 _BY_NODE = "attaching-node"

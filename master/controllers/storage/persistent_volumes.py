@@ -46,7 +46,9 @@ __all__ = ["SELECTED_NODE", "Item", "PersistentVolumeController", "find_best_mat
 _STORAGE_PROVISIONER = "volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"
 _NO_PROVISIONER = "kubernetes.io/no-provisioner"
 # Indexes of volumes, and of claims. What names no claim, node or volume is under "".
-_BY_CLAIM, _BY_NODE, _BY_VOLUME = "claim", "node", "volume"
+_BY_CLAIM = "claim"
+_BY_NODE = "node"
+_BY_VOLUME = "volume"
 # The index of pods without a node, by the keys of their claims.
 _UNSCHEDULED = "unscheduled-by-claim"
 _MAX_NAMED_PODS = 10
@@ -331,9 +333,8 @@ class PersistentVolumeController(Controller):
         selected = annotations.get(SELECTED_NODE)
         if waits and not selected:
             if waiting := sorted(pod.name for pod in self._pods.indexed(_UNSCHEDULED, str(claim.key))):
-                text = (
-                    f"waiting for pod{'s' * (len(waiting) > 1)} {','.join(waiting[:_MAX_NAMED_PODS])} to be scheduled"
-                )
+                noun = "pods" if len(waiting) > 1 else "pod"
+                text = f"waiting for {noun} {','.join(waiting[:_MAX_NAMED_PODS])} to be scheduled"
                 self.events.record(claim, "WaitForPodScheduled", text)
             else:
                 text = "waiting for first consumer to be created before binding"

@@ -32,7 +32,8 @@ from master.controllers.workloads.deployments.scaling import Bounds, share
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _SECONDS = "tolerationSeconds"
 # Initial and maximum backoff in seconds for replacing a failed pod; a node that rejects it once will again.
-_INITIAL_BACKOFF, _MAX_BACKOFF = 1.0, 900.0
+_INITIAL_BACKOFF = 1.0
+_MAX_BACKOFF = 900.0
 # Daemon pods also run on unhealthy and cordoned nodes.
 _TOLERATED = (
     (wellknown.TAINT_NOT_READY, "NoExecute"), (wellknown.TAINT_UNREACHABLE, "NoExecute"),
@@ -133,10 +134,12 @@ def plan(owner: DaemonSet, where: Placement, newest: str, now: datetime) -> Plan
         if serves(new) or (rolling and node in where.wanted and not serves(old)):
             old = None
         step.delete.extend(p for p in node_pods if not p.deleting and p is not old and p is not new)
-        doubled += old is not None and new is not None
+        if old is not None and new is not None:
+            doubled += 1
         if node not in where.wanted:
             continue
-        unavailable += not serves(old) and not serves(new)
+        if not serves(old) and not serves(new):
+            unavailable += 1
         # A DaemonSet that may surge can have two pods on a node, so it need not wait for one to stop.
         if all(p.deleting and (p.finished or limits.surge) for p in node_pods):
             step.create.append(node)

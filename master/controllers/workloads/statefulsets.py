@@ -138,7 +138,7 @@ def _outdated(
     for rank, number in enumerate(sorted((n for n in members if n >= boundary), reverse=True)):
         pod = members[number]
         if revision_of(pod) == newest or pod.deleting:
-            ahead += number in unhealthy
+            ahead += 1 if number in unhealthy else 0
             continue
         # Higher ordinals that are between their old pod and their new one, unless they have been waiting for this one.
         absent = wanted_ordinals(owner)[-1] - number - rank if _has_been_ready(pod) else 0

@@ -8,7 +8,8 @@ from enum import Enum
 from kybern.api.errors import not_acceptable
 from master.rest.http.parse_cache import cached
 
-JSON, YAML = "application/json", "application/yaml"
+JSON = "application/json"
+YAML = "application/yaml"
 _GROUP_OF_FORMS = "meta.k8s.io"
 _SUPPORTED = (JSON, YAML)
 _JSON_TYPES = (JSON, "*/*", "application/*")

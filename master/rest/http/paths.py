@@ -18,7 +18,8 @@ _NAMESPACE_SUBRESOURCES = frozenset({"status", "finalize"})
 # The segments before the proxied path: api, version, an optional namespace, plural, name, proxy.
 # No namespace has a name of even a quarter of this, and caches are keyed by the one that was asked for.
 _MAX_NAMESPACE_LENGTH = 256
-_IN_NAMESPACE, _IN_CLUSTER = re.compile(r"(?:/+[^/]+){7}"), re.compile(r"(?:/+[^/]+){5}")
+_IN_NAMESPACE = re.compile(r"(?:/+[^/]+){7}")
+_IN_CLUSTER = re.compile(r"(?:/+[^/]+){5}")
 
 
 @dataclass(frozen=True, slots=True)

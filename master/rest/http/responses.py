@@ -22,7 +22,8 @@ from master.rest.http.negotiation import Accepted, Form
 JSON_HEADERS: Mapping[str, str] = {"Content-Type": "application/json", "Cache-Control": "no-cache, private"}
 
 _INCLUDE = ("", "None", "Metadata", "Object")
-_MAX_WARNINGS, _MAX_WARNING_LENGTH = 200, 4096
+_MAX_WARNINGS = 200
+_MAX_WARNING_LENGTH = 4096
 _encoder = msgspec.json.Encoder()
 
 

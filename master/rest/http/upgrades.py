@@ -10,7 +10,8 @@ from aiohttp import web
 
 from kybern.api.errors import StatusError, bad_request, unauthorized
 
-WEBSOCKET, SPDY = "websocket", "spdy/3.1"
+WEBSOCKET = "websocket"
+SPDY = "spdy/3.1"
 _SPDY_HEADER = "X-Stream-Protocol-Version"
 PROTOCOLS = "Sec-WebSocket-Protocol"
 # Browsers cannot set headers of a WebSocket, so they offer their token as a subprotocol beside the one they speak.

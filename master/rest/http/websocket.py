@@ -11,8 +11,11 @@ import binascii
 from aiohttp import WSMsgType, web
 
 # Without a subprotocol a client speaks the first version, as with `channel.k8s.io`.
-FIRST, FIRST_TEXT = "channel.k8s.io", "base64.channel.k8s.io"
-V4, V4_TEXT, V5 = "v4.channel.k8s.io", "v4.base64.channel.k8s.io", "v5.channel.k8s.io"
+FIRST = "channel.k8s.io"
+FIRST_TEXT = "base64.channel.k8s.io"
+V4 = "v4.channel.k8s.io"
+V4_TEXT = "v4.base64.channel.k8s.io"
+V5 = "v5.channel.k8s.io"
 PROTOCOLS = (V5, V4, V4_TEXT, FIRST, FIRST_TEXT, "")
 _TEXTS = (FIRST_TEXT, V4_TEXT)
 

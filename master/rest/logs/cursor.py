@@ -43,7 +43,7 @@ class Cursor:
                 stamp, _, text = line.partition(b" ")
                 at = stamp.decode(errors="replace")
                 if at < resumed_at or (at == resumed_at and repeated):
-                    repeated -= at == resumed_at
+                    repeated -= 1 if at == resumed_at else 0
                     continue
                 resumed_at = ""
                 if at >= self._at:

@@ -29,7 +29,8 @@ from master.interface import Handlers, ListOptions, PodLocation, Target
 from master.rest.streaming.node_client import NodeAgents
 
 # How many nodes one request asks for the logs of deleted pods, and how many of them at once.
-MAX_NODES, _MAX_PARALLEL_NODES = 500, 16
+MAX_NODES = 500
+_MAX_PARALLEL_NODES = 16
 _NODE_TIMEOUT = 8.0
 # From a pod to an operator's resource: ReplicaSet, Deployment, and two more.
 _MAX_OWNERS = 4

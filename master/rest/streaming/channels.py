@@ -18,7 +18,11 @@ from kybern.spdy.session import Session, Stream
 from kybern.tasks import spawn
 from master.rest.http.websocket import ChannelSocket
 
-STDIN, STDOUT, STDERR, ERROR, RESIZE = 0, 1, 2, 3, 4
+STDIN = 0
+STDOUT = 1
+STDERR = 2
+ERROR = 3
+RESIZE = 4
 # In v5 of the WebSocket protocol: the channel named by the next byte has ended.
 _CLOSE = 255
 

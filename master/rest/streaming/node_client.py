@@ -24,7 +24,8 @@ _IDLE_TIMEOUT = 60.0
 _RETRY_INTERVAL = 0.5
 # A session may copy large files over a slow link. The fixed window bounds the data behind which pings and shells wait.
 _SESSION_OPTIONS = (*PATIENT_OPTIONS, *FIXED_WINDOW_OPTIONS)
-_STATS, _STATS_REQUEST = "/kybern.v1.NodeAgent/Stats", pb.StatsRequest().SerializeToString()
+_STATS = "/kybern.v1.NodeAgent/Stats"
+_STATS_REQUEST = pb.StatsRequest().SerializeToString()
 _STATS_TIMEOUT = 10.0
 # Nobody waits for statistics, and a master that is merely slow must not ask thousands of nodes for tunnels.
 _STATS_HEAD_START = 2.0

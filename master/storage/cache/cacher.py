@@ -34,7 +34,8 @@ PROGRESS_INTERVAL = 0.1
 # Admission uses the cache without asking the store if it was known to be complete this many seconds ago.
 MAX_ADMISSION_LAG = 0.5
 # The cache is compared with the store this often, and is stale when that has failed for longer than an election takes.
-_SYNC_CHECK_INTERVAL, STALE_AFTER = 2.0, 10.0
+_SYNC_CHECK_INTERVAL = 2.0
+STALE_AFTER = 10.0
 # Changes between two checks of the memory that all histories take together.
 _TRIM_EVERY = 100
 # A new epoch skips a revision for each microsecond. No overloaded watch misses this many.

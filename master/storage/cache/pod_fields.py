@@ -13,7 +13,8 @@ from kybern.api.resources import PODS
 from kybern.api.selectors import Selector
 from master.storage.entry import Entry
 
-NODE_NAME, PHASE = "spec.nodeName", "status.phase"
+NODE_NAME = "spec.nodeName"
+PHASE = "status.phase"
 PATHS = frozenset({NODE_NAME, PHASE})
 
 

@@ -313,5 +313,10 @@ class Snapshot:
     def count(self, selection: Selection, after: bytes) -> int:
         """Like the cache's."""
         changed = self._changed(selection, after)
-        now = self.cache.count(selection, after)
-        return now + sum((self.earlier[key] is not None) - (key in self.cache.entries) for key in changed)
+        total = self.cache.count(selection, after)
+        for key in changed:
+            if self.earlier[key] is not None:
+                total += 1
+            if key in self.cache.entries:
+                total -= 1
+        return total

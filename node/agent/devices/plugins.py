@@ -29,7 +29,8 @@ from node.volumes.interface import Blocking
 log = logging.getLogger(__name__)
 
 VERSION = "v1beta1"
-FOLDER, SOCKET = "device-plugins", "kubelet.sock"
+FOLDER = "device-plugins"
+SOCKET = "kubelet.sock"
 CONNECT_TIMEOUT = 10.0
 ADVICE_TIMEOUT = 10.0
 CALL_TIMEOUT = 30.0

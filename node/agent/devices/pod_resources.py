@@ -23,7 +23,8 @@ from node.volumes.interface import Blocking
 
 log = logging.getLogger(__name__)
 
-FOLDER, SOCKET = "pod-resources", "kubelet.sock"
+FOLDER = "pod-resources"
+SOCKET = "kubelet.sock"
 _RETRY_INTERVAL = 60.0
 
 

@@ -36,7 +36,8 @@ log = logging.getLogger(__name__)
 
 OPTIONS = WriteOptions(field_manager="kybern-node")
 # Seconds between two reports of a twin, and after which the holder takes it to be gone.
-_TWIN_INTERVAL, _TWIN_TIMEOUT = 60.0, 150.0
+_TWIN_INTERVAL = 60.0
+_TWIN_TIMEOUT = 150.0
 # Seconds that a Node may be missing before its pods stop: `kubectl replace --force` deletes it and creates it again.
 _REPLACE_TIMEOUT = 3.0
 

@@ -24,7 +24,8 @@ log = logging.getLogger(__name__)
 NAMESPACE = "kube-node-lease"
 _OPTIONS = WriteOptions(field_manager="kybern-node")
 # Seconds that a stopped agent has to come back. During a restart by systemd it is the unit's TimeoutStartSec.
-_STOP_LEASE_SECONDS, _RESTART_LEASE_SECONDS = 60.0, 300.0
+_STOP_LEASE_SECONDS = 60.0
+_RESTART_LEASE_SECONDS = 300.0
 # Seconds that a restarting agent keeps trying to extend its Lease.
 _EXTEND_TIMEOUT = 10.0
 # While heartbeats count, the Lease lasts for this many of its intervals, like a kubelet's.

@@ -12,13 +12,16 @@ from kybern.findings import Finding, Ref, Severity
 from kybern.struct import replace
 
 # Seconds for which a finding stays after its end; longer if it has come back within `_MEMORY` seconds.
-HOLD, FLAPPING_HOLD, _MEMORY = 15.0, 60.0, 600.0
+HOLD = 15.0
+FLAPPING_HOLD = 60.0
+_MEMORY = 600.0
 # An earlier agent's findings stay until this one has had the time to find them again.
 WARM_UP = 60.0
 # Seconds after a write until the next one, if only the wording has changed.
 REWORD_INTERVAL = 60.0
 # What tenants can make all nodes write together.
-_WRITES_PER_SECOND, _MIN_INTERVAL = 5, 10.0
+_WRITES_PER_SECOND = 5
+_MIN_INTERVAL = 10.0
 
 
 @dataclass(frozen=True, slots=True)

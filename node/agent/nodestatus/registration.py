@@ -269,9 +269,9 @@ class NodeRegistration:
             "daemonEndpoints": {"kubeletEndpoint": {"Port": int(config.agent_address.rpartition(":")[2] or 0)}},
             "declaredFeatures": [
                 *_FEATURES,
-                *[AUTOSTART] * config.network,
-                *[replication.FEATURE] * self.has_drbd(),
-                *[like_docker.FEATURE] * self.reads_images,
+                *([AUTOSTART] if config.network else []),
+                *([replication.FEATURE] if self.has_drbd() else []),
+                *([like_docker.FEATURE] if self.reads_images else []),
             ],
             "nodeInfo": machine_info.node_info(self._runtime_version(), git_version(KUBERNETES_VERSION)),
             "conditions": conditions_of(

@@ -349,7 +349,8 @@ Action: TypeAlias = (
 )
 
 # The reasons in the status of a pod that the node has ended.
-EVICTED, SHUT_DOWN = "Evicted", "Terminated"
+EVICTED = "Evicted"
+SHUT_DOWN = "Terminated"
 
 SANDBOX = "sandbox"
 VOLUMES = "volumes"

@@ -27,8 +27,10 @@ from node.agent.state.model import (
 from node.agent.views import replaced
 from node.runtime.interface import Container
 
-PENDING, IN_PROGRESS = "PodResizePending", "PodResizeInProgress"
-INFEASIBLE, DEFERRED = "Infeasible", "Deferred"
+PENDING = "PodResizePending"
+IN_PROGRESS = "PodResizeInProgress"
+INFEASIBLE = "Infeasible"
+DEFERRED = "Deferred"
 _RESOURCES = ("cpu", "memory")
 
 

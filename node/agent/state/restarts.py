@@ -31,7 +31,8 @@ MAX_BACKOFF = 300.0
 # Running for this long resets the back-off.
 BACKOFF_RESET_AFTER = 600.0
 _MAX_CLOCK_LEAD = timedelta(seconds=5)
-_SIGKILL_EXIT, _SIGNAL_EXITS = 137, range(129, 160)
+_SIGKILL_EXIT = 137
+_SIGNAL_EXITS = range(129, 160)
 
 
 def with_stop_reasons(containers: Iterable[Container], stopped: Mapping[str, str]) -> tuple[Container, ...]:

@@ -9,12 +9,16 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 _ETHERTYPE = 0x0806
-_ETHERNET, _IPV4 = 1, 0x0800
-_REQUEST, _REPLY = 1, 2
+_ETHERNET = 1
+_IPV4 = 0x0800
+_REQUEST = 1
+_REPLY = 2
 # Where the sender's IP address begins in a frame; its hardware address comes before it.
 _SENDER_IP = 28
 _BROADCAST = b"\xff" * 6
-_NEIGHBOUR_ADVERTISEMENT, _OVERRIDE, _TARGET_HARDWARE = 136, 0x20, 2
+_NEIGHBOUR_ADVERTISEMENT = 136
+_OVERRIDE = 0x20
+_TARGET_HARDWARE = 2
 
 
 def announce(interface: str, address: IPv4Address) -> None:

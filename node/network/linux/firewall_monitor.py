@@ -26,11 +26,13 @@ _NFTABLES_GROUP = 1 << 6
 # The sender's port id in struct nlmsghdr, which is its process id.
 _SENDER = struct.Struct("=12xI")
 # NFT_MSG_NEWGEN ends every transaction and names the program, which may well be called "kybern".
-_TYPE, _NEW_GENERATION = struct.Struct("=4xH"), 10 << 8 | 15
+_TYPE = struct.Struct("=4xH")
+_NEW_GENERATION = 10 << 8 | 15
 _READ_SIZE = 1 << 16
 _MAX_READS = 256
 # linux/netfilter_ipv4/ip_tables.h: IPT_SO_GET_INFO, and the size of its struct ipt_getinfo.
-_GET_INFO, _INFO_SIZE = 64, 84
+_GET_INFO = 64
+_INFO_SIZE = 84
 _LEGACY_FAMILIES = (
     (Path("/proc/net/ip_tables_names"), socket.AF_INET, socket.IPPROTO_IP),
     (Path("/proc/net/ip6_tables_names"), socket.AF_INET6, socket.IPPROTO_IPV6),

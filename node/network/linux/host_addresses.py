@@ -13,7 +13,8 @@ from node.network.linux.netlink import Netlink, Request, message, raw_attributes
 
 # linux/if_addr.h: the size of struct ifaddrmsg, and two attributes.
 _IFADDR_SIZE = 8
-_IFA_ADDRESS, _IFA_LOCAL = 1, 2
+_IFA_ADDRESS = 1
+_IFA_LOCAL = 2
 _MAX_NAMED = 4
 
 

@@ -57,17 +57,26 @@ _ALIAS = "kybern"
 _UP = {"flags": 1, "change": 1}
 _LOOPBACK = 1
 _MAIN_TABLE = 254
-_SCOPE_GLOBAL, _SCOPE_LINK, _SCOPE_HOST = 0, 253, 254
+_SCOPE_GLOBAL = 0
+_SCOPE_LINK = 253
+_SCOPE_HOST = 254
 _UNICAST = 1
 _STATIC = 4
 # A dump of links without the statistics (RTEXT_FILTER_SKIP_STATS).
 _SKIP_STATISTICS = ("IFLA_EXT_MASK", 8)
 # From linux/if_link.h; the size of struct ifinfomsg, and the offset of its flags in a message.
-_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_MASTER, _IFLA_IFALIAS = 1, 3, 4, 10, 20
-_IFLA_LINK, _IFLA_LINK_NETNSID = 5, 37
+_IFLA_ADDRESS = 1
+_IFLA_IFNAME = 3
+_IFLA_MTU = 4
+_IFLA_MASTER = 10
+_IFLA_IFALIAS = 20
+_IFLA_LINK = 5
+_IFLA_LINK_NETNSID = 37
 # linux/net_namespace.h: the attribute with the id, after one padded byte.
-_NETNSA_NSID, _NSID_HEADER_SIZE = 1, 4
-_IFINFO_SIZE, _FLAGS = 16, struct.Struct("=24xI")
+_NETNSA_NSID = 1
+_NSID_HEADER_SIZE = 4
+_IFINFO_SIZE = 16
+_FLAGS = struct.Struct("=24xI")
 _HAIRPIN = (
     "IFLA_LINKINFO",
     {

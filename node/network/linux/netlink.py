@@ -38,7 +38,8 @@ REPLACE = NLM_F_CREATE | NLM_F_REPLACE
 
 Attributes = Sequence[tuple[str, Any]]
 
-_NLMSG_ERROR, _NLMSG_DONE = 2, 3
+_NLMSG_ERROR = 2
+_NLMSG_DONE = 3
 _HEADER = struct.Struct("=IHHII")
 _ATTRIBUTE = struct.Struct("=HH")
 _CLONE_NEWNET = 0x40000000

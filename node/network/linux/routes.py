@@ -26,10 +26,13 @@ log = logging.getLogger(__name__)
 PROTOCOL = 75
 
 _MAIN_TABLE = 254
-_SCOPE_GLOBAL, _SCOPE_LINK = 0, 253
-_UNICAST, _UNREACHABLE = 1, 7
+_SCOPE_GLOBAL = 0
+_SCOPE_LINK = 253
+_UNICAST = 1
+_UNREACHABLE = 7
 # RTNH_F_ONLINK and the bit of RTAX_MTU, of linux/rtnetlink.h.
-_ONLINK, _LOCK_MTU = 4, 1 << 2
+_ONLINK = 4
+_LOCK_MTU = 1 << 2
 
 
 @dataclass(frozen=True)

@@ -30,7 +30,8 @@ log = logging.getLogger(__name__)
 # Seconds that a round lasts. While something is in doubt, the next one follows at once.
 ROUND = 1.0
 # Otherwise rounds are so many times that apart, or further if a node would ask more peers than this in that time.
-_IDLE_ROUNDS, _PEERS_PER_ROUND = 5, 5
+_IDLE_ROUNDS = 5
+_PEERS_PER_ROUND = 5
 # When very many peers are due, as at the start, the rest waits.
 _MAX_PEERS_PER_ROUND = 200
 # While WireGuard finds a peer nowhere, it gets the chance to try another address after so many rounds.

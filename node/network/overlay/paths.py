@@ -19,15 +19,19 @@ from node.network.overlay.peers import Peer, is_private
 # Rounds without an answer after which a path has failed.
 FAILED_AFTER = 3
 # Rounds with an answer after which a path is taken; and the same for one that has failed while it was in use.
-PROVEN_AFTER, PROVEN_AGAIN_AFTER = 2, 12
+PROVEN_AFTER = 2
+PROVEN_AGAIN_AFTER = 12
 # After so many rounds without an answer, the search goes on at the slow pace.
 SEARCH_ROUNDS = 40
 # Clear text is tried in WireGuard's place only after so many, because a lost handshake is repeated after 5 s.
 _DOWNGRADE_AFTER = 20
 # The nodes that may be relays, and how many of them are tried at a time.
-MAX_RELAYS, _RELAYS_PER_ROUND = 32, 4
+MAX_RELAYS = 32
+_RELAYS_PER_ROUND = 4
 # In bytes. WireGuard pads packets to multiples of the step.
-MIN_MTU, _MTU_STEP, _ETHERNET_MTU = 1024, 16, 1500
+MIN_MTU = 1024
+_MTU_STEP = 16
+_ETHERNET_MTU = 1500
 
 
 class Kind(enum.IntEnum):
@@ -52,7 +56,9 @@ class Path(NamedTuple):
         return self.kind in (Kind.WIREGUARD, Kind.RELAY)
 
 
-ROUTE, VXLAN, WIREGUARD = Path(Kind.ROUTE), Path(Kind.VXLAN), Path(Kind.WIREGUARD)
+ROUTE = Path(Kind.ROUTE)
+VXLAN = Path(Kind.VXLAN)
+WIREGUARD = Path(Kind.WIREGUARD)
 
 
 def sealed(own: Peer, peer: Peer) -> bool:

@@ -21,15 +21,22 @@ from node.network.overlay.paths import Kind, Path
 PORT = 33475
 # As in RFC 5082: a packet that still has this TTL was forwarded by no node, so it is not from a pod elsewhere.
 _TTL = 255
-_VERSION, _DONT_FRAGMENT, _ETH_P_IP = 1, 0x4000, 0x0800
+_VERSION = 1
+_DONT_FRAGMENT = 0x4000
+_ETH_P_IP = 0x0800
 _IP = struct.Struct("!BBHHHBBH4s4s")
 _UDP = struct.Struct("!HHHH")
 _BODY = struct.Struct("!B??4s4sB4sB4sH8s")
-_HEADER_BYTES, _TAG_BYTES = _IP.size + _UDP.size, 16
+_HEADER_BYTES = _IP.size + _UDP.size
+_TAG_BYTES = 16
 _SMALLEST = _HEADER_BYTES + _BODY.size + _TAG_BYTES
 # asm/socket.h and linux/in.h
-_SO_ATTACH_FILTER, _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 26, 32, 33
-_IP_PKTINFO, _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE = 8, 10, 3
+_SO_ATTACH_FILTER = 26
+_SO_SNDBUFFORCE = 32
+_SO_RCVBUFFORCE = 33
+_IP_PKTINFO = 8
+_IP_MTU_DISCOVER = 10
+_IP_PMTUDISC_PROBE = 3
 _BUFFER_BYTES = 4 << 20
 # A flood must leave the event loop time for other work.
 _MAX_READS = 256

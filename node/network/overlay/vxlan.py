@@ -155,7 +155,9 @@ class Vxlan:
         return entries
 
 
-_NEIGHBOURS, _NEIGHBOURS6, _FORWARDING = int(socket.AF_INET), int(socket.AF_INET6), 7  # AF_BRIDGE
+_NEIGHBOURS = int(socket.AF_INET)
+_NEIGHBOURS6 = int(socket.AF_INET6)
+_FORWARDING = 7  # AF_BRIDGE
 
 
 def _entries(peer: Peer, ipv6: Ipv6Ranges | None) -> Iterable[_Entry]:

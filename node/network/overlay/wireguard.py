@@ -42,7 +42,8 @@ _TIMEOUT = 10.0
 # Seconds. Many NATs forget a silent UDP flow after 30.
 _KEEPALIVE_INTERVAL = 20
 # A session that is used has a handshake every two minutes, and a handshake that gets no answer is repeated after 5 s.
-_SESSION_TIMEOUT, DIAL_TIMEOUT = 180.0, 6.0
+_SESSION_TIMEOUT = 180.0
+DIAL_TIMEOUT = 6.0
 
 
 @dataclass(frozen=True)

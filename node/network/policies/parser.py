@@ -17,7 +17,8 @@ from kybern.api.selectors import Selector
 from kybern.api.syntax import ip
 from kybern.api.types.policies import EgressRule, IngressRule, IPBlock, NetworkPolicy, PolicyPort
 
-INGRESS, EGRESS = "ingress", "egress"
+INGRESS = "ingress"
+EGRESS = "egress"
 PROTOCOLS = ("TCP", "UDP", "SCTP")
 MAX_PORT = 65535
 

@@ -59,7 +59,8 @@ log = logging.getLogger(__name__)
 # Changes that come together are taken together.
 BATCH = 0.2
 _CHECK_INTERVAL = 2.0
-_STALE_AFTER, _STALE_TTL = 20.0, 60.0
+_STALE_AFTER = 20.0
+_STALE_TTL = 60.0
 
 
 @dataclass

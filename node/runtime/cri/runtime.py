@@ -68,7 +68,9 @@ _START_TIMEOUT = 120.0
 # A runtime whose network plugin has just been written looks at the folder within moments.
 _NETWORK_TIMEOUT = 20.0
 # Between two lists: where the runtime sends no events, where it does, and right after one.
-_POLL_INTERVAL, _RELIST_INTERVAL, _MIN_RELIST_DELAY = 1.0, 10.0, 0.05
+_POLL_INTERVAL = 1.0
+_RELIST_INTERVAL = 10.0
+_MIN_RELIST_DELAY = 0.05
 # Between two looks at the sizes of logs.
 _LOG_ROTATION_INTERVAL = 30.0
 # The kernel's report that memory ran out may come after the exit that it caused.

@@ -29,7 +29,8 @@ from node.runtime.interface import (
 
 T = TypeVar("T")
 
-_RECURSIVE_API, _RECURSIVE_KERNEL = (1, 44), (5, 12)
+_RECURSIVE_API = (1, 44)
+_RECURSIVE_KERNEL = (5, 12)
 
 
 class EngineClient:

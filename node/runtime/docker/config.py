@@ -30,14 +30,20 @@ ATTEMPT = LABEL + "attempt"
 SANDBOX = LABEL + "sandbox"
 IMAGE = LABEL + "image"
 SHARES = LABEL + "shares"
-KIND_SANDBOX, KIND_CONTAINER, KIND_TRIAL = "sandbox", "container", "trial"
+KIND_SANDBOX = "sandbox"
+KIND_CONTAINER = "container"
+KIND_TRIAL = "trial"
 OWN_LABELS = frozenset({KIND, POD_UID, POD_NAME, POD_NAMESPACE, CONTAINER, ATTEMPT, SANDBOX, IMAGE, SHARES})
 
 # What a sandbox shares beyond network and IPC; kept in its SHARES label, since its containers must do the same.
-HOST_NETWORK, HOST_PID, HOST_IPC, POD_PID = "host-network", "host-pid", "host-ipc", "pod-pid"
+HOST_NETWORK = "host-network"
+HOST_PID = "host-pid"
+HOST_IPC = "host-ipc"
+POD_PID = "pod-pid"
 POD_CGROUP = "pod-cgroup"
 # Entries with a value, as `NAME=VALUE`.
-USERS, HANDLER = "users", "handler"
+USERS = "users"
+HANDLER = "handler"
 
 # A sandbox goes last when memory is short: its end is the end of every container in it.
 SANDBOX_OOM_SCORE = -998

@@ -26,7 +26,8 @@ from node.runtime.references import normalize, parse
 from node.runtime.tar import unpack
 
 # An engine reports that it stores images in containerd, but not containerd's root directory.
-_IN_CONTAINERD, _CONTAINERD_ROOT = ["driver-type", "io.containerd.snapshotter.v1"], Path("/var/lib/containerd")
+_IN_CONTAINERD = ["driver-type", "io.containerd.snapshotter.v1"]
+_CONTAINERD_ROOT = Path("/var/lib/containerd")
 
 
 class Images:

@@ -16,7 +16,8 @@ from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
 _FRAME_HEADER = 8
 _STDERR = 2
 # An exec's exit code is known a moment after its stream has ended.
-_MIN_POLL_DELAY, _MAX_POLL_DELAY = 0.005, 0.5
+_MIN_POLL_DELAY = 0.005
+_MAX_POLL_DELAY = 0.5
 
 
 class FrameDecoder:

@@ -9,7 +9,8 @@ from node.runtime.stats import cgroups
 
 # What cgroup v1 shows for no limit is the largest multiple of the page size.
 _UNLIMITED = 2**62
-_MICRO, _TICKS = 1e6, 100
+_MICRO = 1e6
+_TICKS = 100
 _NETWORK_COLUMNS = {
     "receive_errors": 2,
     "receive_packets_dropped": 3,

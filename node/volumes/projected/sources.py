@@ -19,7 +19,8 @@ from node.volumes.projected.downward_api import pod_field, resource_field
 # A token is replaced when this part of its life has passed.
 _TOKEN_REFRESH_RATIO = 0.8
 # Nearly every pod mounts this ConfigMap, so the pods of a namespace share a recent read of it.
-_ROOT_CA_CONFIG_MAP, _ROOT_CA_TTL = "kube-root-ca.crt", 15.0
+_ROOT_CA_CONFIG_MAP = "kube-root-ca.crt"
+_ROOT_CA_TTL = 15.0
 _MAX_TOKEN_AGE = 24 * 3600.0
 # One key can be projected to any number of paths, and the copies take the node's memory, not the pod's.
 MAX_POD_FILES_BYTES = 128 << 20

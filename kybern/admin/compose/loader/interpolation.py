@@ -91,13 +91,13 @@ class _Template:
                 part = plain[0] if plain else template[position]
                 position += len(part)
                 # A default may hold braces in pairs.
-                depth = max(depth + (part == "{") - (part == "}"), 0)
+                depth = max(depth + {"{": 1, "}": -1}.get(part, 0), 0)
             parts.append(part)
         return "".join(parts), position
 
     def _variable(self, position: int) -> tuple[str, int]:
         braced = self._template.startswith("{", position)
-        name = _NAME.match(self._template, position + braced)
+        name = _NAME.match(self._template, position + 1 if braced else position)
         # As in `^a+$` and `$(date)`.
         if name is None and not braced:
             return "$", position

@@ -42,13 +42,21 @@ def _integer(value: Quantity) -> int:
 
 
 def _compare(left: Quantity, right: Quantity) -> int:
-    return (left.number > right.number) - (left.number < right.number)
+    if left.number == right.number:
+        return 0
+    return 1 if left.number > right.number else -1
+
+
+def _sign(value: Quantity) -> int:
+    if value.number == 0:
+        return 0
+    return 1 if value.number > 0 else -1
 
 
 FUNCTIONS: Mapping[str, Callable[..., Any]] = {
     "quantity(string): Quantity": parse,
     "isQuantity(string): bool": _valid,
-    "Quantity.sign(): int": lambda q: (q.number > 0) - (q.number < 0),
+    "Quantity.sign(): int": _sign,
     "Quantity.isInteger(): bool": _is_integer,
     "Quantity.asInteger(): int": _integer,
     "Quantity.asApproximateFloat(): double": lambda q: float(q.number),

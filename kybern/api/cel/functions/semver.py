@@ -60,7 +60,9 @@ def _valid(text: str, normalize: bool = False) -> bool:
 
 
 def _compare(left: Semver, right: Semver) -> int:
-    return (left.order() > right.order()) - (left.order() < right.order())
+    if left.order() == right.order():
+        return 0
+    return 1 if left.order() > right.order() else -1
 
 
 FUNCTIONS: Mapping[str, Callable[..., Any]] = {

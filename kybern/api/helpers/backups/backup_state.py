@@ -27,7 +27,9 @@ PRIVATE = "private"
 USED = "used"
 STATUS = "status"
 # Before the name of a repository, or the id of a request.
-REPOSITORY, REQUEST, RESULT = "repository.", "request.", "result."
+REPOSITORY = "repository."
+REQUEST = "request."
+RESULT = "result."
 # Before the id of a request: the store's revision when the request was made. The API server writes it.
 REVISION = "revision."
 

@@ -15,9 +15,12 @@ from kybern.api.helpers.backups.volume_backups import Record, decode
 
 NAMESPACE = "kube-system"
 # The ConfigMap with the `Status`, and with the id of the latest request for a backup.
-BACKUPS, STATUS, REQUEST = "cluster-backup", "status", "request"
+BACKUPS = "cluster-backup"
+STATUS = "status"
+REQUEST = "request"
 # The ConfigMap of a restored cluster, with its `Recovery`.
-RECOVERY, RECORD = "cluster-recovery", "recovery"
+RECOVERY = "cluster-recovery"
+RECORD = "recovery"
 # On claims: an `Awaited`.
 AWAITED = "backup.kybern.io/awaited"
 # On objects that the restore of a namespace has created: the id of the backup.

@@ -20,7 +20,8 @@ IMPORT_PATH = "/kybern/v1/volumeimports"
 # The message of an import's result while its node waits for those pieces.
 RECEIVING = "receiving the files"
 # The type of the Secrets in kube-system that hold a `Grant`, and its key there.
-GRANT_TYPE, GRANT_KEY = "backup.kybern.io/grant", "grant"
+GRANT_TYPE = "backup.kybern.io/grant"
+GRANT_KEY = "grant"
 MAX_GROUP = 64
 
 # On claims.

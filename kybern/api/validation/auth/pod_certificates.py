@@ -28,7 +28,8 @@ from kybern.api.validation import metadata
 from kybern.api.validation.auth.certificates import signer
 
 KEY_TYPES = frozenset({"RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"})
-_MIN_EXPIRATION_SECONDS, _MAX_EXPIRATION_SECONDS = 3600, 91 * 24 * 3600
+_MIN_EXPIRATION_SECONDS = 3600
+_MAX_EXPIRATION_SECONDS = 91 * 24 * 3600
 _MAX_BUNDLE_BYTES = 1024 * 1024
 # How far from both ends of a certificate's life its renewal must begin.
 _MARGIN = timedelta(minutes=10)

@@ -21,7 +21,8 @@ _GOALS = {
     "External": ("value", "averageValue"),
 }
 _WITHOUT_PODS = ("Object", "External")
-_MAX_WINDOW_SECONDS, _MAX_PERIOD_SECONDS = 3600, 1800
+_MAX_WINDOW_SECONDS = 3600
+_MAX_PERIOD_SECONDS = 1800
 
 
 def autoscaler(document: Mapping[str, Any], out: Causes) -> None:

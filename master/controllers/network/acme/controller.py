@@ -59,7 +59,9 @@ LEDGER = Key(TABLE.namespace, "kybern-acme-budget")
 # The ConfigMap with the TXT records that are yet to be deleted.
 RECORDS = Key(TABLE.namespace, "kybern-acme-records")
 # Annotations of a certificate's Secret. One without them is somebody else's, and is served but never written.
-DIRECTORY, RENEW_AT, EXPIRES_AT = "kybern.io/acme-directory", "kybern.io/renew-at", "kybern.io/expires-at"
+DIRECTORY = "kybern.io/acme-directory"
+RENEW_AT = "kybern.io/renew-at"
+EXPIRES_AT = "kybern.io/expires-at"
 # The names in a wildcard's certificate, separated by commas.
 NAMES = "kybern.io/acme-names"
 MAX_PARALLEL_ORDERS = 4

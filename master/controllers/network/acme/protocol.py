@@ -30,7 +30,8 @@ T = TypeVar("T")
 
 REQUEST_TIMEOUT = 20
 ORDER_TIMEOUT = 120.0
-_POLL_INTERVAL, _MAX_POLL_INTERVAL = 0.5, 30.0
+_POLL_INTERVAL = 0.5
+_MAX_POLL_INTERVAL = 30.0
 # A CA may refuse any nonce; the library tries twice.
 _NONCE_TRIES = 5
 _PREFIX = "urn:ietf:params:acme:error:"

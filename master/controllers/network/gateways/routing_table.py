@@ -45,7 +45,8 @@ from kybern.key import Key
 MAX_TABLE_BYTES = 768 * 1024
 MAX_LISTENER_BYTES = 224 * 1024
 # Bytes of a listener's field names, port and time, and of a time with its punctuation.
-_LISTENER_OVERHEAD, _TIME_BYTES = 150, 24
+_LISTENER_OVERHEAD = 150
+_TIME_BYTES = 24
 _PROTOCOLS = ("HTTP", "HTTPS")
 
 

@@ -27,7 +27,8 @@ TRACKING = wellknown.FINALIZER_JOB_TRACKING
 FAILURES = "batch.kubernetes.io/job-index-failure-count"
 IGNORED_FAILURES = "batch.kubernetes.io/job-index-ignored-failure-count"
 # How long a Job waits after a failure, doubled with each further one.
-_INITIAL_BACKOFF, _MAX_BACKOFF = 10.0, 600.0
+_INITIAL_BACKOFF = 10.0
+_MAX_BACKOFF = 600.0
 
 
 @dataclass
@@ -158,8 +159,9 @@ def next_attempt(job: Job, latest: Pod | None) -> Attempt:
     before = attempt_of(latest)
     if not _failed_by_itself(job, latest):
         return before
-    ignored = policies.on_failure(job, latest)[0] == "Ignore"
-    return Attempt(before.failures + (not ignored), before.ignored + ignored)
+    if policies.on_failure(job, latest)[0] == "Ignore":
+        return Attempt(before.failures, before.ignored + 1)
+    return Attempt(before.failures + 1, before.ignored)
 
 
 def awaiting_successor(job: Job, counts: Tally, owned: Collection[Pod]) -> frozenset[str]:

@@ -97,7 +97,8 @@ def _expand(
             since = claim.since if claim.host else ownership.tenants.get(name, {}).get(claim.namespace, math.inf)
             yield replace(claim, host=name, since=max(claim.since, since))
             # Two certificates for a wildcard, one of each key type, are all that HAProxy can use.
-            uses[claim.namespace, name] += bool(secrets.get(claim.secret))
+            if secrets.get(claim.secret):
+                uses[claim.namespace, name] += 1
             if secrets.get(claim.secret) and uses[claim.namespace, name] <= 2:
                 for host, routed_since in routed.get((claim.namespace, name), ()):
                     if (claim.namespace, host) not in explicit:

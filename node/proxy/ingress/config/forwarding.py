@@ -21,7 +21,8 @@ FORWARDED = "{ var(sess.forwarder) -m str yes }"
 OWN_SOURCE = "127.255.255.254"
 # How many entries of X-Forwarded-For are read, from the right.
 MAX_HOPS = 5
-_PROXY_MAP, _FORWARDERS_MAP = "proxyprotocol.map", "forwarders.map"
+_PROXY_MAP = "proxyprotocol.map"
+_FORWARDERS_MAP = "forwarders.map"
 # Some balancers write `192.0.2.1:4711` or `[2001:db8::1]:4711`.
 _BARE = r"regsub(^\[|\].*$|\.\d+\K:\d+$,,g),ipmask(32,128)"
 

@@ -18,7 +18,8 @@ from urllib.parse import unquote_to_bytes
 from node.proxy.ingress.config.annotations import regexes
 
 # Above the length of any path, and above any strength that paths give.
-_LONG, _TOP = 4096, 10**8
+_LONG = 4096
+_TOP = 10**8
 
 
 class Rank(NamedTuple):
@@ -41,7 +42,7 @@ class Rank(NamedTuple):
         """The backend, the strength that a guard must exceed to replace it, and a length of text that does so too."""
         if self.guarded or self.strength == _TOP:
             return f"{backend}:{self.strength}:{_LONG}"
-        return f"{backend}:{self.head * _LONG + _LONG - 1}:{self.text + self.exact}"
+        return f"{backend}:{self.head * _LONG + _LONG - 1}:{self.text + 1 if self.exact else self.text}"
 
 
 class Guards:
@@ -106,7 +107,9 @@ class Guards:
 
     def _plain_lines(self, folder: str, kind: str) -> Iterator[str]:
         for caseless in (caseless for caseless, entries in self._plain.items() if entries):
-            key = f"var(txn.{kind}),concat(@,txn.owner),concat(,txn.clean,/){',lower' * caseless},hex,concat(.)"
+            key = (
+                f"var(txn.{kind}),concat(@,txn.owner),concat(,txn.clean,/){',lower' if caseless else ''},hex,concat(.)"
+            )
             yield "http-request unset-var(txn.guard)"
             yield f"http-request set-var(txn.guard) {key},map_beg({folder}/{_file(caseless=caseless)})"
             yield "http-request set-var(txn.strength) var(txn.meant),field(2,:)"

@@ -250,7 +250,8 @@ class Ingresses:
         """With `ties`, it also goes before the same path with a trailing slash."""
         target, guards, rank = self._targets[claim], self._maps.guards, self._rank(claim, backend)
         where = (claim.source.key.namespace, claim.host or ANY_HOST)
-        rank = rank._replace(text=rank.text + ties)
+        if ties:
+            rank = rank._replace(text=rank.text + 1)
         if target.pattern and regexes.is_expression(target.path):
             guards.add_expression(*where, target.pattern, rank, backend)
             return

@@ -22,7 +22,8 @@ FOLDER = "ingress"
 _MARK = "loaded.cfg"
 _POLL_INTERVAL = 0.05
 # In steps: how often a signal is repeated, and when to give up.
-_RESIGNAL_POLLS, _TIMEOUT_POLLS = 20, 1200
+_RESIGNAL_POLLS = 20
+_TIMEOUT_POLLS = 1200
 _NOBODY = 65534
 # A line of the runtime API must fit into a buffer.
 _COMMANDS_PER_LINE = 100

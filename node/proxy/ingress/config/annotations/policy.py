@@ -20,7 +20,8 @@ CLOSED = (
     '"this Ingress has an access-control annotation that is not implemented\\n"'
 )
 # The defaults of the configuration.
-_SERVER_TIMEOUT_MS, _TUNNEL_TIMEOUT_MS = 60_000, 3_600_000
+_SERVER_TIMEOUT_MS = 60_000
+_TUNNEL_TIMEOUT_MS = 3_600_000
 # Guards that hold for all rules of the Ingress's hosts, also for those of other Ingresses.
 _OF_THE_HOST = ("/auth-tls-secret", "/server-snippet", "/server-snippets")
 

@@ -43,7 +43,10 @@ def _parts(pattern: str) -> Iterator[tuple[str, int]]:
     depth = 0
     # Each unclosed bracket is read to the end of the pattern, so `is_supported` must be able to stop at the first.
     for part in (match[0] for match in _PART.finditer(pattern)):
-        depth += (part[0] == "(") - (part in (")", "(?i)"))
+        if part == ")":
+            depth -= 1
+        elif part[0] == "(" and part != "(?i)":
+            depth += 1
         yield part, depth
 
 

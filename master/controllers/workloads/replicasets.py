@@ -43,7 +43,8 @@ _FAILURE_STANDS = timedelta(seconds=10)
 _MAX_BACKOFF = 300.0
 # While more pods than this are starting or stopping, their progress is written once in so many seconds. A write for
 # each pod, and the Deployment's that follows it, would cost more than the pods' own.
-_MANY_IN_PROGRESS, _PROGRESS_INTERVAL = 5, 1.0
+_MANY_IN_PROGRESS = 5
+_PROGRESS_INTERVAL = 1.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from kybern.pb.cri import (
     containerd_containers_pb2_grpc,
     containerd_content_pb2_grpc,
     containerd_events_pb2_grpc,
+    runtime_pb2,
     runtime_pb2_grpc,
 )
 from kybern.rpc.credentials import DIRECT_OPTIONS, RECONNECT_OPTIONS
@@ -68,6 +69,16 @@ class CriClient:
         """
         with self.translate_errors():
             return await method(request, timeout=seconds)
+
+    async def pull(self, request: runtime_pb2.PullImageRequest) -> None:
+        """As `call`, for a pull. A pull has no deadline, so a timeout is the registry's and not the runtime's."""
+        with self.translate_errors():
+            try:
+                await self.images.PullImage(request)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is not grpc.StatusCode.DEADLINE_EXCEEDED:
+                    raise
+                raise ContainerRuntimeError(error.details() or "timeout") from error
 
     async def end(self, method: grpc.aio.UnaryUnaryMultiCallable[Q, A], request: Q, *, seconds: float) -> A:
         """As `call`, for a stop or a removal, which the CRI allows to repeat.

@@ -378,7 +378,7 @@ class CriRuntime(Runtime, ImageExporter):
             request.auth.username, request.auth.password = auth.get("username", ""), auth.get("password", "")
             request.auth.identity_token = auth.get("identitytoken", "")
         with _with_reason("ErrImagePull", gone=False):
-            await self._client.call(self._client.images.PullImage, request, seconds=None)
+            await self._client.pull(request)
         return await self._pulled(reference)
 
     async def _pulled(self, reference: str) -> Image:

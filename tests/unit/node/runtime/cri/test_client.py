@@ -78,3 +78,12 @@ async def test_a_socket_without_the_cri_is_unsuitable(runtime):
     with pytest.raises(ContainerRuntimeError, match="disabled_plugins") as caught:
         await runtime.version()
     assert caught.value.reason == "RuntimeUnsuitable"
+
+
+async def test_a_registry_that_times_out_is_not_blamed_on_the_runtime(runtime):
+    text = "failed to pull and unpack image: dial tcp 192.0.2.1:443: i/o timeout"
+    runtime._client.images = AsyncMock()
+    runtime._client.images.PullImage.side_effect = failure(StatusCode.DEADLINE_EXCEEDED, text)
+    with pytest.raises(ContainerRuntimeError) as caught:
+        await runtime.pull_image("registry.example/web:1")
+    assert (str(caught.value), caught.value.reason, caught.value.unavailable) == (text, "ErrImagePull", False)

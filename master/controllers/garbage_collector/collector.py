@@ -44,8 +44,6 @@ _SYNC_TIMEOUT = 10.0
 _BLOCKED_TIMEOUT = 30.0
 # How many deleted custom objects are remembered as owners.
 _MAX_DELETED_OWNERS = 100_000
-# How many owners are remembered that a live read did not find.
-_MAX_ABSENT_OWNERS = 500
 # Events are numerous, have no owners and expire on their own.
 _IGNORED = frozenset((resources.EVENTS,))
 
@@ -70,8 +68,6 @@ class GarbageCollector(Controller):
         self._caches: dict[str, Informer[Object]] = {}
         # The uids of custom objects that were seen to go. Once their definition has gone too, no read can tell.
         self._deleted: OrderedDict[str, None] = OrderedDict()
-        # Owners that a live read did not find. A uid is never used again, so their other dependents need no read.
-        self._absent: OrderedDict[tuple[str, Key, str], None] = OrderedDict()
         # The queue's keys of the objects that are being deleted, by uid.
         self._terminating: dict[str, Key] = {}
         self._unsubscribe: dict[str, Callable[[], None]] = {}
@@ -258,10 +254,7 @@ class GarbageCollector(Controller):
 
     async def _read_owner(self, resource: Resource, key: Key, uid: str) -> Object | None:
         """The owner as of now; None if it is gone."""
-        # Not the uid alone: a reference with a wrong name must not condemn the dependents of a living owner.
-        identity = resource.qualified, key, uid
-        if identity in self._absent:
-            return None
+        # An absence is not remembered, because a restore of the store brings the owner back with the same uid.
         try:
             owner = decode(await self.client.get(_unconverted(resource), key.name, key.namespace), Object)
             if owner.uid == uid:
@@ -270,9 +263,6 @@ class GarbageCollector(Controller):
             # A 404 that names no object is about the kind, and says nothing about the owner.
             if error.reason != Reason.NOT_FOUND or not error.name:
                 raise
-        self._absent[identity] = None
-        if len(self._absent) > _MAX_ABSENT_OWNERS:
-            self._absent.popitem(last=False)
         return None
 
     def _elsewhere(self, resource: Resource, item: Object, ref: OwnerReference) -> bool:

@@ -232,16 +232,16 @@ def test_an_event_names_the_dependent_that_blocks_a_deletion(in_grace_period: bo
     run_virtual(scenario())
 
 
-def test_an_absent_owner_is_read_once_for_all_its_dependents() -> None:
+def test_an_owner_that_a_restore_brings_back_keeps_its_dependents() -> None:
     async def scenario() -> None:
         world = World()
         for name in ("first", "child"):
             put(world, SECRETS, name, ref("owner"))
         async with collecting(world) as collector:
             await collector.reconcile(pack(SECRETS, Key(NAMESPACE, "first")))
-            world.client.fail_next("get", errors.unavailable("a second read"))
+            put(world, CONFIG_MAPS, "owner")
             await collector.reconcile(CHILD)
-        assert not world.client.all(SECRETS)
+        assert [secret["metadata"]["name"] for secret in world.client.all(SECRETS)] == ["child"]
 
     run_virtual(scenario())
 

@@ -18,7 +18,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.pods import report
+from bench import report
 from kybern.backups import restic_program
 from lab.cluster import lifecycle
 from lab.cluster.state import Lab

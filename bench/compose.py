@@ -27,7 +27,8 @@ from dataclasses import dataclass
 from multiprocessing import get_context
 from pathlib import Path
 
-from bench.pods import cpu_seconds, report
+from bench import report
+from bench.pods.usage import cpu_seconds
 from lab.cluster import daemons, lifecycle
 from lab.cluster.state import DOCKER, Lab
 from lab.environment import environment

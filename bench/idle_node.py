@@ -14,7 +14,10 @@ import sys
 import time
 from pathlib import Path
 
-from bench.pods import NAME, client_of, cpu_seconds, pods_until, report
+from bench import report
+from bench.pods.ours import Kybern
+from bench.pods.side import NAME
+from bench.pods.usage import cpu_seconds
 from kybern.api import resources
 from lab.cluster import lifecycle, state
 from lab.cluster.daemons import daemons_of
@@ -39,15 +42,10 @@ async def start(lab: Lab, pods: int) -> None:
         (resources.SERVICES, {"selector": labels, "ports": [{"port": 8080}]}),
         (resources.DEPLOYMENTS, {"replicas": pods, "selector": {"matchLabels": labels}, "template": template}),
     )
-    client = client_of(lab)
-    try:
-        since = (await client.list(resources.PODS, "default")).revision
+    async with Kybern(NAME, lab).watching() as cluster:
         for resource, spec in specs:
-            await client.create(resource, {"metadata": {"name": NAME}, "spec": spec}, "default")
-        async with asyncio.timeout(300):
-            await pods_until(client, since, set(), lambda running, _: len(running) >= pods)
-    finally:
-        await client.close()
+            await cluster.client.create(resource, {"metadata": {"name": NAME}, "spec": spec}, "default")
+        await cluster.until_running(pods)
 
 
 def measure(lab: Lab, seconds: float) -> None:

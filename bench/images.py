@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from bench.pods import report
+from bench import report
 from kybern.api.errors import StatusError
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api

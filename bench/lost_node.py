@@ -18,7 +18,9 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 
-from bench.pods import TIMEOUT, client_of, deployment, report
+from bench import report
+from bench.pods.ours import client_of, deployment
+from bench.pods.side import TIMEOUT
 from kybern.api import resources
 from kybern.api.types import Pod
 from kybern.client import kinds

@@ -67,7 +67,8 @@ def up(
         raise LabError("--set is only for a new, empty cluster", "`kybern config set` changes a cluster that exists")
     if lab is None:
         with progress.step(f"{masters + nodes} hosts"):
-            lab = _create(names, msgspec.structs.replace(file, store=store or KYBERN_STORE, runtime=runtime or DOCKER))
+            file = msgspec.structs.replace(file, store=store or KYBERN_STORE, runtime=runtime or DOCKER)
+            lab = create_hosts(names, file)
         first_command = "backup restore" if restore else "init"
         with progress.step(f"certificates and configuration (kybern {first_command}, kybern join)"):
             provision.provision(lab, restore, settings)
@@ -120,7 +121,8 @@ def _existing(names: Names, requested: LabFile, progress: Progress) -> Lab | Non
     return lab
 
 
-def _create(names: Names, file: LabFile) -> Lab:
+def create_hosts(names: Names, file: LabFile) -> Lab:
+    """Claim a free network, and make the hosts with their file systems. No daemon is configured or started."""
     with state.locked():
         reserved = [*network.networks_in_use(), *(IPv4Network(c.network) for c in state.claims().values())]
         subnet = network.free_subnet(reserved)

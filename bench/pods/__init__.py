@@ -1,0 +1,1 @@
+"""What people wait for when pods start, stop and come back, beside Docker Swarm."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from enum import StrEnum
 
@@ -11,7 +10,7 @@ from kybern.findings import Finding, Ref, Severity
 from kybern.struct import replace
 
 # The beginning of a description that has its own subject, such as "2 of 3 pods are ready".
-_OWN_SUBJECT = re.compile(r"\d|its |none ")
+_OWN_SUBJECT = (*"0123456789", "its ", "none ")
 
 
 class State(StrEnum):
@@ -72,7 +71,7 @@ class Diagnosis(View):
     @property
     def clause(self) -> str:
         """The description of the object with a subject, for use in a sentence."""
-        return self.says if _OWN_SUBJECT.match(self.says) else f"it {self.says}"
+        return self.says if self.says.startswith(_OWN_SUBJECT) else f"it {self.says}"
 
 
 def fine(about: Ref, says: str, *below: Diagnosis) -> Diagnosis:

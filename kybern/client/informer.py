@@ -48,7 +48,10 @@ class _Named(msgspec.Struct):
 
 
 class Informer(Generic[T]):
-    """Run it in a task (`run`), wait for `synced`, then read it at will: reads are local and cost nothing."""
+    """A local copy of the objects of one resource, which follows their changes.
+
+    Start `run` in a task and wait for `synced`. After that, reads are local and send no request.
+    """
 
     def __init__(
         self,

@@ -34,7 +34,7 @@ _RECEIVE_BUFFER = 1 << 20
 
 
 class DnsServer:
-    """Run it in a task; `ready` is set once it listens."""
+    """Answers the DNS queries of pods. Run it in a task; `ready` is set once the server listens."""
 
     def __init__(self, responder: Responder, host: str, port: int = 53) -> None:
         self.ready = asyncio.Event()

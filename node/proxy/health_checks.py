@@ -36,7 +36,7 @@ class _Check:
 
 
 class HealthCheckServer:
-    """Run it in a task."""
+    """Serves the `healthCheckNodePort` of each Service. Run it in a task."""
 
     def __init__(self, node: str, informers: NetworkInformers) -> None:
         self._node = node

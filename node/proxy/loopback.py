@@ -31,7 +31,10 @@ _CHUNK_BYTES = 64 * 1024
 
 
 class LoopbackPorts:
-    """Run it in a task. `reserved` holds the protocols and ports that no object may take."""
+    """Relays ports of the node's loopback addresses to pods or Services. Run it in a task.
+
+    `reserved` holds the protocols and ports that no object may take.
+    """
 
     def __init__(self, source: RelaySource, problems: ObjectProblems, reserved: Collection[tuple[str, int]]) -> None:
         self._source = source

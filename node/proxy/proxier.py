@@ -40,7 +40,10 @@ RESYNC_DUTY_CYCLE = 0.02
 
 
 class Proxier:
-    """Run it in a task; `ready` is set once the rules are in force for the first time."""
+    """Keeps the packet filter's rules for Services and host ports up to date. Run it in a task.
+
+    `ready` is set once the rules are in force for the first time.
+    """
 
     def __init__(
         self,

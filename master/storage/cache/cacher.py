@@ -43,7 +43,7 @@ _MIN_EPOCH_JUMP = 1_000_000
 
 
 class Cacher:
-    """Run it in a task; reads wait until it has been filled once."""
+    """The watch cache of all resources. Run it in a task; reads wait until the cache has been filled once."""
 
     def __init__(self, storage: Storage, registry: Registry, clock: Clock | None = None) -> None:
         self._storage = storage

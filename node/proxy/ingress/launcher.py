@@ -39,7 +39,7 @@ PORT_GRACE = 60.0
 
 
 class ProxyLauncher:
-    """Run it in a task."""
+    """Starts the Ingress proxy when this node should run it, and stops the proxy otherwise. Run it in a task."""
 
     def __init__(
         self, config: NodeConfig, client: Client, informers: Informers, clock: Clock, live: LiveSettings

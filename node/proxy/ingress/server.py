@@ -89,7 +89,10 @@ class _Snapshot:
 
 
 class IngressServer:
-    """Run it in a task. `ports` are those for HTTP and HTTPS, on all addresses of the host."""
+    """Configures and runs HAProxy for the Ingresses and Gateways. Run it in a task.
+
+    `ports` are the ports for HTTP and HTTPS, on all addresses of the host.
+    """
 
     def __init__(
         self,

@@ -27,7 +27,8 @@ def unmarked(path: str, text: str) -> Iterator[int]:
         yield 1
     for match in _NAMES_A_RELEASE.finditer(text):
         number = text.count("\n", 0, match.start()) + 1
-        if not any(abs(number - line) <= _REACH for line in marked):
+        is_about_cni = "cniVersion" in text.split("\n")[number - 1]
+        if not is_about_cni and not any(abs(number - line) <= _REACH for line in marked):
             yield number
 
 

@@ -10,6 +10,7 @@ import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.api.errors import StatusError
 from kybern.cli.util import compose_services
 from kybern.cli.util.findings import finding_lines, format_findings, report_for
 from kybern.cli.util.kubeconfig import (
@@ -23,6 +24,7 @@ from kybern.cli.util.kubeconfig import (
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption
 from kybern.client.kubeconfig import Access
+from kybern.errors import UserError
 from kybern.explain.model import Explanation, State
 from kybern.findings import HealthReport, Severity
 from kybern.formatting import printable
@@ -58,8 +60,23 @@ def why(
     else:
         kind, name = kind_and_name(words)
     query = {"kind": kind, "name": name, "namespace": namespace or access.namespace}
-    explanation = api_get(access, "looking for the cause", "/kybern/v1/why", query, Explanation)
+    try:
+        explanation = api_get(access, "looking for the cause", "/kybern/v1/why", query, Explanation)
+    except UserError as error:
+        if _is_missing_from_namespace(error.__cause__):
+            where = printable(query["namespace"])
+            raise UserError(f"{error} in the namespace {where}", "choose another namespace with -n") from error
+        raise
     typer.echo(msgspec.json.encode(explanation).decode() if output == "json" else format_explanation(explanation))
+
+
+def _is_missing_from_namespace(error: BaseException | None) -> bool:
+    """Whether the API has not found an object of a built-in kind that lives in namespaces."""
+    if not isinstance(error, StatusError) or error.code != 404:
+        return False
+    from kybern.api.resources import BUILT_IN  # noqa: PLC0415 - an object that exists is explained without all kinds
+
+    return any(kind.namespaced and (kind.group, kind.plural) == (error.group, error.kind) for kind in BUILT_IN)
 
 
 def _all_findings(access: Access, namespace: str, output: str) -> None:

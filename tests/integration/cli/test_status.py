@@ -244,6 +244,20 @@ async def test_status_with_only_a_kubeconfig(tmp_path: Path, capsys: pytest.Capt
     assert (code, out.startswith("Unknown: the cluster (NotChecked)")) == (1, True)
 
 
+async def test_why_says_in_which_namespace_it_has_looked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    async def complaint(*words: str) -> str:
+        assert await asyncio.to_thread(run, ["why", *words, "--kubeconfig", str(served.kubeconfig())]) == 1
+        return capsys.readouterr().err
+
+    async with ApiServer(MemoryStore()) as server, serve(server.handlers, server.authenticator, tmp_path) as served:
+        assert await complaint("deploy/web") == (
+            'kybern: deployments.apps "web" not found in the namespace default\n  choose another namespace with -n\n'
+        )
+        assert "not found in the namespace shop\n" in await complaint("pod", "web", "-n", "shop")
+        assert await complaint("node/n9") == 'kybern: nodes "n9" not found\n'
+        assert "namespace" not in await complaint("nonsense/web")
+
+
 @pytest.mark.parametrize(
     ("reason", "about", "stops"),
     [

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from node.runtime.interface import (
     Container,
@@ -23,6 +24,8 @@ from node.runtime.interface import (
 
 # How long a test waits for what must come; a loaded machine takes its time.
 TIMEOUT = 30.0
+# The beginning of a script for `Pods.attach`.
+TICKING = "while sleep 0.1; do echo tick >&2; done & "
 
 
 class Pods:
@@ -32,6 +35,7 @@ class Pods:
         self.runtime = runtime
         self._numbers = itertools.count(1)
         self._sandboxes: list[Sandbox] = []
+        self._attached: list[ProcessStream] = []
 
     async def sandbox(self, **fields: Any) -> Sandbox:
         number = next(self._numbers)
@@ -50,6 +54,16 @@ class Pods:
         container_id = await self.create(script, **fields)
         await self.runtime.start_container(container_id)
         return container_id
+
+    async def attach(self, container: str) -> ProcessStream:
+        """Attach to a container that is `TICKING`, and wait until its output arrives.
+
+        containerd passes input on before it has connected the output, so the answer to early input can be lost.
+        """
+        process = await self.runtime.attach(container, tty=False, stdin=True)
+        self._attached.append(process)
+        await read_until(process, b"tick")
+        return process
 
     async def show(self, container: str) -> Container:
         return next(c for c in await self.runtime.containers() if c.id == container)
@@ -71,6 +85,8 @@ class Pods:
         return (await read_log(self.runtime, container_id, LogOptions(follow=True))).decode()
 
     async def close(self) -> None:
+        while self._attached:
+            await self._attached.pop().close()
         for sandbox in self._sandboxes:
             await self.runtime.remove_sandbox(sandbox.id)
 
@@ -94,8 +110,10 @@ async def read(process: ProcessStream) -> tuple[bytes, bytes, int]:
 async def read_until(process: ProcessStream, text: bytes) -> bytes:
     """What a process writes until that text is among it."""
     data = b""
-    async with asyncio.timeout(TIMEOUT):
-        async for output in process.output():
+    # An iterator that is left open would take some of the next reader's output.
+    outputs = cast("AsyncGenerator[Output]", process.output())
+    async with asyncio.timeout(TIMEOUT), aclosing(outputs):
+        async for output in outputs:
             data += output.data
             if text in data:
                 return data

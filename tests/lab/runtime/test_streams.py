@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from node.runtime.interface import ContainerRuntimeError, LogOptions
-from tests.lab.runtime.pods import TIMEOUT, Pods, read, read_log, read_until
+from tests.lab.runtime.pods import TICKING, TIMEOUT, Pods, read, read_log, read_until
 
 pytestmark = pytest.mark.lab
 
@@ -140,13 +140,13 @@ async def test_a_signal_that_ends_a_command_shows_in_its_code(pods: Pods) -> Non
 
 
 async def test_attaching_to_the_main_process(pods: Pods) -> None:
-    container = await pods.start("echo up; while read line; do echo got $line; done; exit 6", stdin=True)
-    process = await pods.runtime.attach(container, tty=False, stdin=True)
+    container = await pods.start(TICKING + "while read line; do echo got $line; done; exit 6", stdin=True)
+    process = await pods.attach(container)
     await process.write(b"one\n")
     await read_until(process, b"got one")
     await process.close()
     # A client that goes leaves the process as it is.
-    again = await pods.runtime.attach(container, tty=False, stdin=True)
+    again = await pods.attach(container)
     await again.write(b"two\n")
     await read_until(again, b"got two")
     await pods.runtime.stop_container(container, 0)
@@ -167,17 +167,18 @@ async def test_a_terminal_of_the_main_process(pods: Pods) -> None:
 
 
 async def test_stdin_once_closes_with_its_client(pods: Pods) -> None:
-    container = await pods.start("cat; exit 8", stdin=True, stdin_once=True)
-    process = await pods.runtime.attach(container, tty=False, stdin=True)
+    container = await pods.start(TICKING + "cat; exit 8", stdin=True, stdin_once=True)
+    process = await pods.attach(container)
     await process.write(b"all of it")
     await process.close_stdin()
-    assert await read(process) == (b"all of it", b"", 8)
+    stdout, _, exit_code = await read(process)
+    assert (stdout, exit_code) == (b"all of it", 8)
 
 
 async def test_the_end_of_the_input_detaches_from_an_open_stdin(pods: Pods) -> None:
-    container = await pods.start("while read line; do echo got $line; done; exit 6", stdin=True)
+    container = await pods.start(TICKING + "while read line; do echo got $line; done; exit 6", stdin=True)
     for word in (b"one", b"two"):
-        process = await pods.runtime.attach(container, tty=False, stdin=True)
+        process = await pods.attach(container)
         await process.write(word + b"\n")
         await read_until(process, b"got " + word)
         await process.close_stdin()

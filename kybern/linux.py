@@ -62,9 +62,20 @@ def open_regular(directory: Path, name: str, flags: int = os.O_RDONLY) -> Binary
     return os.fdopen(descriptor, "r+b") if flags & os.O_RDWR else os.fdopen(descriptor, "rb")
 
 
-def mount_points() -> list[Path]:
-    """Where something is mounted, in the order of mounting. It touches none of them, so a dead share cannot hang it."""
-    return [point for _, point in mounts_in(Path("/proc/self/mountinfo").read_bytes())]
+def mount_points(root: Path = Path("/")) -> list[Path]:
+    """Where something is mounted on or below `root`, in the order of mounting.
+
+    It touches no mount point, so a dead share cannot hang it.
+    """
+    return mount_points_in(Path("/proc/self/mountinfo").read_bytes(), root)
+
+
+def mount_points_in(mountinfo: bytes, root: Path) -> list[Path]:
+    """The mount points of a mountinfo file that are on or below `root`. Pure."""
+    # Each pod adds several lines, so only those are decoded that have the name, or an escape that may hide it.
+    name = os.fsencode(root)
+    lines = b"".join(line + b"\n" for line in mountinfo.split(b"\n") if name in line or b"\\" in line)
+    return [point for _, point in mounts_in(lines) if point.is_relative_to(root)]
 
 
 def mounts_in(mountinfo: bytes) -> Iterator[tuple[str, Path]]:

@@ -75,19 +75,23 @@ class LinuxMounter(Mounter):
         The path of an inner mount leads through a volume, where a pod or an NFS server could make it lead elsewhere.
         """
         # The kernel lists real paths. A mount point is no link, and resolving it could hang.
-        points, real = mount_points(), root.parent.resolve() / root.name
-        prefix = f"{real if real in points else root.resolve()}/"
+        real = root.parent.resolve() / root.name
+        points = mount_points(real)
+        if not points and root.is_symlink():
+            real = root.resolve()
+            points = mount_points(real)
         # Again for those that were covered.
-        while below := {point for point in points if f"{point}/".startswith(prefix)}:
+        while below := set(points):
             for path in sorted(point for point in below if below.isdisjoint(point.parents)):
                 if self._libc.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW) != 0:
                     raise VolumeError(f"cannot unmount {path}: {os.strerror(ctypes.get_errno())}")
-            points = mount_points()
+            points = mount_points(real)
 
 
 def _is_mounted(path: Path) -> bool:
     # Without touching the path itself: on a share whose server is down, that would hang.
-    return path.parent.resolve() / path.name in mount_points()
+    real = path.parent.resolve() / path.name
+    return real in mount_points(real)
 
 
 def propagates(path: Path, mountinfo: str | None = None) -> bool:

@@ -66,10 +66,12 @@ def test_unmounting_does_not_go_by_paths_inside_a_volume(tmp_path, monkeypatch):
         for point in (pod / "volume", pod / "volume/a/disk", other / "disk"):
             point.mkdir(parents=True)
             mounter.mount_tmpfs(point, None, 0o755)
-        stale = [mount_points()]
+        stale = [mount_points(pod)]
         (pod / "volume/a").rename(pod / "volume/moved")
         (pod / "volume/a").symlink_to(other)
-        monkeypatch.setattr("node.volumes.fs.mounts.mount_points", lambda: stale.pop() if stale else mount_points())
+        monkeypatch.setattr(
+            "node.volumes.fs.mounts.mount_points", lambda root: stale.pop() if stale else mount_points(root)
+        )
         mounter.unmount_below(pod)
         assert [point for point in mount_points() if tmp_path in point.parents] == [other / "disk"]
     finally:

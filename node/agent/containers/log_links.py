@@ -3,20 +3,22 @@
     /var/log/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log            the log, or a link to it where an engine keeps it
     /var/log/containers/POD_NAMESPACE_CONTAINER-ID.log               a link to that
 
-Links are made when a container is seen first, and removed when what they lead to is gone.
+Links are made when a container is seen first, and removed a few seconds after what they lead to is gone.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
+from functools import partial
 from pathlib import Path
 
 from kybern import reasons
+from kybern.backoff import Backoff
 from kybern.problems import problems
+from kybern.sync_loop import SyncLoop
 from node.agent.pleg import PLEG
 from node.findings import see_log, warning
 from node.runtime.interface import Container
@@ -27,10 +29,12 @@ from node.volumes.interface import Blocking, VolumeError
 
 log = logging.getLogger(__name__)
 
-# Changes wake it; this finds what others have removed.
+# Seconds between two passes over all links, which find what others have removed.
 INTERVAL = 60.0
-# Seconds over which changes are batched into one pass over the folders.
-_DEBOUNCE = 1.0
+# Seconds over which new containers are gathered.
+_BATCH = 0.2
+# Seconds after a container's removal until such a pass removes its links. Many removals share one pass.
+_SWEEP_DELAY = 5.0
 
 
 class LogLinks:
@@ -40,36 +44,47 @@ class LogLinks:
         self._pleg = pleg
         self._directory = directory
         self._blocking = blocking
-        self._changed = asyncio.Event()
+        self._loop = SyncLoop(batch=_BATCH)
+        # The ids of the containers whose links have been made.
+        self._linked: Set[str] = frozenset()
         self._problem = ""
-        pleg.on_change(lambda _: self._changed.set())
+        pleg.on_change(lambda _: self._loop.changed())
 
     async def run(self) -> None:
         """Work until cancelled."""
-        while True:
-            self._changed.clear()
-            desired = links(
-                (c for runtime_pod in self._pleg.pods().values() for c in runtime_pod.containers), self._directory
-            )
-            try:
-                await self._blocking(lambda desired=desired: apply(desired, self._directory))  # type: ignore[misc]
+        # A pod's folder can go during a pass.
+        await self._loop.run(
+            self._sync,
+            retry_on=(FileNotFoundError,),
+            on_error=lambda *_: None,
+            backoff=Backoff(base=_BATCH, cap=_SWEEP_DELAY),
+            interval=INTERVAL,
+        )
+
+    async def _sync(self, full: bool) -> None:
+        containers = {c.id: c for pod in self._pleg.pods().values() for c in pod.containers if c.log_path}
+        new = [container for key, container in containers.items() if key not in self._linked]
+        try:
+            if full:
+                await self._blocking(partial(apply, links(containers.values(), self._directory), self._directory))
                 self._problem = ""
                 problems().resolve(reasons.LOG_LINKS_MISSING)
-            except FileNotFoundError:
-                # A pod's folder went during the pass.
-                self._changed.set()
-            except (OSError, VolumeError) as error:
-                if str(error) != self._problem:
-                    log.warning("cannot link the containers' logs: %s", error)
-                self._problem = str(error)
-                cause = f"Log collectors miss containers of the node, because their logs cannot be linked: {error}."
-                problems().report(warning(reasons.LOG_LINKS_MISSING, cause, see_log()), after=INTERVAL + 10)
-            await asyncio.sleep(_DEBOUNCE)
-            try:
-                async with asyncio.timeout(INTERVAL):
-                    await self._changed.wait()
-            except TimeoutError:
-                pass
+            elif new:
+                await self._blocking(partial(_make, links(new, self._directory), self._directory))
+        except FileNotFoundError:
+            raise
+        except (OSError, VolumeError) as error:
+            self._report(error)
+        if not full and self._linked - containers.keys():
+            self._loop.resync_within(_SWEEP_DELAY)
+        self._linked = containers.keys()
+
+    def _report(self, error: Exception) -> None:
+        if str(error) != self._problem:
+            log.warning("cannot link the containers' logs: %s", error)
+        self._problem = str(error)
+        cause = f"Log collectors miss containers of the node, because their logs cannot be linked: {error}."
+        problems().report(warning(reasons.LOG_LINKS_MISSING, cause, see_log()), after=INTERVAL + 10)
 
 
 def links(containers: Iterable[Container], directory: Path) -> dict[Path, Path]:
@@ -91,6 +106,15 @@ def apply(desired: Mapping[Path, Path], directory: Path) -> None:
     Raises:
         OSError, VolumeError: the first failure, after all else is done.
     """
+    try:
+        _make(desired, directory)
+    finally:
+        for root in (directory, directory.parent / "containers"):
+            if root.is_dir():
+                _remove_dangling(root.resolve())
+
+
+def _make(desired: Mapping[Path, Path], directory: Path) -> None:
     flat, failures = directory.parent / "containers", list[Exception]()
     for link, target in desired.items():
         root = flat if link.parent == flat else directory
@@ -102,9 +126,6 @@ def apply(desired: Mapping[Path, Path], directory: Path) -> None:
                     (folder / link.name).symlink_to(target)
         except (OSError, VolumeError) as error:
             failures.append(error)
-    for root in (directory, flat):
-        if root.is_dir():
-            _remove_dangling(root.resolve())
     if failures:
         raise failures[0]
 

@@ -1,12 +1,17 @@
 """Containers' logs appear where log collectors look for them, and disappear with the containers."""
 
+import asyncio
+from dataclasses import replace
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 
-from node.agent.containers.log_links import apply, links
+from kybern.clock import run_virtual
+from node.agent.containers.log_links import INTERVAL, LogLinks, apply, links
+from node.agent.pleg import RuntimePod
 from node.runtime.interface import Container, ContainerState, PodIdentity
-from node.volumes.interface import VolumeError
+from node.volumes.interface import VolumeError, run_inline
 
 
 @pytest.fixture
@@ -52,3 +57,28 @@ def test_a_folder_that_leads_elsewhere_is_left_alone_and_costs_no_other_pod_its_
         apply(links([logging_to(tmp_path / "bad.log", "bad"), logging_to(tmp_path / "web.log")], pods), pods)
     assert (tmp_path / "host/app/2.log").readlink().name == "absent"
     assert (pods / "shop_web_uid/app/2.log").exists()
+
+
+def test_a_new_container_costs_no_pass_over_the_others_and_a_removed_one_loses_its_links(tmp_path, pods):
+    first, second = (replace(logging_to(tmp_path / f"{name}.log", name), id=name) for name in ("a", "b"))
+    running, handlers = {}, []
+
+    async def linked(*containers, after):
+        running["uid"] = RuntimePod(containers=containers)
+        handlers[0]("uid")
+        await asyncio.sleep(after)
+        return sorted(link.name[0] for link in (tmp_path / "log/containers").iterdir())
+
+    async def main():
+        pleg = SimpleNamespace(pods=lambda: running, on_change=handlers.append)
+        task = asyncio.create_task(LogLinks(pleg, pods, run_inline).run())
+        assert await linked(first, after=2) == ["a"]
+        (tmp_path / "log/containers/a_shop_app-a.log").unlink()
+        assert await linked(first, second, after=2) == ["b"]
+        assert await linked(first, second, after=INTERVAL) == ["a", "b"]
+        (tmp_path / "a.log").unlink()
+        assert await linked(second, after=6) == ["b"]
+        task.cancel()
+        await asyncio.wait({task})
+
+    run_virtual(main())

@@ -147,7 +147,8 @@ class NetworkStack:
         self._cni = cni_wiring(config)
         self._sources: SourceGuard | None = None
         if not settings.by_cni:
-            self._sources = SourceGuard(settings, self._network.addresses, self.pods, namespaces, clock, self._problems)
+            wired = self._network.known_addresses
+            self._sources = SourceGuard(settings, wired, self.pods, namespaces, clock, self._problems)
         enforcers: list[Enforcer] = [*self.proxiers, self.policies, *([self._sources] if self._sources else [])]
         prepare = partial(docker_resolver.redirect, settings, self._problems)
         self._guarded = GuardedPodNetwork(
@@ -452,9 +453,9 @@ class NetworkStack:
     def _notify(self) -> None:
         self.on_change()
 
-    def _ports_changed(self) -> None:
+    def _ports_changed(self, attached: bool) -> None:
         if self._sources is not None:
-            self._sources.ports_changed()
+            self._sources.ports_changed(attached)
 
     def _learn_tunnelled(self) -> None:
         self.proxier.set_tunnelled(frozenset(plan.peer.address for plan in self.paths.plans if plan.tunnelled))

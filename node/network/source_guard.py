@@ -43,6 +43,8 @@ _BRIDGE_HOOKS = {
     "input": "{ type filter hook input priority -300; policy accept; }",
 }
 _RESYNC_INTERVAL = 60.0
+# Seconds for which the rules of a port outlive it. They match nothing, and many removals then share one run of nft.
+_REMOVAL_DELAY = 2.0
 _RESYNC_DUTY_CYCLE = 0.02
 # Legacy (0.1.0): its masters do not let nodes read Namespaces; then no pod is exempt.
 _NAMESPACES_TIMEOUT = 10.0
@@ -117,18 +119,18 @@ def _link_local(mac: str) -> IPv6Address:
 
 
 class SourceGuard(Enforcer):
-    """Run it in a task."""
+    """Keeps one chain of rules for each pod's port on the bridge. `run` writes them."""
 
     def __init__(
         self,
         settings: NetworkSettings,
-        wired: Callable[[], Awaitable[Mapping[str, str]]],
+        wired: Callable[[bool], Awaitable[Mapping[str, str]]],
         pods: LocalPods,
         namespaces: Informer[Namespace],
         clock: Clock,
         problems: ObjectProblems,
     ) -> None:
-        """`wired` returns the address of each sandbox on the bridge."""
+        """`wired` returns the address of each sandbox on the bridge, and reads the kernel anew if it is given True."""
         self.loop = RuleSyncLoop("the rules against forged source addresses", clock)
         # Why this host cannot check source addresses at all; empty when it can.
         self.unsupported = ""
@@ -148,10 +150,11 @@ class SourceGuard(Enforcer):
         namespaces.on_change(self._on_namespace)
         pods.on_change(self._on_pod)
 
-    def ports_changed(self) -> None:
-        """A sandbox was attached or detached. A pod is waiting to start, so this is written at once."""
-        self.loop.changed()
-        self.loop.sync_at(self._clock.monotonic())
+    def ports_changed(self, attached: bool) -> None:
+        """A sandbox was attached, which is written at once because its pod waits for that, or it was detached."""
+        if attached:
+            self.loop.changed()
+        self.loop.sync_at(self._clock.monotonic() + (0.0 if attached else _REMOVAL_DELAY))
 
     @override
     async def enforced(self, pod: Key) -> None:
@@ -172,7 +175,7 @@ class SourceGuard(Enforcer):
         if not self._supported:
             return
         try:
-            wired = await self._wired()
+            wired = await self._wired(full)
         except OSError as error:
             raise RoutingError(str(error)) from error
         exempt = self._exempt()

@@ -77,6 +77,10 @@ class LinuxPodNetwork(Wiring):
 
     # --- for whoever runs it
 
+    async def known_addresses(self, reread: bool) -> Mapping[str, str]:
+        """Like `addresses`. Without `reread` the kernel is not asked, so sandboxes that have died may be among them."""
+        return await self._run(self._addresses if reread else self._remembered_addresses)
+
     async def survey(self, peers: Sequence[Peer]) -> Survey:
         """How the kernel reaches these nodes.
 
@@ -248,6 +252,9 @@ class LinuxPodNetwork(Wiring):
 
     def _addresses(self) -> Mapping[str, str]:
         self._load(self._open().links)
+        return self._remembered_addresses()
+
+    def _remembered_addresses(self) -> Mapping[str, str]:
         return {sandbox: str(address) for sandbox, address in self._wired.items()}
 
     def _load(self, links: Links) -> None:

@@ -37,10 +37,10 @@ class GuardedPodNetwork(PodNetwork):
         wiring: Wiring,
         pods: LocalPods,
         enforcers: Sequence[Enforcer],
-        ports_changed: Callable[[], None] = lambda: None,
+        ports_changed: Callable[[bool], None] = lambda _: None,
         prepare: Callable[[Pod, str, Path], Awaitable[None]] | None = None,
     ) -> None:
-        """`ports_changed` is called after each sandbox that is attached or detached.
+        """`ports_changed` is called with True after a sandbox is attached, and with False after one is detached.
 
         `prepare` gets each pod with its address and its network namespace, before its containers start.
         """
@@ -56,7 +56,7 @@ class GuardedPodNetwork(PodNetwork):
     async def attach(self, sandbox: str, namespace: Path, pod: Pod | None = None) -> str:
         address = await self._wiring.attach(sandbox, namespace, pod)
         self._attached[address] = (sandbox, namespace)
-        self._ports_changed()
+        self._ports_changed(True)
         return address
 
     @override
@@ -89,7 +89,7 @@ class GuardedPodNetwork(PodNetwork):
     @override
     async def detach(self, sandbox: str) -> None:
         await self._wiring.detach(sandbox)
-        self._ports_changed()
+        self._ports_changed(False)
 
     @override
     async def addresses(self) -> Mapping[str, str]:

@@ -81,7 +81,7 @@ def _weight(address: Address, node: str) -> bytes:
 
 
 class L2Announcer:
-    """Run it in a task; without addresses in the configuration it has nothing to do."""
+    """Holds the addresses of load balancers that this node is chosen for. Without a pool, `run` has nothing to do."""
 
     def __init__(
         self,

@@ -296,7 +296,7 @@ def _listed(items: Iterable[object]) -> str:
 
 
 class Perimeter:
-    """Run it in a task."""
+    """Keeps the firewall rules that block other machines up to date. `run` writes them."""
 
     def __init__(self, settings: NetworkSettings, live: LiveSettings, nodes: Informer[Node], clock: Clock) -> None:
         self.loop = RuleSyncLoop("the rules that keep other machines out", clock)

@@ -40,7 +40,7 @@ _LEGACY_FAMILIES = (
 
 
 class FirewallMonitor:
-    """Run it in a task."""
+    """Asks the writers of our firewall rules for a repair when another program has changed those rules."""
 
     def __init__(self, repairs: Mapping[bytes, Callable[[], None]], repair_iptables: Callable[[], None]) -> None:
         """`repairs`: what to call for a change that mentions this name of a table or chain."""

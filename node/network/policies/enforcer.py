@@ -57,7 +57,7 @@ class _Compiled:
 
 
 class PolicyEnforcer:
-    """Run it in a task. Implements `node.network.pods.policy_gate.Enforcer`."""
+    """Writes the rules of NetworkPolicies for the pods here. Implements `node.network.pods.policy_gate.Enforcer`."""
 
     def __init__(
         self,

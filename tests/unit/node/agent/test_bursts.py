@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+from kybern.api import resources
 from kybern.client.events import WARNING, EventRecorder
 from node.runtime.fake.runtime import FakeRuntime
-from tests.unit.node.agent.bench import Bench, scenario
+from tests.unit.node.agent.bench import Bench, container, scenario
 from tests.unit.node.agent.facts import pod
 
 
@@ -26,6 +27,22 @@ def test_statuses_go_out_in_batches_and_the_last_one_is_not_delayed(tmp_path: Pa
         await node.until(lambda: all(node.status(name).get("phase") == "Running" for name in names), 0.1)
 
     scenario(tmp_path, steps, parallel_starts=1)
+
+
+def test_a_slow_stop_writes_no_status_that_only_acknowledges_the_deletion(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.pod("p", containers=[container(command=["sh", "-c", "trap; serve"])], terminationGracePeriodSeconds=10)
+        node.start()
+        await node.running("p")
+        before = node.status("p")
+        await node.client.delete(resources.PODS, "p", "default", grace_seconds=10)
+        # The API server counts a deletion as a new generation, which the fake does only for a new spec.
+        await node.client.patch(resources.PODS, "p", {"spec": {"tolerations": [{"operator": "Exists"}]}}, "default")
+        await asyncio.sleep(5)
+        assert node.status("p") == before
+        await node.until(lambda: not node.exists("p"), 6)
+
+    scenario(tmp_path, steps)
 
 
 def test_a_flood_of_normal_events_is_cut_off_without_hiding_others(tmp_path: Path) -> None:

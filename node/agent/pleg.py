@@ -1,19 +1,21 @@
 """Knows what runs: reads a pod again whenever something happened to it, and all pods twice a minute.
 
-All waiters share one read. A worker is woken when its pod has changed.
+All waiters share one read. A worker is woken when its pod has changed. Most events follow the agent's own actions,
+after which it reads the pod anyway, so they cause no read of their own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from kybern.backoff import Backoff
 from node.network.interface import NetworkError, PodNetwork
-from node.runtime.interface import Container, ContainerRuntimeError, Runtime, Sandbox
+from node.runtime.interface import Container, ContainerRuntimeError, ContainerState, Runtime, RuntimeEvent, Sandbox
 
 log = logging.getLogger(__name__)
 
@@ -21,6 +23,8 @@ log = logging.getLogger(__name__)
 RELIST_INTERVAL = 30.0
 # With more pods to read than this, one list of everything is cheaper.
 _MAX_SINGLE_READS = 12
+# Seconds for which an event waits for the read that ends an action on its pod.
+_EVENT_DELAY_DURING_ACTION = 1.0
 _ALL = ""
 
 
@@ -30,6 +34,12 @@ class RuntimePod:
 
     sandboxes: tuple[Sandbox, ...] = ()
     containers: tuple[Container, ...] = ()
+
+    def shows(self, event: RuntimeEvent) -> bool:
+        """Whether the container or sandbox of an event has the event's state here already."""
+        states = {s.id: ContainerState.RUNNING if s.ready else ContainerState.EXITED for s in self.sandboxes}
+        states |= {c.id: c.state for c in self.containers}
+        return bool(event.id) and states.get(event.id) is event.state
 
 
 _EMPTY_POD = RuntimePod()
@@ -47,6 +57,11 @@ class PLEG:
         self._relist_requested = asyncio.Event()
         # The pods that the next reading is for.
         self._stale: set[str] = set()
+        # They are compared with what was read between two reads, when no older result can arrive any more.
+        self._events: set[RuntimeEvent] = set()
+        self._actions: Counter[str] = Counter()
+        # By pod, the timer of the read that events during an action have put off.
+        self._postponed: dict[str, asyncio.TimerHandle] = {}
         # What was noted since the kernel was last asked for addresses: it is newer than the answer.
         self._set_during_relist: dict[str, str] = {}
         self._relists_started = 0
@@ -93,6 +108,17 @@ class PLEG:
         async with self._progress:
             await self._progress.wait_for(lambda: self._relists_finished >= number)
 
+    @contextmanager
+    def acting_on(self, uid: str) -> Iterator[None]:
+        """Mark an action that changes a pod in the runtime. The caller awaits `fresh` after the block."""
+        self._actions[uid] += 1
+        try:
+            yield
+        finally:
+            self._actions[uid] -= 1
+            if not self._actions[uid]:
+                del self._actions[uid]
+
     async def run(self) -> None:
         """Follow the runtime until cancelled."""
         async with asyncio.TaskGroup() as tasks:
@@ -101,8 +127,19 @@ class PLEG:
             tasks.create_task(self._read_loop(), name="runtime-reader")
 
     def _request_relist(self, uid: str) -> None:
+        if (timer := self._postponed.pop(uid, None)) is not None:
+            timer.cancel()
         self._stale.add(uid)
         self._relist_requested.set()
+
+    def _on_event(self, event: RuntimeEvent) -> None:
+        uid = event.pod.uid
+        if uid not in self._actions:
+            self._events.add(event)
+            self._relist_requested.set()
+        elif uid not in self._postponed:
+            loop = asyncio.get_running_loop()
+            self._postponed[uid] = loop.call_later(_EVENT_DELAY_DURING_ACTION, self._request_relist, uid)
 
     async def _listen(self) -> None:
         backoff = Backoff(base=0.5, cap=5.0)
@@ -110,7 +147,7 @@ class PLEG:
             try:
                 async for event in self._runtime.events():
                     backoff.reset()
-                    self._request_relist(event.pod.uid)
+                    self._on_event(event)
             except ContainerRuntimeError as failure:
                 log.info("the runtime's events ended: %s", failure)
             await asyncio.sleep(backoff.next())
@@ -126,6 +163,10 @@ class PLEG:
         while True:
             await self._relist_requested.wait()
             self._relist_requested.clear()
+            self._stale |= {event.pod.uid for event in self._events if not self.seen(event.pod.uid).shows(event)}
+            self._events.clear()
+            if not self._stale:
+                continue
             self._relists_started += 1
             number = self._relists_started
             stale, self._stale = self._stale, set()

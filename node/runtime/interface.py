@@ -265,6 +265,9 @@ class RuntimeEvent:
     """A container or sandbox of the pod has changed."""
 
     pod: PodIdentity
+    # Which one, if the runtime says so, and its new state. A ready sandbox is RUNNING, and None means removed.
+    id: str = ""
+    state: ContainerState | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -339,9 +340,11 @@ class PodWorker:
 
     async def _execute(self, action: Action) -> None:
         key = action.key
+        changes_runtime = key != VOLUMES
         try:
             try:
-                await self._executor.do(action)
+                with self._node.pleg.acting_on(self._pod.uid) if changes_runtime else nullcontext():
+                    await self._executor.do(action)
             except asyncio.CancelledError:
                 task = asyncio.current_task()
                 if key not in self._cancelled or task is None:
@@ -354,8 +357,7 @@ class PodWorker:
                 self._failed(action, error)
             else:
                 self._succeeded(action)
-                if key == VOLUMES:
-                    # Nothing has changed in the runtime.
+                if not changes_runtime:
                     return
             await self._node.pleg.fresh(self._pod.uid)
         finally:

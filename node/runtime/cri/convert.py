@@ -13,7 +13,7 @@ from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.cri import config as cri_config
 from node.runtime.cri.setup import NO_ADDRESS
 from node.runtime.docker.config import IMAGE, SHARES
-from node.runtime.interface import Container, ContainerState, Image, PodIdentity, Sandbox
+from node.runtime.interface import Container, ContainerState, Image, PodIdentity, RuntimeEvent, Sandbox
 
 _STATES = {
     pb.CONTAINER_CREATED: ContainerState.CREATED,
@@ -114,6 +114,17 @@ def sandbox(listed: pb.PodSandbox, network: tuple[Path, str] | None) -> Sandbox:
         network_namespace=namespace,
         address=address,
     )
+
+
+def sandbox_event(listed: pb.PodSandbox) -> RuntimeEvent:
+    """The event that a sandbox has the state with which it is listed."""
+    state = ContainerState.RUNNING if listed.state == pb.SANDBOX_READY else ContainerState.EXITED
+    return RuntimeEvent(pod_of(listed.metadata), listed.id, state)
+
+
+def container_event(listed: pb.Container) -> RuntimeEvent:
+    """The event that a container has the state with which it is listed."""
+    return RuntimeEvent(pod_of_labels(listed.labels), listed.id, _STATES.get(listed.state, ContainerState.UNKNOWN))
 
 
 def container(status: pb.ContainerStatus, sandbox_id: str, image_id: str) -> Container:

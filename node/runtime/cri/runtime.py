@@ -107,6 +107,8 @@ class CriRuntime(Runtime, ImageExporter):
         self._pids: dict[str, int] = {}
         # Whether the runtime sends events at present.
         self._has_event_stream = False
+        # What is being stopped. Its caller learns of the end from the call, so the runtime's event needs no list.
+        self._stopping: set[str] = set()
         self._rotating: asyncio.Task[None] | None = None
 
     @override
@@ -165,14 +167,15 @@ class CriRuntime(Runtime, ImageExporter):
         woken = asyncio.Event()
         following = spawn_supervised(functools.partial(self._follow, woken), name="cri-events")
         try:
-            before: dict[str, tuple[int, RuntimeEvent]] = {}
+            before: dict[str, RuntimeEvent] = {}
             delay = _MIN_RELIST_DELAY
             while True:
                 # A runtime's lists are a little behind its events: look again soon, then less and less often.
                 delay = _MIN_RELIST_DELAY if woken.is_set() else min(3 * delay, _RELIST_INTERVAL)
                 woken.clear()
                 now = await self._states()
-                changed = [item[1] for key, item in (before | now).items() if before.get(key) != now.get(key)]
+                changed = [event for key, event in now.items() if before.get(key) != event]
+                changed += [replace(event, state=None) for key, event in before.items() if key not in now]
                 before = now
                 for event in changed:
                     yield event
@@ -218,7 +221,7 @@ class CriRuntime(Runtime, ImageExporter):
                 if container.pod_sandbox_id == sandbox_id:
                     await self._kill_for_crio(container)
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
-        with _ignore_not_found():
+        with self._stopping_of(sandbox_id):
             await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
 
     @override
@@ -292,7 +295,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        with _ignore_not_found():
+        with self._stopping_of(container_id):
             if grace_seconds > 0 and await self._stop_with_custom_signal(container_id, grace_seconds):
                 grace_seconds = 0
             seconds = cri_config.whole_seconds(grace_seconds)
@@ -301,11 +304,11 @@ class CriRuntime(Runtime, ImageExporter):
 
     async def _stop_with_custom_signal(self, container_id: str, grace_seconds: float) -> bool:
         """Send the signal that the pod names, and wait; False when it names none: then the runtime sends its own."""
-        request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
-        inspected = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)
-        stop_signal = signal_of(inspected.status.labels.get(cri_config.STOP_SIGNAL, ""))
-        pid = int(convert.document(inspected.info, "info").get("pid") or 0)
-        if stop_signal is None or not pid or not kill_member(pid, container_id, stop_signal):
+        stop_signal = signal_of((await self._last_status(container_id)).labels.get(cri_config.STOP_SIGNAL, ""))
+        if stop_signal is None:
+            return False
+        pid = await self._pid(container_id)
+        if not pid or not kill_member(pid, container_id, stop_signal):
             return False
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_seconds):
@@ -315,7 +318,7 @@ class CriRuntime(Runtime, ImageExporter):
     @override
     async def remove_container(self, container_id: str) -> None:
         with _ignore_not_found():
-            status = await self._status(container_id)
+            status = await self._last_status(container_id)
             await self._kill_for_crio(status)
             path = Path(status.log_path)
             request = pb.RemoveContainerRequest(container_id=container_id)
@@ -649,6 +652,10 @@ class CriRuntime(Runtime, ImageExporter):
         request = pb.ContainerStatusRequest(container_id=container_id)
         return (await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)).status
 
+    async def _last_status(self, container_id: str) -> pb.ContainerStatus:
+        """The status from the cache if possible, for what never changes, such as labels."""
+        return self._status_cache.get(container_id) or await self._status(container_id)
+
     async def _running(self, container_id: str) -> pb.ContainerStatus:
         """The status of a container that runs."""
         inspected = await self._status(container_id)
@@ -693,11 +700,11 @@ class CriRuntime(Runtime, ImageExporter):
 
     # What happens.
 
-    async def _states(self) -> dict[str, tuple[int, RuntimeEvent]]:
+    async def _states(self) -> dict[str, RuntimeEvent]:
         """State and pod of everything, by id."""
         sandboxes, containers = await asyncio.gather(self._list_sandboxes(), self._list_containers())
-        states = {item.id: (item.state + 10, RuntimeEvent(convert.pod_of(item.metadata))) for item in sandboxes}
-        return states | {item.id: (item.state, RuntimeEvent(convert.pod_of_labels(item.labels))) for item in containers}
+        events = (*map(convert.sandbox_event, sandboxes), *map(convert.container_event, containers))
+        return {event.id: event for event in events}
 
     async def _follow(self, woken: asyncio.Event) -> None:
         """Trigger a new list whenever the runtime sends an event."""
@@ -705,15 +712,30 @@ class CriRuntime(Runtime, ImageExporter):
             self._has_event_stream = True
             # If the runtime is gone, the next list says so. CRI-O ends the stream at once unless events are enabled.
             with contextlib.suppress(ContainerRuntimeError):
-                try:
-                    async for _ in self._client.follow(self._client.runtime.GetContainerEvents, pb.GetEventsRequest()):
-                        woken.set()
-                except UnimplementedError:
-                    async for _ in self._client.follow(self._client.containerd.Subscribe, _TASK_DELETE_EVENTS):
+                async for changed in self._changed_ids():
+                    if changed not in self._stopping:
                         woken.set()
             self._has_event_stream = False
             woken.set()
             await asyncio.sleep(_RELIST_INTERVAL)
+
+    async def _changed_ids(self) -> AsyncIterator[str]:
+        """The container or sandbox of each event that the runtime sends."""
+        try:
+            async for event in self._client.follow(self._client.runtime.GetContainerEvents, pb.GetEventsRequest()):
+                yield event.container_id
+        except UnimplementedError:
+            async for envelope in self._client.follow(self._client.containerd.Subscribe, _TASK_DELETE_EVENTS):
+                yield envelope.event.value.container_id
+
+    @contextlib.contextmanager
+    def _stopping_of(self, target_id: str) -> Iterator[None]:
+        self._stopping.add(target_id)
+        try:
+            with _ignore_not_found():
+                yield
+        finally:
+            self._stopping.discard(target_id)
 
     async def _rotate(self) -> None:
         """Rotate the logs; the runtime never does."""

@@ -22,12 +22,14 @@ from node.runtime.docker.http import ConnectionLostError, EngineError, unavailab
 from node.runtime.docker.streams import json_lines
 from node.runtime.interface import (
     ContainerRuntimeError,
+    ContainerState,
     RuntimeEvent,
 )
 
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
 _KILLED = 137
+_STATE_AFTER = {"start": ContainerState.RUNNING, "die": ContainerState.EXITED, "destroy": None}
 
 
 class _NotFoundError(EngineError):
@@ -134,7 +136,7 @@ class Containers:
 
     async def events(self, since: str) -> AsyncIterator[RuntimeEvent]:
         """Starts, exits and removals since then (seconds since 1970). Each drops its container from the cache."""
-        filters = {"type": ["container"], "event": ["start", "die", "destroy"], "label": [docker_config.KIND]}
+        filters = {"type": ["container"], "event": list(_STATE_AFTER), "label": [docker_config.KIND]}
         path = await self._client.versioned("/events")
         query = {"since": since, "filters": json.dumps(filters)}
         response = await self._client.http.open("GET", path, query, answer_seconds=timeouts.HEALTH)
@@ -153,7 +155,7 @@ class Containers:
                     cache.pop(actor.get("ID", ""), None)
                 pod = convert.pod_of(actor.get("Attributes") or {})
                 if pod is not None:
-                    yield RuntimeEvent(pod)
+                    yield RuntimeEvent(pod, actor.get("ID", ""), _STATE_AFTER.get(event.get("Action", "")))
         finally:
             if waiting is not None and not waiting.done():
                 waiting.cancel()

@@ -258,6 +258,15 @@ async def test_events_name_the_pod_and_miss_nothing_since_the_call(pods: Pods) -
             assert (await anext(events)).pod == other.pod
 
 
+async def test_an_event_names_the_container_and_its_new_state(pods: Pods) -> None:
+    events = pods.runtime.events()
+    container = await pods.start("exit 1")
+    async with asyncio.timeout(TIMEOUT):
+        while (event := await anext(events)).state is not ContainerState.EXITED:
+            pass
+    assert event.id == container
+
+
 async def test_a_handler_that_is_not_there_is_refused(backend: Backend, pods: Pods) -> None:
     with pytest.raises(ContainerRuntimeError, match=r'no runtime for "missing"|runtime handler missing') as refused:
         await pods.sandbox(runtime_handler="missing")

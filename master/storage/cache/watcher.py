@@ -197,6 +197,8 @@ class Watcher:
             event = waiting.popleft()
             self._backlog_bytes -= event.size
             taken += event.length
+            # A bookmark that was due before this change is sent after it, and must not take the client back.
+            self._revision = max(self._revision, event.revision)
             if (visible := event.unfiltered() if self._unfiltered else self._filter(event)) is not None:
                 events.append(visible)
         return events

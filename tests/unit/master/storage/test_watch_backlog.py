@@ -63,3 +63,11 @@ async def test_watchers_without_selectors_share_one_event():
     one, other = cache.watch(PODS, 0, 0), cache.watch(PODS, 0, 0)
     put(cache, entry("a", 1))
     assert (await one.next())[0] is (await other.next())[0]
+
+
+async def test_a_bookmark_is_not_older_than_the_change_before_it() -> None:
+    cache = ResourceCache(resources.PODS)
+    watching = cache.watch(PODS, 0, 0)
+    watching.bookmark(1)
+    put(cache, entry("a", 2))
+    assert [(e.type, e.revision) for e in await watching.next()] == [(EventType.ADDED, 2), (EventType.BOOKMARK, 2)]

@@ -45,6 +45,8 @@ _MAX_BACKOFF = 300.0
 # each pod, and the Deployment's that follows it, would cost more than the pods' own.
 _MANY_IN_PROGRESS = 5
 _PROGRESS_INTERVAL = 1.0
+# Seconds after which a resized set is counted again, in case no change of a pod has caused that.
+_RECOUNT_DELAY = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +192,8 @@ class ReplicaSetController(Controller):
         indices.by_controller(self._pods)
         self._pod_control = PodControl(self.client, self.events)
         self._status_written_at: dict[Key, float] = {}
+        # The sets whose last reconciliation left the status to the next one.
+        self._recounting: set[Key] = set()
 
     def _affected_keys(self, pod: Pod) -> Iterable[Key]:
         controller = pod.controller
@@ -210,6 +214,8 @@ class ReplicaSetController(Controller):
 
     async def reconcile(self, key: Key) -> float | None:
         """Adopt and release pods, create or delete to reach the count, then update the status."""
+        recounting = key in self._recounting
+        self._recounting.discard(key)
         owner = self._sets.get(key)
         if owner is None:
             self._status_written_at.pop(key, None)
@@ -235,6 +241,12 @@ class ReplicaSetController(Controller):
             refused += await self._pod_control.delete(owner, step.delete)
             evictions = (taint_eviction.evict(self.client, self.events, self.clock, pod) for pod in step.evict)
             refused += await batches.gather_bounded(evictions)
+            resized = (step.create or step.delete) and owner.status.observed_generation < owner.metadata.generation
+            if resized and not refused and not recounting:
+                # `owned` is outdated, and a rollout waits for the new count. Only once, or pods that keep failing
+                # would hold the status back for good.
+                self._recounting.add(key)
+                return _RECOUNT_DELAY
         failure = _failure(refused, owner, creating) if refused else None
         new = await self.decide(key, len(owned), lambda: status(owner, owned, failure, now))
         postponed = await self._update_status(owner, new)

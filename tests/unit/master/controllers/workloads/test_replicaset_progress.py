@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kybern.api.resources import DEPLOYMENTS, PODS
+from kybern.api.resources import DEPLOYMENTS, PODS, REPLICA_SETS
 from kybern.clock import run_virtual
 from tests.unit.master.cluster import NAMESPACE, World, deployment, ready_condition
 
@@ -44,3 +44,19 @@ def test_progress_that_stops_is_reported_within_a_second() -> None:
 
 def test_a_loss_is_reported_at_once() -> None:
     assert reported(20, [(0, True), (0, False), (1, True)]) == [1, 0, 0, 1]
+
+
+def test_a_resize_is_reported_once_with_the_new_count() -> None:
+    async def scenario() -> list[int]:
+        world = World()
+        async with world.leading():
+            await world.client.create(DEPLOYMENTS, deployment(replicas=2), NAMESPACE)
+            for replicas in (4, 1):
+                await asyncio.sleep(30)
+                name = world.client.all(DEPLOYMENTS)[0]["metadata"]["name"]
+                await world.client.patch(DEPLOYMENTS, name, {"spec": {"replicas": replicas}}, NAMESPACE)
+            await asyncio.sleep(30)
+        writes = [c for c in world.client.calls if (c.resource, c.subresource) == (REPLICA_SETS, "status")]
+        return [write.body["status"]["replicas"] for write in writes]
+
+    assert run_virtual(scenario()) == [2, 4, 1]

@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import logging
 from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -35,7 +35,7 @@ _TRICKLE = 1.0
 # otherwise cost a second write for every pod that it creates.
 _BURST = 25
 _BURST_SECONDS = 10.0
-# Events are sent one by one. When one takes this many seconds (a slow webhook), other namespaces go on without it.
+# Namespaces take turns. When one takes this many seconds (a slow webhook), the others go on without it.
 _SLOW_SEND = 1.0
 _MAX_SENDERS = 16
 _MAX_BACKLOG = _MAX_QUEUED
@@ -53,10 +53,24 @@ class EventRecorder:
     """Queues events; `run` sends them."""
 
     def __init__(
-        self, client: Client, component: str, clock: Clock, *, host: str = "", busy: Callable[[], bool] = lambda: False
+        self,
+        client: Client,
+        component: str,
+        clock: Clock,
+        *,
+        host: str = "",
+        busy: Callable[[], bool] = lambda: False,
+        batch: int = 1,
     ) -> None:
-        """While `busy` is true, events are throttled so that they do not slow down the work they describe."""
+        """While `busy` is true, events are throttled so that they do not slow down the work they describe.
+
+        Otherwise up to `batch` waiting events go out together, and share the store's disk writes. Those about one
+        object keep their order.
+        """
         self._busy = busy
+        self._batch = batch
+        # Whether the API was unavailable for the last event. Each attempt loses its events then, so they go one by one.
+        self._unavailable = False
         self._client = client
         self._component = component
         self._host = host
@@ -114,30 +128,47 @@ class EventRecorder:
         """Send events until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
-                event = await self._queue.get()
-                if self._busy() and self._queue.qsize() < _MAX_QUEUED // 2:
-                    await asyncio.sleep(_TRICKLE)
-                namespace = event["involvedObject"].get("namespace", "")
-                if namespace in self._backlogs:
-                    self._backlogs[namespace].append(event)
-                    continue
-                self._backlogs[namespace] = deque([event], _MAX_BACKLOG)
-                sender = tasks.create_task(self._send_backlog(namespace), name=f"{self._component}-event-sender")
-                await asyncio.wait([sender], timeout=_SLOW_SEND if len(self._backlogs) < _MAX_SENDERS else None)
+                for namespace, events in _grouped(await self._take(), "namespace").items():
+                    if namespace in self._backlogs:
+                        self._backlogs[namespace].extend(events)
+                        continue
+                    self._backlogs[namespace] = deque(events, _MAX_BACKLOG)
+                    sender = tasks.create_task(self._send_backlog(namespace), name=f"{self._component}-event-sender")
+                    await asyncio.wait([sender], timeout=_SLOW_SEND if len(self._backlogs) < _MAX_SENDERS else None)
+
+    async def _take(self) -> list[dict[str, Any]]:
+        """Wait for the next event, and return it with those that may go out together with it."""
+        events = [await self._queue.get()]
+        if not self._busy():
+            events += [self._queue.get_nowait() for _ in range(min(self._queue.qsize(), self._batch - 1))]
+        elif self._queue.qsize() < _MAX_QUEUED // 2:
+            await asyncio.sleep(_TRICKLE)
+        return events
 
     async def _send_backlog(self, namespace: str) -> None:
         backlog = self._backlogs[namespace]
         try:
             while backlog:
-                event = backlog.popleft()
-                try:
-                    await self._send(event)
-                except StatusError as error:
-                    log.debug("event %s dropped: %s", event["reason"], error)
-                    if error.transient:
-                        await asyncio.sleep(1.0)
+                events = [backlog.popleft() for _ in range(min(len(backlog), 1 if self._unavailable else self._batch))]
+                first, *others = _grouped(events, "name").values()
+                async with asyncio.TaskGroup() as tasks:
+                    for about_one in others:
+                        tasks.create_task(self._send_in_order(about_one), name=f"{self._component}-event-sender")
+                    await self._send_in_order(first)
         finally:
             del self._backlogs[namespace]
+
+    async def _send_in_order(self, events: Iterable[dict[str, Any]]) -> None:
+        for event in events:
+            try:
+                await self._send(event)
+            except StatusError as error:
+                log.debug("event %s dropped: %s", event["reason"], error)
+                self._unavailable = error.transient
+                if error.transient:
+                    await asyncio.sleep(1.0)
+            else:
+                self._unavailable = False
 
     async def _send(self, event: dict[str, Any]) -> None:
         at: datetime = event.pop("at")
@@ -181,3 +212,11 @@ class EventRecorder:
         about = event["involvedObject"]
         parts = (about.get("uid", ""), about.get("fieldPath", ""), event["type"], event["reason"], event["message"])
         return hashlib.sha256("\0".join(parts).encode()).hexdigest()
+
+
+def _grouped(events: Iterable[dict[str, Any]], field: str) -> dict[str, list[dict[str, Any]]]:
+    """The events in their order, by a field of the object that they are about."""
+    groups: dict[str, list[dict[str, Any]]] = {}
+    for event in events:
+        groups.setdefault(event["involvedObject"].get(field, ""), []).append(event)
+    return groups

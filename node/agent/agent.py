@@ -80,6 +80,8 @@ from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
 
+# How many waiting events are sent together, as after the start of many pods.
+_EVENT_BATCH = 48
 _FAILURES_UNTIL_TRIAL = 3
 _IMAGE_LIST_INTERVAL = 30.0
 
@@ -247,7 +249,7 @@ class Agent:
             environment=EnvironmentBuilder(sources, facts, dependencies.blocking),
             services=informers.of(kinds.SERVICES),
             statuses=StatusManager(client, busy=starts.locked),
-            events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked),
+            events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked, batch=_EVENT_BATCH),
             prober=dependencies.prober or self._hooks,
             hooks=self._hooks,
             pauses=self.pauses,

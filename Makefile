@@ -86,7 +86,7 @@ test: ## The quick tests, some on a real cluster (PARTS=names, JOBS=n parts at a
 	@$(RUN) $(or $(PARTS),quick)
 
 test-slow: ## Hosts with systemd, upgrades, the guides, the browser, both runtimes, VMs (PARTS, JOBS)
-	@$(PYTHON) lab/system.py run test slow
+	@$(PYTHON) lab/system.py run test slow vm
 	@$(MAKE) --silent test-tools
 	@$(RUN) $(or $(PARTS),slow)
 

@@ -52,6 +52,7 @@ _INTEGRATION = {
 # The longest parts begin first.
 _SLOW = {
     "machines": ["tests/lab/machines"],
+    "debian-13": ["tests/vm"],
     "nodes": ["tests/lab"],
     "faults": ["tests/fault"],
     "cluster-features": ["tests/lab/cluster"],
@@ -78,7 +79,7 @@ def _tests(name: str) -> Part:
     paths = _PATHS[name]
     markers = "not long" if name in _SLOW or name in _CLUSTER else "not slow and not long"
     command = ("pytest", *_ignoring(paths, _PATHS), "-m", markers)
-    if paths[0].startswith(("tests/lab", "tests/fault")):
+    if paths[0].startswith(("tests/lab", "tests/fault", "tests/vm")):
         return Part(name, command, needs=("lab", "history") if name == "upgrades" else ("lab",))
     return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
 

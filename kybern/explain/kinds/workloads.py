@@ -116,8 +116,8 @@ def explain_pod_owner(world: ClusterState, owner: AnyObject) -> Diagnosis:
     where = home(world, owner)
     says = f"{ready} of {desired} pods are ready"
     if desired == 0 and created == 0:
-        reason = "matches no nodes" if owner.kind == "DaemonSet" else "is scaled to 0 on purpose"
-        return fine(about, reason)
+        unmatched = "runs no pods, because no node fits its nodeSelector, affinity and tolerations"
+        return fine(about, unmatched if owner.kind == "DaemonSet" else "is scaled to 0 on purpose")
     if created < desired and (refusal := _refusal(world, owner)):
         return broken(
             about, f"has created {created} of {count(desired, 'pod')}: the rest were rejected", refused(refusal, where)

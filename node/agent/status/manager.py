@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 _WORKERS = 8
 # Seconds for which a status that the next step will replace is held back. Every write is work for all masters.
 _COALESCE_DELAY = 1.0
-# The same while pods queue for their start, which those writes would slow down, and for a pod that is being deleted.
+# The same while pods queue for their start, which those writes would slow down, and for a deleted pod without news.
 _LONG_COALESCE_DELAY = 30.0
 # While pods queue, statuses go out together at this interval: they share disk writes in the store, and their owners
 # update their own status once per batch.
@@ -75,8 +75,10 @@ class StatusManager:
         entry.status = status
         if not _must_write(entry):
             return
-        if passing or _is_being_created(status) or _only_observes(status, entry.written):
-            self._queue.add_after(pod.uid, _LONG_COALESCE_DELAY if pod.deleting or self._busy() else _COALESCE_DELAY)
+        no_news = _is_being_created(status) or _only_observes(status, entry.written)
+        if passing or no_news:
+            can_wait = self._busy() or (pod.deleting and no_news)
+            self._queue.add_after(pod.uid, _LONG_COALESCE_DELAY if can_wait else _COALESCE_DELAY)
         elif self._busy():
             self._batch.add(pod.uid)
             self._queue.add_after(pod.uid, _BATCH_INTERVAL - asyncio.get_running_loop().time() % _BATCH_INTERVAL)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from kybern.api import resources
 from kybern.client.events import WARNING, EventRecorder
 from node.runtime.fake.runtime import FakeRuntime
@@ -41,6 +43,54 @@ def test_a_slow_stop_writes_no_status_that_only_acknowledges_the_deletion(tmp_pa
         await asyncio.sleep(5)
         assert node.status("p") == before
         await node.until(lambda: not node.exists("p"), 6)
+
+    scenario(tmp_path, steps)
+
+
+def test_a_terminating_pod_that_fails_its_readiness_probe_is_reported_at_once(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        probe = {"exec": {"command": ["true"]}, "periodSeconds": 1, "failureThreshold": 1}
+        node.pod("p", containers=[container(command=["sh", "-c", "trap; serve"], readinessProbe=probe)])
+        node.start()
+        await node.until(lambda: node.condition("p", "Ready").get("status") == "True")
+        await node.client.delete(resources.PODS, "p", "default", grace_seconds=60)
+        await asyncio.sleep(2)
+        node.prober.bad.add("main")
+        await node.until(lambda: node.condition("p", "Ready")["status"] == "False", 4)
+
+    scenario(tmp_path, steps)
+
+
+def test_a_container_s_end_is_reported_while_another_of_a_terminating_pod_still_stops(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.pod("p", containers=[container(), container("slow", ["sh", "-c", "trap; serve"])])
+        node.start()
+        await node.until(lambda: node.condition("p", "Ready").get("status") == "True")
+        await node.client.delete(resources.PODS, "p", "default", grace_seconds=60)
+        await node.until(lambda: "terminated" in node.entry("p")["state"], 4)
+        assert node.condition("p", "Ready")["status"] == "False"
+
+    scenario(tmp_path, steps)
+
+
+def test_a_hung_start_does_not_hide_the_end_of_a_terminating_pod_s_other_container(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def steps(node: Bench) -> None:
+        start = node.runtime.start_container
+
+        async def hang_for_second(container_id: str) -> None:
+            if any(c.id == container_id and c.name == "second" for c in await node.runtime.containers()):
+                await asyncio.sleep(100)
+            await start(container_id)
+
+        monkeypatch.setattr(node.runtime, "start_container", hang_for_second)
+        node.pod("p", containers=[container(), container("second")])
+        node.start()
+        await node.until(lambda: "running" in node.entry("p").get("state", {}))
+        await asyncio.sleep(15)
+        await node.client.delete(resources.PODS, "p", "default", grace_seconds=60)
+        await node.until(lambda: "terminated" in node.entry("p")["state"], 4)
 
     scenario(tmp_path, steps)
 

@@ -45,7 +45,8 @@ class LogLinks:
         self._directory = directory
         self._blocking = blocking
         self._loop = SyncLoop(batch=_BATCH)
-        # The ids of the containers whose links have been made.
+        # The ids of the containers at the last sync, and of those whose links are known to be made.
+        self._seen: Set[str] = frozenset()
         self._linked: Set[str] = frozenset()
         self._problem = ""
         pleg.on_change(lambda _: self._loop.changed())
@@ -75,9 +76,14 @@ class LogLinks:
             raise
         except (OSError, VolumeError) as error:
             self._report(error)
-        if not full and self._linked - containers.keys():
+            # The next change tries them all again.
+            self._linked = frozenset()
+        else:
+            self._linked = containers.keys()
+        # A full pass is no exception, because a log can outlive its container for a moment.
+        if self._seen - containers.keys():
             self._loop.resync_within(_SWEEP_DELAY)
-        self._linked = containers.keys()
+        self._seen = containers.keys()
 
     def _report(self, error: Exception) -> None:
         if str(error) != self._problem:

@@ -82,3 +82,42 @@ def test_a_new_container_costs_no_pass_over_the_others_and_a_removed_one_loses_i
         await asyncio.wait({task})
 
     run_virtual(main())
+
+
+def test_links_go_soon_when_a_full_pass_sees_the_container_gone_before_its_log(tmp_path, pods):
+    running = {"uid": RuntimePod(containers=(logging_to(tmp_path / "a.log"),))}
+
+    async def main():
+        pleg = SimpleNamespace(pods=lambda: running, on_change=lambda _: None)
+        task = asyncio.create_task(LogLinks(pleg, pods, run_inline).run())
+        await asyncio.sleep(INTERVAL - 0.1)
+        running.clear()
+        await asyncio.sleep(0.2)
+        (tmp_path / "a.log").unlink()
+        await asyncio.sleep(6)
+        task.cancel()
+        await asyncio.wait({task})
+
+    run_virtual(main())
+    assert list((tmp_path / "log/containers").iterdir()) == []
+
+
+def test_a_link_that_could_not_be_made_is_tried_again_at_the_next_change(tmp_path, pods):
+    running, handlers = {}, []
+
+    async def main():
+        pleg = SimpleNamespace(pods=lambda: running, on_change=handlers.append)
+        task = asyncio.create_task(LogLinks(pleg, pods, run_inline).run())
+        await asyncio.sleep(1)
+        (tmp_path / "log").write_text("in the way")
+        running["uid"] = RuntimePod(containers=(logging_to(tmp_path / "a.log"),))
+        handlers[0]("uid")
+        await asyncio.sleep(1)
+        (tmp_path / "log").unlink()
+        handlers[0]("other")
+        await asyncio.sleep(1)
+        task.cancel()
+        await asyncio.wait({task})
+
+    run_virtual(main())
+    assert (pods / "shop_web_uid/app/2.log").exists()

@@ -171,6 +171,14 @@ class Machine:
         """A file of a machine that is off."""
         return self.outside(f"debugfs -R 'cat {path}' disk")
 
+    def last_messages(self) -> str:
+        """The ends of the console, of the logs beside the machine and, if the machine answers, of its journal."""
+        files = (file for file in (self.console, *self.folder.glob("*.log")) if file.exists())
+        texts = [f"==> {file.name}\n{file.read_text(errors='replace')[-4000:]}" for file in files]
+        if self._pid() is not None:
+            texts.append(self.try_outside(f"timeout 120 {self._ssh('journalctl --lines 100')}").stdout)
+        return "\n".join(texts)
+
     def in_network(self, *command: str) -> list[str]:
         """A command line that runs beside the machine, in its folder, with `kybern`, `kubectl` and `ssh` set up."""
         variables = {

@@ -16,7 +16,7 @@ class Runtime(FakeRuntime):
 
     def __init__(self):
         super().__init__(LoopClock())
-        self.sent = asyncio.Queue()
+        self.sent = asyncio.Queue[RuntimeEvent]()
         self.reads = 0
 
     async def events(self):

@@ -1,9 +1,10 @@
 """Containers' logs appear where log collectors look for them, and disappear with the containers."""
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
-from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -61,7 +62,7 @@ def test_a_folder_that_leads_elsewhere_is_left_alone_and_costs_no_other_pod_its_
 
 def test_a_new_container_costs_no_pass_over_the_others_and_a_removed_one_loses_its_links(tmp_path, pods):
     first, second = (replace(logging_to(tmp_path / f"{name}.log", name), id=name) for name in ("a", "b"))
-    running, handlers = {}, []
+    running, handlers = dict[str, RuntimePod](), list[Callable[[str], None]]()
 
     async def linked(*containers, after):
         running["uid"] = RuntimePod(containers=containers)
@@ -70,7 +71,7 @@ def test_a_new_container_costs_no_pass_over_the_others_and_a_removed_one_loses_i
         return sorted(link.name[0] for link in (tmp_path / "log/containers").iterdir())
 
     async def main():
-        pleg = SimpleNamespace(pods=lambda: running, on_change=handlers.append)
+        pleg = mock.Mock(pods=lambda: running, on_change=handlers.append)
         task = asyncio.create_task(LogLinks(pleg, pods, run_inline).run())
         assert await linked(first, after=2) == ["a"]
         (tmp_path / "log/containers/a_shop_app-a.log").unlink()
@@ -88,7 +89,7 @@ def test_links_go_soon_when_a_full_pass_sees_the_container_gone_before_its_log(t
     running = {"uid": RuntimePod(containers=(logging_to(tmp_path / "a.log"),))}
 
     async def main():
-        pleg = SimpleNamespace(pods=lambda: running, on_change=lambda _: None)
+        pleg = mock.Mock(pods=lambda: running, on_change=lambda _: None)
         task = asyncio.create_task(LogLinks(pleg, pods, run_inline).run())
         await asyncio.sleep(INTERVAL - 0.1)
         running.clear()
@@ -103,10 +104,10 @@ def test_links_go_soon_when_a_full_pass_sees_the_container_gone_before_its_log(t
 
 
 def test_a_link_that_could_not_be_made_is_tried_again_at_the_next_change(tmp_path, pods):
-    running, handlers = {}, []
+    running, handlers = dict[str, RuntimePod](), list[Callable[[str], None]]()
 
     async def main():
-        pleg = SimpleNamespace(pods=lambda: running, on_change=handlers.append)
+        pleg = mock.Mock(pods=lambda: running, on_change=handlers.append)
         task = asyncio.create_task(LogLinks(pleg, pods, run_inline).run())
         await asyncio.sleep(1)
         (tmp_path / "log").write_text("in the way")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from datetime import timedelta
 
 from kybern import reasons
 from kybern.api import wellknown
@@ -17,6 +18,8 @@ from kybern.formatting import ago, kubectl, ref, sentence, several
 
 # Seconds a controller may take before it counts as stuck.
 _STUCK_AFTER = 30
+# A longer grace period could overflow a date.
+_MAX_GRACE_SECONDS = 2**31
 # Seconds for which the garbage collector's event counts: it is repeated while it holds.
 _BLOCKED_LASTS = 600
 _BLOCKER = r"waits for (?P<object>\w[\w.-]*/\S+)(?: in namespace (?P<namespace>\S+))?, which"
@@ -34,7 +37,9 @@ _KNOWN = {
 def explain_terminating(world: ClusterState, about: Object) -> Diagnosis:
     """What a deleted object waits for."""
     named, since = ref(about), about.metadata.deletion_timestamp
-    lasts = ago(since, world.now)
+    # A pod's timestamp is the end of its grace period.
+    grace = timedelta(seconds=min(about.metadata.deletion_grace_period_seconds or 0, _MAX_GRACE_SECONDS))
+    lasts = ago(since, world.now + grace)
     finalizers = about.metadata.finalizers
     if not finalizers:
         return waiting(named, f"has been terminating for {lasts}")

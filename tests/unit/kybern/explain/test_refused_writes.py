@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 
 from kybern import reasons
@@ -87,3 +89,10 @@ async def test_a_reported_finding_replaces_the_failing_condition() -> None:
 
 def test_a_long_message_is_cut_between_words() -> None:
     assert sentence("no endpoints available", 16) == "no endpoints…"
+
+
+async def test_a_deletion_is_counted_from_its_request_and_not_from_the_end_of_its_grace_period() -> None:
+    cluster = Cluster()
+    ends = rfc3339(cluster.now + timedelta(seconds=45))
+    cluster.add(document("v1", "Pod", "p", deletionTimestamp=ends, deletionGracePeriodSeconds=60))
+    assert (await cluster.why("pods", "p")).chain[0].says == "has been terminating for 15 s"

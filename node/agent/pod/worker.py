@@ -36,10 +36,13 @@ from node.agent.state.model import (
     Eviction,
     PodActions,
     PodFacts,
+    RemoveContainer,
+    RemoveSandbox,
     ResizeContainer,
     SetUpVolumes,
     StartContainer,
     StopContainer,
+    StopSandbox,
     container_key,
     failure_key,
     spec_of,
@@ -389,6 +392,9 @@ class PodWorker:
             self._executor.report("Failed", f"Error: {failure.reason}", warning=True, container=action.spec.name)
         elif key == TEAR_DOWN:
             self._executor.report("FailedUnMount", str(error), warning=True)
+        elif isinstance(action, StopContainer | StopSandbox | RemoveSandbox | RemoveContainer) and failure.count > 1:
+            # A single failure is often a container that exits by itself at that moment.
+            self._executor.report("FailedKillPod", f"Cannot stop or remove a container: {error}", warning=True)
 
     # --- volumes
 

@@ -322,7 +322,15 @@ class CriRuntime(Runtime, ImageExporter):
             await self._kill_for_crio(status)
             path = Path(status.log_path)
             request = pb.RemoveContainerRequest(container_id=container_id)
-            await self._client.end(self._client.runtime.RemoveContainer, request, seconds=_START_TIMEOUT)
+            try:
+                await self._client.end(self._client.runtime.RemoveContainer, request, seconds=_START_TIMEOUT)
+            except ContainerRuntimeError as failure:
+                if not failure.gone:
+                    raise
+                # After `ctr containers rm`, containerd 1.6 lists a container that it cannot find for its removal.
+                await self._status(container_id)
+                text = f"the runtime lists a container that it cannot remove; restart the runtime: {failure}"
+                raise ContainerRuntimeError(text) from failure
             # The runtime leaves its log.
             if path.is_absolute():
                 await asyncio.to_thread(log_rotation.remove, path)

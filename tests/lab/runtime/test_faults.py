@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from node.runtime.interface import ContainerRuntimeError, ContainerState, PodIdentity, Runtime, SandboxConfig
+from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine
 from tests.lab.runtime.backends import BACKENDS, Backend, runtime_on
 from tests.lab.runtime.pods import TIMEOUT, Pods
@@ -118,3 +119,19 @@ async def test_an_engine_that_hangs(fragile: Backend, survivor: Runtime, monkeyp
     await answers(survivor)
     assert (await pods.show(container)).state is ContainerState.RUNNING
     await pods.close()
+
+
+@pytest.mark.parametrize("fragile", ["containerd"], indirect=True)
+async def test_a_removal_fails_while_the_container_stays_listed(fragile: Containerd, survivor: Runtime) -> None:
+    pods = Pods(survivor)
+    sandbox = await pods.sandbox()
+    container = await pods.start("true", sandbox=sandbox)
+    await pods.ended(container)
+    await asyncio.to_thread(fragile.ctr, "containers", "rm", container)
+    refusal = ""
+    try:
+        await survivor.remove_sandbox(sandbox.id)
+    except ContainerRuntimeError as failure:
+        refusal = str(failure)
+    # Newer versions of containerd forget such a container.
+    assert ("restart the runtime" in refusal) == bool(await survivor.containers())

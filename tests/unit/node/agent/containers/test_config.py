@@ -14,7 +14,7 @@ from kybern.api import resources
 from node.agent.prober.prober import NetworkProber
 from node.agent.state.restarts import spec_hash
 from node.health import pods as pod_checks
-from node.runtime.interface import Container, ExecResult
+from node.runtime.interface import Container, ContainerRuntimeError, ExecResult
 from node.volumes.interface import VolumeError
 from node.volumes.manager import VolumeManager
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
@@ -498,5 +498,20 @@ def test_a_failed_unmount_keeps_the_pod_and_backs_off(tmp_path: Path, monkeypatc
             assert 4 <= len(tried) <= 8
             assert "FailedUnMount" in node.reasons("p")
         await node.until(lambda: not node.exists("p"), 60)
+
+    scenario(tmp_path, steps)
+
+
+def test_a_removal_that_keeps_failing_is_reported(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
+        node.start()
+        for name, failures in (("once", 1), ("often", 3)):
+            node.pod(name)
+            await node.running(name)
+            node.runtime.fail("remove_sandbox", ContainerRuntimeError("it is busy"), failures)
+            await node.client.delete(resources.PODS, name, "default")
+            await asyncio.sleep(30)
+            assert not node.exists(name)
+        assert ["FailedKillPod" in node.reasons(name) for name in ("once", "often")] == [False, True]
 
     scenario(tmp_path, steps)

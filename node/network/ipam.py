@@ -12,6 +12,8 @@ Network = IPv4Network | IPv6Network
 
 # Prefix of our hardware addresses: locally administered (bit 1 of the first byte), unicast.
 _MAC_PREFIX = (0x02, 0x4B)
+# fe80::4b:0:0 and the node's IPv4 address.
+_NEIGHBOURS = int(IPv6Address("fe80::4b:0:0"))
 
 
 def gateway_of(network: IPv4Network) -> IPv4Interface:
@@ -74,3 +76,8 @@ def collapsed(networks: Iterable[Network]) -> list[Network]:
     first = [network for network in listed if isinstance(network, IPv4Network)]
     ipv6 = [network for network in listed if isinstance(network, IPv6Network)]
     return [*collapse_addresses(first), *collapse_addresses(ipv6)]
+
+
+def link_local_address(node: IPv4Address) -> IPv6Address:
+    """What the neighbours on a link call the node with that address."""
+    return IPv6Address(_NEIGHBOURS + int(node))

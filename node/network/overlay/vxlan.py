@@ -26,7 +26,7 @@ from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 from pyroute2.netlink.rtnl.ndmsg import NTF_SELF, NUD_PERMANENT, ndmsg
 
 from kybern.config.rules.dualstack import Ipv6Ranges
-from node.network.ipam import gateway_of, mac_of
+from node.network.ipam import gateway_of, link_local_address, mac_of
 from node.network.linux.netlink import EXCLUSIVE, REPLACE, Netlink, NetlinkError, Request, message, read
 from node.network.overlay.peers import Peer
 
@@ -165,7 +165,7 @@ def _entries(peer: Peer, ipv6: Ipv6Ranges | None) -> Iterable[_Entry]:
     yield _NEIGHBOURS, str(gateway_of(peer.pods).ip), hardware
     yield _FORWARDING, hardware, str(peer.address)
     if ipv6 is not None:
-        yield _NEIGHBOURS6, str(ipv6.address(gateway_of(peer.pods).ip)), hardware
+        yield _NEIGHBOURS6, str(link_local_address(gateway_of(peer.pods).ip)), hardware
 
 
 def _change(kind: int, index: int, entry: _Entry) -> Request:

@@ -18,7 +18,7 @@ from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from kybern.config.rules.dualstack import Ipv6Ranges
-from node.network.ipam import gateway_of
+from node.network.ipam import gateway_of, link_local_address
 from node.network.linux import arp
 from node.network.linux.links import BRIDGE, POD_INTERFACE, Uplink
 from node.network.linux.netlink import REPLACE, Netlink, Request, in_namespace, message, read
@@ -27,18 +27,11 @@ from node.network.linux.routes import Route, RouteTable
 log = logging.getLogger(__name__)
 
 _SETTINGS = Path("/proc/sys/net/ipv6/conf")
-# fe80::4b:0:0 and the node's IPv4 address.
-_NEIGHBOURS = int(IPv6Address("fe80::4b:0:0"))
 # IFA_F_NODAD: skip duplicate address detection, so that the address is usable immediately.
 _IFA_F_NODAD = 0x02
 _MIN_MTU = 1280
 # A load balancer's address is never preferred as a source, and expires unless the agent keeps renewing it.
 _LIFETIMES = ("IFA_CACHEINFO", {"ifa_preferred": 0, "ifa_valid": 120, "cstamp": 0, "tstamp": 0})
-
-
-def link_local_address(node: IPv4Address) -> IPv6Address:
-    """What the neighbours on a link call the node with that address."""
-    return IPv6Address(_NEIGHBOURS + int(node))
 
 
 def translated(route: Route, family: Ipv6Ranges) -> Route | None:
@@ -50,7 +43,8 @@ def translated(route: Route, family: Ipv6Ranges) -> Route | None:
     return Route(
         family.network(destination) if inside else family.services,
         route.interface,
-        family.address(gateway) or link_local_address(gateway) if isinstance(gateway, IPv4Address) else None,
+        # The kernel refuses any other gateway while a route through another link covers it, as the replaced one does.
+        link_local_address(gateway) if isinstance(gateway, IPv4Address) else None,
         family.address(source) if isinstance(source, IPv4Address) else None,
         route.onlink,
         route.refused,

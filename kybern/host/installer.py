@@ -22,7 +22,8 @@ from pathlib import Path
 from kybern import atomic_file
 from kybern.backups import restic_program
 from kybern.errors import UserError
-from kybern.host import firewalls
+from kybern.host import docker_settings, firewalls
+from kybern.host.docker_settings import LIVE_RESTORE
 
 DAEMONS = ("kybern-store", "kybern-master", "kybern-node")
 COMMANDS = ("kybern", *DAEMONS)
@@ -117,6 +118,9 @@ class HostFacts:
     swap: bool = False
     memory: int = 4 << 30
     docker_settings: Mapping[str, object] | None = field(default_factory=dict)
+    # The arguments of dockerd in its unit.
+    docker_flags: Sequence[str] = ()
+    docker_in_swarm: bool = False
     # The runtimes that are installed but do not start at boot. `make up` leaves them so.
     disabled_runtimes: frozenset[str] = frozenset()
 
@@ -146,6 +150,8 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
     programs = (*_NODE_PROGRAMS, *_OPTIONAL_PROGRAMS, *engines, "crio", "skopeo", "apparmor_parser", "wireguard-go")
     memory = next(int(x.split()[1]) for x in _read("/proc/meminfo").splitlines() if x.startswith("MemTotal")) * 1024
     systemd = SYSTEMD_RUN_DIR.is_dir()
+    settings = _docker_settings()
+    flags = docker_settings.flags_of_unit(_output_of("systemctl", *docker_settings.SHOW_UNIT)) if systemd else []
     return HostFacts(
         name=socket.gethostname().partition(".")[0].lower(),
         root=os.geteuid() == 0,
@@ -171,7 +177,9 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         clock_in_step=_is_clock_synchronized() if systemd else None,
         swap=len(_read("/proc/swaps").splitlines()) > 1 and "memory" not in _unified_controllers(),
         memory=memory,
-        docker_settings=_docker_settings(),
+        docker_settings=settings,
+        docker_flags=flags,
+        docker_in_swarm=docker_settings.has_swarm_state(settings or {}, flags),
         disabled_runtimes=frozenset(
             name
             for name in (DOCKER, CONTAINERD, "crio")
@@ -247,13 +255,34 @@ def _node_preflight_checks(host: HostFacts) -> list[PreflightProblem]:
         failures.append(
             PreflightProblem("containerd runs without its CRI plugin, through which pods are started", remedy)
         )
-    if host.runtime == DOCKER and host.docker_settings is None:
-        remedy = 'add "live-restore": true to it yourself, so that pods survive a restart of the engine'
-        failures.append(PreflightProblem(f"{DOCKER_SETTINGS} is not JSON", remedy))
+    if host.runtime == DOCKER and (problem := _live_restore_problem(host)):
+        failures.append(problem)
     if host.swap:
         remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
         failures.append(PreflightProblem("swap is on", remedy))
     return failures
+
+
+def _live_restore_problem(host: HostFacts) -> PreflightProblem | None:
+    """Why the installer leaves `live-restore` alone, or why Docker will not start with it."""
+    settings, remove = host.docker_settings or {}, f'take "{LIVE_RESTORE}" out of {DOCKER_SETTINGS}'
+    if host.docker_in_swarm and settings.get(LIVE_RESTORE):
+        return PreflightProblem("Docker will not start again, because a Swarm does not allow live-restore", remove)
+    if LIVE_RESTORE in settings and docker_settings.has_flag(host.docker_flags, LIVE_RESTORE):
+        return PreflightProblem("Docker will not start again, because its unit has --live-restore too", remove)
+    if host.docker_in_swarm:
+        text = "this machine is in a Swarm, which does not allow live-restore, so pods restart whenever Docker does"
+        return PreflightProblem(text, "after `docker swarm leave`, run `kybern install --node` again")
+    if host.docker_settings is None:
+        remedy = f'add "{LIVE_RESTORE}": true to it yourself, so that pods survive a restart of the engine'
+        return PreflightProblem(f"{DOCKER_SETTINGS} is not JSON", remedy)
+    return None
+
+
+def _needs_live_restore(host: HostFacts) -> bool:
+    """Whether the setting is missing, and Docker would start with it."""
+    is_set = LIVE_RESTORE in (host.docker_settings or {}) or docker_settings.has_flag(host.docker_flags, LIVE_RESTORE)
+    return host.runtime == DOCKER and not is_set and _live_restore_problem(host) is None
 
 
 def missing_kernel_options(kernel_config: str) -> list[str]:
@@ -284,8 +313,7 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
     steps = []
     if packages := missing_packages(host, node=node):
         steps.append(Step(f"install {' '.join(packages)} with apt-get", lambda: _install(packages)))
-    docker = node and host.runtime == DOCKER
-    if docker and host.docker_settings is not None and "live-restore" not in host.docker_settings:
+    if node and _needs_live_restore(host):
         text = f"keep pods running when Docker restarts (live-restore in {DOCKER_SETTINGS})"
         steps.append(Step(text, lambda: _live_restore(host)))
     if node and (service := _runtime_service(host)) in host.disabled_runtimes:
@@ -388,7 +416,7 @@ def _write(path: Path, text: str) -> None:
 
 
 def _live_restore(host: HostFacts) -> None:
-    _write(DOCKER_SETTINGS, json.dumps({**(host.docker_settings or {}), "live-restore": True}, indent=2) + "\n")
+    _write(DOCKER_SETTINGS, json.dumps({**(host.docker_settings or {}), LIVE_RESTORE: True}, indent=2) + "\n")
     if host.systemd:
         # This setting needs only a reload.
         subprocess.run(["systemctl", "reload", "docker"], check=False, capture_output=True)

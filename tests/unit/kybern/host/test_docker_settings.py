@@ -1,0 +1,57 @@
+"""When the installer switches Docker's `live-restore` on, and when Docker would not start with it."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kybern.host import docker_settings
+from kybern.host.installer import HostFacts, InstallPaths, plan, preflight_checks
+
+
+def is_planned(host):
+    return any("live-restore" in step.text for step in plan(host, InstallPaths(), Path(), node=True))
+
+
+def test_a_swarm_member_keeps_its_settings_and_gets_a_note():
+    host = HostFacts(docker_in_swarm=True)
+    assert is_planned(replace(host, docker_in_swarm=False))
+    assert not is_planned(host)
+    [note] = preflight_checks(host, node=True)
+    assert not note.fatal
+    assert "docker swarm leave" in note.remedy
+
+
+def test_a_swarm_member_with_live_restore_is_told_that_docker_will_not_start_again():
+    host = HostFacts(docker_in_swarm=True, docker_settings={"live-restore": True})
+    [note] = preflight_checks(host, node=True)
+    assert "will not start" in note.text
+
+
+@pytest.mark.parametrize("flag", ["--live-restore", "--live-restore=false"])
+def test_a_flag_is_not_repeated_in_the_file(flag):
+    assert not is_planned(HostFacts(docker_flags=("-H", "fd://", flag)))
+    [note] = preflight_checks(HostFacts(docker_flags=(flag,), docker_settings={"live-restore": True}), node=True)
+    assert "will not start" in note.text
+
+
+@pytest.mark.parametrize("words", [["--data-root", "{}"], ["--data-root={}"], []])
+def test_a_swarm_is_found_in_the_files_of_a_stopped_engine(tmp_path, words):
+    flags = [word.format(tmp_path) for word in words]
+    settings = {} if words else {"data-root": str(tmp_path)}
+    # Docker makes this folder also without a Swarm.
+    (tmp_path / "swarm").mkdir()
+    assert not docker_settings.has_swarm_state(settings, flags)
+    (tmp_path / "swarm/docker-state.json").write_text("{}")
+    assert docker_settings.has_swarm_state(settings, flags)
+
+
+def test_flags_are_read_from_the_unit_with_its_variables(tmp_path):
+    (tmp_path / "docker").write_text('# DOCKER_OPTS="--old"\nDOCKER_OPTS="--live-restore --debug"\nOTHER=--unused\n')
+    shown = (
+        "ExecStart={ path=/usr/sbin/dockerd ; argv[]=/usr/sbin/dockerd -H fd:// $DOCKER_OPTS ${MORE} ; pid=0 }\n"
+        'Environment="MORE=--ipv6" A=b\n'
+        f"EnvironmentFiles={tmp_path}/docker (ignore_errors=yes)\n"
+    )
+    assert docker_settings.flags_of_unit(shown) == ["-H", "fd://", "--live-restore", "--debug", "--ipv6"]
+    assert docker_settings.flags_of_unit("") == []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from datetime import datetime, timedelta
 from functools import lru_cache
 
 import msgspec
@@ -27,6 +28,8 @@ log = logging.getLogger(__name__)
 # Signatures that were checked a moment ago are not checked again; what they are bound to is.
 _CACHE_SIZE = 4096
 KEYS_PATH = "/openid/v1/jwks"
+# As in Kubernetes, a token ends this long after the deletion timestamp of an object that a finalizer still holds.
+_DELETION_LEEWAY = timedelta(seconds=60)
 
 
 class TokenAuthenticator(Authenticator):
@@ -130,8 +133,8 @@ class TokenAuthenticator(Authenticator):
         )
 
     async def _check_bound_objects(self, subject: TokenSubject) -> None:
-        """Refuse tokens whose account, or the object that they are bound to, is gone."""
-        namespace = subject.namespace
+        """Refuse tokens whose account, or the object that they are bound to, is gone or was deleted a while ago."""
+        namespace, now = subject.namespace, self._clock.now()
         checks = (
             (resources.SERVICE_ACCOUNTS, namespace, subject.account),
             (resources.PODS, namespace, subject.pod),
@@ -143,12 +146,16 @@ class TokenAuthenticator(Authenticator):
             if bound is None:
                 continue
             entry = await self._lookup.get(resource, where, bound.name)
-            if entry is None or not _has_uid(entry.document(), bound):
+            if entry is None or not _upholds(entry.document(), bound, now):
                 # The cache may hold the predecessor of the same name.
                 entry = await self._lookup.fresh(resource, where, bound.name)
-            if entry is None or not _has_uid(entry.document(), bound):
+            if entry is None or not _upholds(entry.document(), bound, now):
                 raise errors.unauthorized()
 
 
-def _has_uid(document: Document, bound: BoundObject) -> bool:
-    return bool(document["metadata"].get("uid") == bound.uid)
+def _upholds(document: Document, bound: BoundObject, now: datetime) -> bool:
+    """Whether this is the object that a token is bound to, and it still keeps the token valid."""
+    metadata = document["metadata"]
+    if (deleted := metadata.get("deletionTimestamp")) and now - datetime.fromisoformat(deleted) > _DELETION_LEEWAY:
+        return False
+    return bool(metadata.get("uid") == bound.uid)

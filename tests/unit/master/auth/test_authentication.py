@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kybern.api.cel import Budget
 from kybern.api.errors import StatusError
-from kybern.clock import SystemClock
+from kybern.clock import SystemClock, rfc3339
 from kybern.config.authentication import ClaimMappings, ClaimOrExpression, Issuer, JwtAuthenticator
 from kybern.document import Document
 from master.auth import oidc
@@ -76,3 +76,21 @@ async def test_a_bootstrap_token_is_for_no_other_audience_and_a_cached_token_exp
         clock.ahead = timedelta(seconds=601)
         with pytest.raises(StatusError, match="Unauthorized"):
             await authenticator.token(token)
+
+
+@pytest.mark.parametrize("deleted", ["serviceaccounts", "pods", "secrets", "nodes"])
+@pytest.mark.parametrize(("seconds_ago", "works"), [(-3600, True), (10, True), (61, False)])
+async def test_a_finalizer_keeps_a_token_alive_for_one_minute_at_most(deleted, seconds_ago, works) -> None:
+    clock = SystemClock()
+    signer = TokenSigner(ec.generate_private_key(ec.SECP256R1()), "https://api", clock)
+    objects = {plural: stored(KINDS[plural], "a") for plural in ("serviceaccounts", deleted)}
+    objects[deleted][1]["metadata"]["deletionTimestamp"] = rfc3339(clock.now() - timedelta(seconds=seconds_ago))
+    bound = BoundObject("a", "uid-a")
+    subject = TokenSubject("default", bound, *(bound if deleted == p else None for p in ("pods", "nodes", "secrets")))
+    async with lookup_of(*objects.values()) as (lookup, authorizer):
+        checking = TokenAuthenticator(lookup, signer, authorizer, clock).token(signer.sign(subject, (), 600)[0])
+        if works:
+            assert (await checking).uid == "uid-a"
+        else:
+            with pytest.raises(StatusError, match="Unauthorized"):
+                await checking

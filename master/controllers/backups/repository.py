@@ -191,7 +191,7 @@ class OwnDestination(Destination):
         """Whether this master accesses the destination directly, and not through a node."""
         return self.link.local
 
-    async def check_owner(self, *, init: bool = False) -> Ownership:
+    async def check_owner(self) -> Ownership:
         """Verify that this cluster owns the destination and so may write. Claim the destination if it has no owner.
 
         Raises:
@@ -202,7 +202,7 @@ class OwnDestination(Destination):
         if self._owned is not None and self._clock.monotonic() - self._owned[1] < _OWNER_VALIDITY:
             return self._owned[0]
         async with self.repository(OWNER).turn:
-            if not (ownership := await self._ownership_to_change(init=init)).cluster:
+            if not (ownership := await self._ownership_to_change()).cluster:
                 ours = await self._opener.namespaces_backed_up(self.location)
                 # A repository that opens with a password which this cluster generated also belongs to this cluster.
                 if await self._opens_any(ours) and not ours and not self.password.private:
@@ -213,7 +213,7 @@ class OwnDestination(Destination):
         self._owned = ownership, self._clock.monotonic()
         return ownership
 
-    async def _ownership_to_change(self, *, init: bool) -> Ownership:
+    async def _ownership_to_change(self, *, anew: bool = False) -> Ownership:
         """Read the ownership record. If there is none, find out whether this master or a node has to write it."""
         routes = self._opener.routes
         # Other work may have put the directory to use since it was opened.
@@ -221,7 +221,7 @@ class OwnDestination(Destination):
             self.link.local, self.link.steps = True, routes.host.run
         if (ownership := await self.ownership()).cluster:
             return ownership
-        if self._used and not init:
+        if self._used and not anew:
             raise BackupError(
                 f"{self.location} had backups, and the record of its owner is gone; is it mounted? "
                 f"To start there anew: {TAKE_OVER}"
@@ -272,7 +272,7 @@ class OwnDestination(Destination):
     async def take_over(self) -> str:
         """Make this cluster the owner of the destination, and return the id of the previous owner."""
         async with self.repository(OWNER).turn:
-            if not (before := await self._ownership_to_change(init=True)).cluster:
+            if not (before := await self._ownership_to_change(anew=True)).cluster:
                 await self._opens_any(())
             if before.cluster != self.cluster and (winner := (await self._claim(before)).cluster) != self.cluster:
                 raise NotOwnerError(f"cluster {winner} has taken {self.location} over at the same time")
@@ -281,7 +281,8 @@ class OwnDestination(Destination):
     async def prepare(self, repository: Repository, *, init: bool = False, expected: bool = False) -> Listing:
         """Get a repository ready for a backup: check ownership, and create the repository and its keys if needed.
 
-        Returns the repository's listing, without the backups that may be damaged.
+        Returns the repository's listing, without the backups that may be damaged. Tenants can ask for `init`, so it
+        replaces only this repository. Starting anew at the whole destination is `take_over`.
 
         Raises:
             NoRepositoryError: when the repository is `expected` to exist and does not.
@@ -290,9 +291,7 @@ class OwnDestination(Destination):
             raise BackupError("nodes may have seen the backups' password; run `kybern backup password --change`")
         route = self.local
         # The two calls run concurrently, because each takes half a second.
-        ownership, listing = await asyncio.gather(
-            self.check_owner(init=init), repository.listing(), return_exceptions=True
-        )
+        ownership, listing = await asyncio.gather(self.check_owner(), repository.listing(), return_exceptions=True)
         if isinstance(ownership, BaseException):
             raise ownership
         try:

@@ -211,8 +211,14 @@ async def test_a_repository_that_is_gone_is_not_replaced_unasked(rig):
     await rig.run("backup")
     rig.repositories.clear()
     assert "had backups, and the record of its owner is gone" in (await rig.run("backup")).message
+    # A tenant may ask for `init`, so it must not decide for the whole cluster.
+    assert "kybern backup take-over" in (await rig.run("backup", init=True)).message
     assert rig.repositories == {}
-    assert (await rig.run("backup", init=True)).phase == "Succeeded"
+
+
+@with_database
+async def test_init_replaces_the_repository_of_one_namespace(rig):
+    await rig.run("backup")
     del rig.repositories[f"/mnt/backup/{NAMESPACE}", ""]
     assert "which had backups; is it mounted" in (await rig.run("backup")).message
     assert (await rig.run("backup", init=True)).phase == "Succeeded"

@@ -106,6 +106,7 @@ nav:
           - reference/ca-replacement.md
       - Upgrades:
           - reference/upgrade.md
+          - reference/upgrade-to-0.4.md
           - reference/upgrade-to-0.3.md
           - changelog.md
           - compatibility.md

@@ -172,6 +172,7 @@ nav:
       - design/replication.md
       - design/rest.md
       - design/restores.md
+      - design/disks.md
       - design/runtime.md
       - design/scheduler.md
       - design/store.md

@@ -296,6 +296,12 @@ LOG_LINKS_MISSING = _reason("LogLinksMissing")
 # A setting waits for a restart, or the stored settings cannot be used (any daemon).
 SETTINGS_PENDING = _reason("SettingsPending", FOUND_AT_START)
 SETTINGS_UNUSABLE = _reason("SettingsUnusable", FOUND_AT_START)
+# A [restore of the store](snapshots.md#restore-a-copy) has brought back a shorter time in the trash, or fewer backups
+# to keep. The longer retention holds until you set the setting again (any daemon).
+RETENTION_UNCONFIRMED = _reason("RetentionUnconfirmed")
+# Backups do not expire and unused layers of pushed images stay, until each node has been compared with a store that
+# may have been restored.
+PURGES_WAITING = _reason("PurgesWaiting", SYMPTOM_OF_NODE_DOWN, EXCUSED_BY_MAINTENANCE)
 # A part of a daemon keeps crashing.
 PART_CRASHING = _reason("PartCrashing")
 POD_WORKER_CRASHING = _reason("PodWorkerCrashing")
@@ -527,6 +533,12 @@ VOLUME_CAN_HANG = _reason("VolumeCanHang")
 # A node has [set a volume's data aside](storage.md#data-that-is-set-aside), because it may be the only copy or the
 # newest.
 VOLUME_DATA_SET_ASIDE = _reason("VolumeDataSetAside", LISTS_DIRECTORIES)
+# Within the last day, a node has purged deleted files before their time, because [its disk was short of
+# room](storage.md#when-a-disk-is-short-of-room).
+TRASH_PURGED_EARLY = _reason("TrashPurgedEarly")
+# A disk is short of room, and its trash cannot give way: a restore or import holds the entries, or the node cannot
+# compare them with the cluster's records.
+TRASH_HELD = _reason("TrashHeld")
 # A node has a volume's directory that no volume names: after a [restore of the store](snapshots.md#restore-a-copy), on
 # a fenced node that is back, or because it was retained. Delete, rename or import it.
 VOLUME_DIRECTORY_LEFT = _reason("VolumeDirectoryLeft", LISTS_DIRECTORIES)

@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from kybern import daemon, pki
@@ -47,6 +48,7 @@ from node.cleanup import clear
 from node.connection.client import NodeClient
 from node.connection.failover import Failover
 from node.connection.stream import MasterStream
+from node.disk.owner import DiskOwner
 from node.health import checks as health
 from node.heartbeat import BackupHeartbeat
 from node.images.service import BlobService
@@ -58,6 +60,9 @@ from node.runtime.interface import Runtime
 from node.serving.server import serving
 from node.serving.service import FollowedChange
 from node.serving.stats import Page
+from node.volumes.fs.prober import measuring
+from node.volumes.interface import run_in_thread
+from node.volumes.trash_gate import volumes_of
 from node.volumes.trash_keeper import TrashKeeper
 
 NAME = "kybern-node"
@@ -145,7 +150,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
     to_peers = TunnelClient(config.tls, masters.addresses)
     pauses, closing = Pauses(), contextlib.AsyncExitStack()
     base, settings = config.cluster, LiveSettings(config.cluster)
-    trash = _trash_keeper(config, settings, clock)
+    trash = _trash_keeper(config, settings, client, clock)
     try:
         # First: a database that a backup has left frozen or locked must not wait for a master.
         volume_step = await closing.enter_async_context(steps_on_demand(config.data_dir, runtime, pauses, trash))
@@ -159,7 +164,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
 
         revoked = RevokedCertificates()
         revocations = RevocationFollower(client, revoked, config.data_dir / REVOCATIONS_FILE)
-        blobs = BlobService(config, clock, to_peers.open, trash.make_room if trash else None)
+        blobs = BlobService(config, clock, to_peers.open, trash.disk.make_room if trash else None)
         async with (
             serving(
                 config.agent_address,
@@ -212,11 +217,12 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         await client.close()
 
 
-def _trash_keeper(config: NodeConfig, settings: LiveSettings, clock: Clock) -> TrashKeeper | None:
+def _trash_keeper(config: NodeConfig, settings: LiveSettings, client: Client, clock: Clock) -> TrashKeeper | None:
     """None for a simulated node, which shares the host's folder of volumes with others."""
     if not isinstance(config.runtime, DockerConfig | CriConfig):
         return None
-    return TrashKeeper(config.data_dir, settings, thresholds.parse("eviction", config.eviction), clock)
+    disk = DiskOwner(thresholds.parse("eviction", config.eviction), measuring(run_in_thread))
+    return TrashKeeper(config.data_dir, settings, disk, partial(volumes_of, client, config.name), clock)
 
 
 def speak_for(client: NodeClient, agent: Agent) -> None:

@@ -21,6 +21,8 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 # Legacy (0.2.0): that version treats any snapshot without this tag as a backup, so all snapshots and marks have it.
 PARTIAL = "partial"
 HOST = "kybern-mark"
+# The tag with the decisions about retention under which a backup was made, which a restored store has forgotten.
+RETENTION = "keep"
 # A tag is one argument of a command, and Linux allows 128 KiB for that.
 MAX_NOTES_LENGTH = 64 << 10
 _MAX_UNPACKED_BYTES = 1 << 20
@@ -138,5 +140,5 @@ def _backup(snapshot: pb.VolumeBackup, mark: pb.VolumeBackup | None, cluster: st
         warnings=notes.warnings,
         labels=notes.labels,
         annotations=notes.annotations,
-        tags=tags,
+        tags=tags | {key: value for key, value in identity.items() if key == RETENTION},
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 import msgspec
@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from kybern.api.errors import StatusError
 from kybern.client.rest import Api
-from kybern.config import settings
+from kybern.config import retention, settings
 from kybern.document import Document
 from kybern.errors import UserError
 
@@ -61,20 +61,29 @@ async def read(api: Api) -> StoredSettings:
         return StoredSettings(None, file)
 
 
-async def write(api: Api, before: StoredSettings, text: str, *, dry_run: bool = False) -> list[str]:
+async def write(
+    api: Api, before: StoredSettings, text: str, *, dry_run: bool = False, confirmed: Collection[str] = ()
+) -> list[str]:
     """Store `text` unless somebody has written since `before`; returns the names of the settings that changed.
+
+    The `confirmed` settings count as decided anew, even if they do not change (`kybern.config.retention`).
 
     Raises:
         StatusError: 409 after another write; 422 for settings that are not valid.
     """
-    new = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": settings.NAME}}
-    body = msgspec.json.encode({**(before.config_map or new), "data": {settings.KEY: text}})
+    document = before.config_map or {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": settings.NAME}}
+    metadata = dict(document["metadata"])
+    if annotations := retention.confirming(metadata.get("annotations") or {}, confirmed):
+        metadata["annotations"] = annotations
+    body = msgspec.json.encode({**document, "metadata": metadata, "data": {settings.KEY: text}})
     method, path = ("POST", _CONFIG_MAPS) if before.config_map is None else ("PUT", f"{_CONFIG_MAPS}/{settings.NAME}")
     await api.ask(method, path, {"dryRun": "All"} if dry_run else {}, body)
     return settings.differences(before.effective(), before.effective(text))
 
 
-async def update(api: Api, change: Callable[[Document], Document], *, dry_run: bool = False) -> list[str]:
+async def update(
+    api: Api, change: Callable[[Document], Document], *, dry_run: bool = False, confirmed: Collection[str] = ()
+) -> list[str]:
     """Apply `change` to the stored settings, again if somebody else writes meanwhile; returns what changed.
 
     Raises:
@@ -85,7 +94,7 @@ async def update(api: Api, change: Callable[[Document], Document], *, dry_run: b
         before = await read(api)
         stored = change(settings.parse(before.text))
         try:
-            return await write(api, before, dump(stored) if stored else "", dry_run=dry_run)
+            return await write(api, before, dump(stored) if stored else "", dry_run=dry_run, confirmed=confirmed)
         except StatusError as error:
             attempts -= 1
             if error.code != 409 or not attempts:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine
+import shlex
+from collections.abc import Callable, Collection, Coroutine, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,8 @@ from kybern.api.types import ConfigMap
 from kybern.client import kinds
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
-from kybern.config import settings
+from kybern.config import retention, settings
+from kybern.config.agent_files import RETENTION_FILE
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from kybern.findings import Finding, Next, Severity
@@ -30,12 +32,15 @@ log = logging.getLogger(__name__)
 # How long a daemon waits for the API before it starts with its file alone, and with its saved copy.
 _FIRST_READ_TIMEOUT = 2.0
 _REFRESH_TIMEOUT = 1.0
+# Another daemon may have told this one of a decision a moment before the API does.
+_UNCONFIRMED_DELAY = 5.0
 
 
 class SettingsFollower:
     """Lays the stored settings over those of the file. Settings that cannot be used leave the last good ones in force.
 
     With `saved`, a copy is kept in that file, so that a start without the API does not fall back to the file's values.
+    The latest decisions about retention are kept beside it, because they must outlast a restore of the store.
     """
 
     def __init__(self, client: Client, base: Cluster, live: LiveSettings, saved: Path | None = None) -> None:
@@ -46,14 +51,20 @@ class SettingsFollower:
         self._saved = saved
         self._text: str | None = None
         self._pinned: Collection[str] = ()
+        self._saved_decisions = ""
+        live.retention.on_change = self._report_retention
 
     async def start(self, pinned: Collection[str]) -> None:
         """Put the API's settings in force, or else the saved ones. The `pinned` ones then keep their values."""
-        text = self._load()
-        if text is not None and self._apply(text):
+        text = _load(self._saved)
+        if text is not None and self._apply(text, {}):
             self._text = text
+        if self._saved is not None:
+            self._saved_decisions = _load(self._saved.with_name(RETENTION_FILE)) or ""
+            self._live.retention.remember(retention.decode(self._saved_decisions))
         # They may have changed while the host was off.
-        await self._follow(await self._read(_FIRST_READ_TIMEOUT if text is None else _REFRESH_TIMEOUT))
+        if (stored := await self._read(_FIRST_READ_TIMEOUT if text is None else _REFRESH_TIMEOUT)) is not None:
+            await self._follow(*stored)
         self._pinned = pinned
 
     async def run(self) -> None:
@@ -68,24 +79,42 @@ class SettingsFollower:
             await informer.synced()
             while True:
                 changed.clear()
-                await self._follow(_text_of(informer.get(Key(settings.NAMESPACE, settings.NAME))))
+                await self._follow(*_content_of(informer.get(Key(settings.NAMESPACE, settings.NAME))))
                 self.synced.set()
                 await changed.wait()
 
-    async def _follow(self, text: str | None) -> None:
-        if text is None or (text != self._text and not self._apply(text)):
+    async def _follow(self, text: str, stamps: Mapping[str, int]) -> None:
+        if text == self._text:
+            self._live.set(self._live.current, stamps)
+        elif not self._apply(text, stamps):
             return
         problems().resolve(reasons.SETTINGS_UNUSABLE)
-        if text == self._text:
+        has_changed, self._text = text != self._text, text
+        if self._saved is None:
             return
-        self._text = text
-        if self._saved is not None:
-            try:
-                await asyncio.to_thread(atomic_file.write, self._saved, text.encode(), mode=0o600)
-            except OSError as error:
-                log.warning("%s cannot be written: %s", self._saved, error)
+        decisions = retention.encode(self._live.retention.latest)
+        if decisions != self._saved_decisions and await _save(self._saved.with_name(RETENTION_FILE), decisions):
+            self._saved_decisions = decisions
+        if has_changed:
+            await _save(self._saved, text)
 
-    def _apply(self, text: str) -> bool:
+    def _report_retention(self) -> None:
+        known = self._live.retention
+        if not (names := known.waiting):
+            problems().resolve(reasons.RETENTION_UNCONFIRMED)
+            return
+        stored = [f"{name}={known.stored[name].value:.15g}" for name in names]
+        kept = [f"{name}={known.in_force(name):.15g}" for name in names]
+        cause = (
+            f"The stored settings have gone back to {', '.join(stored)}, as after a restore of the store. "
+            f"Until you set them again, data is kept as under {', '.join(kept)}."
+        )
+        text = f"To let data go by the shorter values, run `kybern config set {' '.join(stored)}`. To keep the longer"
+        step = Next(text, shlex.join(["kybern", "config", "set", *kept]))
+        finding = Finding(reasons.RETENTION_UNCONFIRMED, cause, step, severity=Severity.WARNING)
+        problems().report(finding, after=_UNCONFIRMED_DELAY)
+
+    def _apply(self, text: str, stamps: Mapping[str, int]) -> bool:
         try:
             cluster = settings.overlay(self._base, settings.known(settings.parse(text)))
         except ValueError as error:
@@ -103,31 +132,44 @@ class SettingsFollower:
             problems().report(Finding(reasons.SETTINGS_PENDING, cause, step, severity=Severity.WARNING))
         else:
             problems().resolve(reasons.SETTINGS_PENDING)
-        self._live.set(replace(cluster, **{name: getattr(current, name) for name in pending}))
+        self._live.set(replace(cluster, **{name: getattr(current, name) for name in pending}), stamps)
         return True
 
-    def _load(self) -> str | None:
-        try:
-            return None if self._saved is None else self._saved.read_text(encoding="utf-8")
-        except FileNotFoundError:
-            return None
-        except (OSError, ValueError) as error:
-            log.warning("%s cannot be read and will be rewritten: %s", self._saved, error)
-            return None
-
-    async def _read(self, seconds: float) -> str | None:
+    async def _read(self, seconds: float) -> tuple[str, Mapping[str, int]] | None:
         try:
             async with asyncio.timeout(seconds):
                 document = await self._client.get(resources.CONFIG_MAPS, settings.NAME, settings.NAMESPACE)
-            return _text_of(msgspec.json.decode(document, type=ConfigMap))
+            return _content_of(msgspec.json.decode(document, type=ConfigMap))
         except StatusError as error:
-            return "" if error.reason == Reason.NOT_FOUND else None
+            return _content_of(None) if error.reason == Reason.NOT_FOUND else None
         except (TimeoutError, msgspec.MsgspecError):
             return None
 
 
-def _text_of(config_map: ConfigMap | None) -> str:
-    return "" if config_map is None else config_map.data.get(settings.KEY, "")
+def _content_of(config_map: ConfigMap | None) -> tuple[str, Mapping[str, int]]:
+    """The text of the settings, and the stamps of those about retention."""
+    if config_map is None:
+        return "", {}
+    return config_map.data.get(settings.KEY, ""), retention.stamps_of(config_map.metadata.annotations)
+
+
+def _load(path: Path | None) -> str | None:
+    try:
+        return None if path is None else path.read_text(encoding="utf-8")
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        log.warning("%s cannot be read and will be rewritten: %s", path, error)
+        return None
+
+
+async def _save(path: Path, text: str) -> bool:
+    try:
+        await asyncio.to_thread(atomic_file.write, path, text.encode(), mode=0o600)
+    except OSError as error:
+        log.warning("%s cannot be written: %s", path, error)
+        return False
+    return True
 
 
 async def restart_on_change(

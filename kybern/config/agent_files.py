@@ -19,8 +19,10 @@ MASTERS_FILE = "masters.json"
 CLAIM = "claim.json"
 # The revoked certificates, as the API last listed them.
 REVOCATIONS_FILE = "revocations.json"
+# The latest decisions about how long data is kept, beside the saved settings.
+RETENTION_FILE = "retention"
 # What must not come along when the host joins another cluster, or under another name.
-OF_MEMBERSHIP = (MASTERS_FILE, REVOCATIONS_FILE, settings.KEY)
+OF_MEMBERSHIP = (MASTERS_FILE, REVOCATIONS_FILE, RETENTION_FILE, settings.KEY)
 
 
 def learned_masters(data_dir: Path) -> list[str]:

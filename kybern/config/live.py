@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 
 from kybern.config.models import Cluster
+from kybern.config.retention import Retention
 
 
 class LiveSettings:
@@ -13,14 +15,17 @@ class LiveSettings:
     def __init__(self, initial: Cluster) -> None:
         self._current = initial
         self._change = asyncio.Event()
+        # Whatever purges or expires data asks this for the time, and not `current`.
+        self.retention = Retention(initial)
 
     @property
     def current(self) -> Cluster:
         """The settings in force."""
         return self._current
 
-    def set(self, settings: Cluster) -> None:
-        """Put `settings` in force."""
+    def set(self, settings: Cluster, decided: Mapping[str, int] | None = None) -> None:
+        """Put `settings` in force. `decided` has the stamps of the settings of retention."""
+        self.retention.follow(settings, decided or {})
         if settings != self._current:
             self._current = settings
             change, self._change = self._change, asyncio.Event()

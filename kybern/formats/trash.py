@@ -18,6 +18,8 @@ FOLDER = ".trash"
 RECORD = "record.json"
 # An entry with this file is being purged, so its data is incomplete.
 PURGING = "purging"
+# An entry with this file has given its data to an import, at the path that the file names.
+UNDELETED = "undeleted"
 # This folder of the agent's data directory lists the trash folders, because a storage class can name any path.
 INDEX = "trash-folders"
 
@@ -58,6 +60,8 @@ class Claim(msgspec.Struct, frozen=True):
     directory: str = ""
     # Whether the data is a replicated copy that is not known to have been the last primary.
     secondary: bool = False
+    # Whether a restore or import has replaced the files, and the claim has lived on. Older agents do not say.
+    replaced: bool | None = None
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -96,11 +100,19 @@ def indexed_folders(data_dir: Path) -> set[Path]:
 
 def entries_in(folder: Path) -> list[Entry]:
     """What a trash folder holds, without what a crash has left before a rename or during a purge."""
-    entries = [Entry(data, _read_record(data.parent)) for data in sorted(folder.glob("*/*")) if data.is_dir()]
+    entries = [Entry(data, read_record(data.parent)) for data in sorted(folder.glob("*/*")) if data.is_dir()]
     return [entry for entry in entries if not (entry.folder / PURGING).exists()]
 
 
-def _read_record(entry: Path) -> Record | None:
+def undeleted_in(folder: Path) -> list[Entry]:
+    """The entries of a trash folder whose data is a claim's again, and so is not at `Entry.data`."""
+    records = ((mark.parent, read_record(mark.parent)) for mark in sorted(folder.glob(f"*/{UNDELETED}")))
+    entries = (Entry(entry / Path(record.path).name, record) for entry, record in records if record is not None)
+    return [entry for entry in entries if not entry.data.exists()]
+
+
+def read_record(entry: Path) -> Record | None:
+    """The record in an entry's folder; None if it cannot be read."""
     try:
         return msgspec.json.decode((entry / RECORD).read_bytes(), type=Record)
     except (OSError, msgspec.DecodeError):

@@ -13,7 +13,7 @@ from master.admission import heartbeats, skipped
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.backup_annotations import BackupRequestRevisions, LastBackupRestriction, OverwriteRevision
 from master.admission.plugins.certificates import CertificateAdmission
-from master.admission.plugins.cluster_settings import ClusterSettings
+from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
 from master.admission.plugins.external_ips import ExternalIps
@@ -133,6 +133,7 @@ def default_chain(
             LastBackupRestriction(authorizer),
             OverwriteRevision(lookup),
             BackupRequestRevisions(lookup),
+            RetentionStamps(settings.current, clock or SystemClock()),
         ],
         [
             RbacEscalationCheck(authorizer),

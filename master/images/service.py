@@ -67,6 +67,8 @@ class ImageService(images_pb2_grpc.ImagesServicer):
     def pushed(self) -> ImageStore:
         """The pushed images. Their code is loaded at the first use."""
         from kybern.images.blob_client import BlobClient  # noqa: PLC0415
+        from master.controllers.backups.agents import over_grpc  # noqa: PLC0415
+        from master.controllers.backups.gate import PurgeGate  # noqa: PLC0415
         from master.images.catalog import Catalog  # noqa: PLC0415
         from master.images.placement import Agent, agents_of  # noqa: PLC0415
         from master.images.replicas import Replicas  # noqa: PLC0415
@@ -76,8 +78,13 @@ class ImageService(images_pb2_grpc.ImagesServicer):
         def agents() -> list[Agent]:
             return agents_of(decode(entry.raw, Node) for entry in self._lookup.all(resources.NODES))
 
+        async def nodes() -> list[Node]:
+            await self._lookup.catch_up()
+            return [decode(entry.raw, Node) for entry in self._lookup.all(resources.NODES)]
+
+        gate = PurgeGate(self._settings, self._clock, over_grpc(self._dialer), self._lookup.revision, nodes)
         replicas = Replicas(BlobClient(self._dialer), agents)
-        return ImageStore(Catalog(self._store), replicas, partial(uses_of, self._lookup), self._clock)
+        return ImageStore(Catalog(self._store), replicas, partial(uses_of, self._lookup), self._clock, gate.is_open)
 
     def serve(self, server: RpcServer) -> None:
         """Add the service to a server that has not started."""

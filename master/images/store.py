@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from kybern import reasons
@@ -36,7 +36,16 @@ class Removed:
 class ImageStore:
     """Callers have authorized and validated. Every method raises StatusError."""
 
-    def __init__(self, catalog: Catalog, replicas: Replicas, find_uses: FindUses, clock: Clock) -> None:
+    def __init__(
+        self,
+        catalog: Catalog,
+        replicas: Replicas,
+        find_uses: FindUses,
+        clock: Clock,
+        may_purge: Callable[[], Awaitable[bool]],
+    ) -> None:
+        """`may_purge` is the gate that everything passes which is removed without a user's request."""
+        self._may_purge = may_purge
         self.catalog = catalog
         self.replicas = replicas
         self._pinned = PinnedImages(catalog, find_uses, clock)
@@ -130,11 +139,12 @@ class ImageStore:
         images, unreadable = await self.catalog.all()
         used = {blob: image.name for image in images for blob in manifests.blobs_of(image.variants)}
         leftovers = [f"the entry of {name} cannot be read" for name in unreadable]
+        may_purge = await self._may_purge()
         try:
-            await self._pinned.release(images)
+            await self._pinned.release(images if may_purge else ())
         except StatusError as error:
             leftovers.append(f"images without a tag stay: {error.message}")
-        for agent, copies in ({} if unreadable else placement.garbage(survey, used)).items():
+        for agent, copies in ({} if unreadable or not may_purge else placement.garbage(survey, used)).items():
             try:
                 for stored in copies:
                     await self.replicas.client.delete(agent.target, stored)

@@ -19,8 +19,10 @@ from kybern.rpc.agents import AgentDialer
 from kybern.rpc.connections import Connection
 from kybern.tasks import spawn
 from master.interface import Handlers, Target, User
+from master.rest.volume_trash import TRASH
 
 _PARAMETERS = ("namespace", "claim", "request", "offset", "last")
+_UNDELETE_PARAMETERS = ("namespace", "claim", "request", "entry")
 _IDLE_TIMEOUT = 2.0
 
 # The namespace, the claim and the id of its request.
@@ -54,6 +56,9 @@ class ImportHandler:
         """
         from master.controllers.backups import agents  # noqa: PLC0415
 
+        if "entry" in query:
+            await self._undelete(user, query)
+            return
         namespace, name, request_id, offset, last = (query.get(key, "") for key in _PARAMETERS)
         valid = offset.isascii() and offset.isdecimal() and len(offset) < 19 and last in ("true", "false")
         if set(query) != set(_PARAMETERS) or names.label(namespace) or names.subdomain(name) or not valid:
@@ -77,6 +82,31 @@ class ImportHandler:
         else:
             self._idle.setdefault(key, []).append(route)
             route.expiry = asyncio.get_running_loop().call_later(_IDLE_TIMEOUT, self._expire, key, route)
+
+    async def _undelete(self, user: User, query: Mapping[str, str]) -> None:
+        """Have the node rename an entry of its trash, which takes the rights to read the trash and to purge it."""
+        from kybern.backups.steps import UNKNOWN_STEP  # noqa: PLC0415
+        from master.controllers.backups import agents  # noqa: PLC0415
+
+        namespace, name, request_id, entry = (query.get(key, "") for key in _UNDELETE_PARAMETERS)
+        valid = not (names.label(namespace) or names.subdomain(name) or names.subdomain(entry))
+        if set(query) != set(_UNDELETE_PARAMETERS) or not valid:
+            raise errors.bad_request(
+                "the parameters of an undelete are namespace, claim and entry (names), and request"
+            )
+        await self._handlers.permit(user, "patch", Target(PERSISTENT_VOLUME_CLAIMS, namespace, name))
+        for verb in ("get", "delete"):
+            await self._handlers.permit(user, verb, Target(TRASH))
+        route = await self._open(namespace, name, request_id)
+        step = pb.VolumeRequest(step=pb.VolumeRequest.UNDELETE, directory=route.directory, entry=entry)
+        try:
+            await agents.ask_over(route.connection, step)
+        except errors.StatusError as error:
+            if UNKNOWN_STEP in error.message:
+                raise errors.bad_request("its agent is too old to rename an entry of the trash") from error
+            raise
+        finally:
+            await route.connection.close()
 
     def _take(self, key: _ImportKey, route: _Route) -> _Route:
         self._idle[key].remove(route)

@@ -70,6 +70,7 @@ class TrashHandler:
         return Listing(
             tuple(item for listing in listings for item in listing.items),
             tuple(warning for listing in listings for warning in listing.warnings),
+            tuple(item for listing in listings for item in listing.undeleted),
         )
 
     async def _list_node(self, node: Node) -> Listing:
@@ -82,6 +83,7 @@ class TrashHandler:
         return Listing(
             tuple(_item_of(node.name, entry) for entry in response.trash),
             tuple(f"on node {node.name}: {warning}" for warning in response.warnings),
+            tuple(_item_of(node.name, entry) for entry in response.undeleted),
         )
 
 

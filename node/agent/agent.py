@@ -63,6 +63,7 @@ from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
 from node.agent.status.images import node_images
 from node.agent.status.manager import StatusManager
 from node.agent.storage_summary import StorageSummary
+from node.disk.owner import DiskOwner, Measure
 from node.network.interface import PodNetwork
 from node.runtime.interface import ContainerRuntimeError, Runtime, RuntimeVersion
 from node.runtime.logs.archive import LogArchive
@@ -71,6 +72,7 @@ from node.volumes.csi import CsiVolumes
 from node.volumes.csi_drivers import DriverRegistry
 from node.volumes.csi_expansion import NodeExpander
 from node.volumes.fs.mounts import LinuxMounter
+from node.volumes.fs.prober import measuring
 from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
 from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.manager import VolumeManager
@@ -95,6 +97,7 @@ class AgentDependencies:
     prober: Prober | None = None
     measure: StatsProvider | None = None
     machine: Machine | None = None
+    space: Measure | None = None
 
 
 class Agent:
@@ -119,7 +122,7 @@ class Agent:
         pauses: Pauses | None = None,
         trash: TrashKeeper | None = None,
     ) -> None:
-        self._trash = trash
+        self.trash = trash
         self.pauses = pauses or Pauses()
         dependencies = dependencies or AgentDependencies()
         self._runtime = runtime
@@ -286,17 +289,21 @@ class Agent:
         stats_provider.pods_memory = self._allocatable.available
         blocking = dependencies.blocking
         self.storage_summary = StorageSummary(stats_provider, self._unfinished_pods, config.data_dir, clock, blocking)
-        self._image_gc = ImageGC(
-            runtime, clock, stats_provider.image_usage, self._own_images, self._images.prune_records
-        )
+        self._image_gc = ImageGC(runtime, clock, stats_provider.images, self._own_images, self._images.prune_records)
         measure, limits = dependencies.measure or stats_provider, thresholds.parse("eviction", config.eviction)
 
+        space = dependencies.space or measuring(blocking)
+        self._disk = self.trash.disk if self.trash is not None else DiskOwner(limits, space)
+        self._disk.add(self._image_gc)
+        if self._node.log_keeper is not None:
+            self._disk.add(self._node.log_keeper)
+
         async def reclaim() -> None:
-            if self._trash is not None:
-                await self._trash.give_way()
-            await self._image_gc.collect(everything=True)
-            if self._node.log_keeper is not None:
-                await self._node.log_keeper.give_way(measure.available, limits)
+            low = self._eviction_manager.low
+            pressed = [config.data_dir] if low & {thresholds.NODE_DISK, thresholds.NODE_INODES} else []
+            if low & {thresholds.IMAGE_DISK, thresholds.IMAGE_INODES}:
+                pressed.append(await stats_provider.images())
+            await self._disk.give_way(pressed)
 
         self._eviction_manager = EvictionManager(
             limits,
@@ -310,7 +317,7 @@ class Agent:
         self._eviction_manager.on_change = self.registration.check
         self.registration.low_signals = self._low_signals
         self._reclaimer = Reclaimer(
-            client, config.name, self.pods, self._node.events, blocking, self._node.volumes.placement, self._trash
+            client, config.name, self.pods, self._node.events, blocking, self._node.volumes.placement, self.trash
         )
         self._expander = NodeExpander(client, sources.document, csi, self.pods.all, self._node.events)
         self._node.volumes.grow = self._expander.grow
@@ -331,6 +338,7 @@ class Agent:
             "volume metrics": self.metrics.run,
             "storage summary": self.storage_summary.run,
             "image garbage": self._image_gc.run,
+            "disk room": self._disk.run,
             "evictions": self._run_evictions,
             "allocatable": self._run_allocatable,
             "image list": self._report_images,
@@ -340,8 +348,8 @@ class Agent:
             parts["device plugins"] = self._device_plugins.run
             folder, blocking = self._node.config.kubelet_dir, self._node.blocking
             parts["pod resources"] = PodResourcesServer(folder, self.devices, self._unfinished_pods, blocking).run
-        if self._trash is not None:
-            parts["trash"] = self._trash.run
+        if self.trash is not None:
+            parts["trash"] = self.trash.run
         if self._log_links is not None:
             parts["log links"] = self._log_links.run
         if self._node.log_keeper is not None:
@@ -441,10 +449,6 @@ class Agent:
     def context(self) -> NodeContext:
         """The parts that work on pods."""
         return self._node
-
-    def collect_images(self) -> None:
-        """A disk is filling up: remove unused images soon, if it is theirs."""
-        self._image_gc.wake()
 
     def set_disk_state(self, problem: str, *, full: bool) -> None:
         """Why a disk that pods need takes no writes, which makes the node not ready, and whether one is full."""

@@ -9,8 +9,11 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from pathlib import Path
+
+from typing_extensions import override
 
 from kybern import reasons
 from kybern.api import resources
@@ -19,13 +22,13 @@ from kybern.api.types import Object, Pod, decode
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.clock import Clock
-from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, NODE_DISK, NODE_INODES, Threshold
 from kybern.document import Document
 from kybern.findings import Finding, Next, Severity
 from kybern.problems import problems
-from node.agent.eviction.manager import SignalObservation, threshold_met
 from node.agent.pleg import PLEG
 from node.agent.staticpods.mirror_pods import is_mirror
+from node.disk.owner import Holder
+from node.disk.policy import Amount, Item, Kind
 from node.runtime.interface import Container
 from node.runtime.logs.archive import LogArchive, Origin
 from node.volumes.interface import Blocking
@@ -43,7 +46,7 @@ _API_TIMEOUT = 3.0
 _DISK_TIMEOUT = 10.0
 
 
-class LogKeeper:
+class LogKeeper(Holder):
     """`run` notes pods, and removes old logs."""
 
     def __init__(
@@ -99,15 +102,26 @@ class LogKeeper:
         except OSError as error:
             self._report(error)
 
-    async def give_way(
-        self, available: Callable[[], Awaitable[Mapping[str, SignalObservation]]], thresholds: Mapping[str, Threshold]
-    ) -> None:
-        """Remove logs for as long as their disk is below an eviction threshold."""
-        try:
-            while _disk_is_low(await available(), thresholds) and await self._blocking(self.archive.halve):
-                log.info("the disk is nearly full: logs of deleted pods are removed")
-        except OSError as error:
-            self._report(error)
+    @override
+    async def folders(self) -> list[Path]:
+        return [self.archive.folder]
+
+    @override
+    async def offers(self, folder: Path) -> list[Item]:
+        async with asyncio.timeout(_DISK_TIMEOUT):
+            logs, now = await self._blocking(self.archive.all), self._clock.now()
+        ages = ((kept, (now - kept.kept_at).total_seconds()) for kept in logs)
+        # Each has a second file, with its record.
+        return [
+            Item(Kind.LOG, kept.container_id, Amount(kept.size, 2), age, kept.origin.namespace) for kept, age in ages
+        ]
+
+    @override
+    async def remove(self, item: Item) -> bool:
+        log.info("removing the kept log of container %s: its disk is short of room", item.key)
+        async with asyncio.timeout(_DISK_TIMEOUT):
+            await self._blocking(partial(self.archive.remove, item.key))
+        return True
 
     async def _tidy(self) -> None:
         await self._blocking(partial(self.archive.trim, self._clock.now()))
@@ -161,11 +175,3 @@ class LogKeeper:
         self._failing = True
         step = Next("Check that disk on the node", f"df -h {folder.parent}")
         problems().report(Finding(NOT_KEPT, cause, step, severity=Severity.WARNING))
-
-
-def _disk_is_low(available: Mapping[str, SignalObservation], thresholds: Mapping[str, Threshold]) -> bool:
-    """Whether the agent's file system is low. The images' counts too where it is the same one, going by its size."""
-    own, images = available.get(NODE_DISK), available.get(IMAGE_DISK)
-    shared = own is not None and images is not None and own.total == images.total
-    signals = (NODE_DISK, NODE_INODES, *((IMAGE_DISK, IMAGE_INODES) if shared else ()))
-    return threshold_met({s: available[s] for s in signals if s in available}, thresholds) is not None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 from pathlib import Path
 
 from kybern import atomic_file
@@ -12,6 +11,7 @@ from kybern.api.helpers.replication import is_replicated
 from kybern.backups.errors import BackupError
 from kybern.formats.trash import Claim, Removal
 from node.backup.contents import measure
+from node.disk.policy import Hold
 from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.trash import Trash
@@ -36,20 +36,30 @@ def staging_of(path: Path) -> Path:
     return path.with_name(f".{path.name[-200:]}.restoring")
 
 
-def begin_restore(path: Path, size: int) -> Path:
-    """Check that the disk has room for `size` bytes, then create and return the staging directory for a restore.
+def begin_restore(path: Path) -> Path:
+    """Create and return the staging directory for a restore.
 
     Raises:
-        BackupError: when the path is taken or the disk has no room.
+        BackupError: when the path is taken.
     """
     if os.path.lexists(path):
         raise BackupError(f"{path} exists already")
     # The parent's mode keeps the host's users out of the volume.
     atomic_file.make_directories(path.parent, mode=0o700)
-    if (free := shutil.disk_usage(path.parent).free) < size:
-        raise BackupError(f"the backup has {size >> 20} MiB, and {path.parent} has room for {free >> 20} MiB")
     staging_of(path).mkdir(mode=0o700)
     return staging_of(path)
+
+
+def can_rename(folder: Path, path: Path) -> bool:
+    """Whether what is in a folder can be renamed to a path, whose parent need not exist yet."""
+    parent = next(parent for parent in path.parents if parent.is_dir())
+    # Two mounts of one file system have the same device, and the kernel still refuses to rename between them.
+    return not is_replicated(path) and _mount_of(folder) == _mount_of(parent)
+
+
+def _mount_of(path: Path) -> tuple[int, Path]:
+    real = path.resolve()
+    return real.stat().st_dev, next((one for one in (real, *real.parents) if tree.is_mount_point(one)), Path("/"))
 
 
 def make_open(path: Path) -> None:
@@ -84,24 +94,27 @@ def is_unmounted(path: Path) -> bool:
     return is_replicated(path) and not path.parent.is_dir()
 
 
-def remove(trash: Trash, path: Path, expected: str, reason: Removal, claim: Claim | None = None) -> None:
+def remove(
+    trash: Trash, path: Path, expected: str, reason: Removal, claim: Claim | None = None, hold: Hold = Hold.NONE
+) -> None:
     """Discard a restore's staging directory, and also the directory itself if it has the `expected` identity."""
     if is_unmounted(path):
         raise OSError(errno.ENODEV, "its replicated volume is not mounted here", str(path))
     if not path.is_symlink():
         actual = identity.read(path).identity
-        if expected and actual == expected:
-            trash.discard(path, reason, claim)
+        # An undelete may have died before it could give the directory its identity.
+        if (expected and actual == expected) or identity.origin_of(path):
+            trash.discard(path, reason, claim, hold)
         elif not actual and staging_of(path).is_dir():
             # The restore died before it could give the directory its identity.
             trash.discard(path, Removal.UNUSED)
     _discard_staging(trash, path)
 
 
-def discard_staged(trash: Trash, path: Path, claim: Claim) -> None:
+def discard_staged(trash: Trash, path: Path, claim: Claim, hold: Hold) -> None:
     """Put the staging directory of a path into the trash, as the files of a deleted claim."""
     staging_of(path).rename(path)
-    trash.discard(path, Removal.DELETED, claim)
+    trash.discard(path, Removal.DELETED, claim, hold)
 
 
 def _discard_staging(trash: Trash, path: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE
+from node.backup.cache import ResticCache
 from node.runtime.interface import Runtime
 from node.volumes.trash_keeper import TrashKeeper
 
@@ -35,10 +36,19 @@ async def steps_on_demand(
 
         return VolumeSteps(data_dir, runtime, pauses, keeper)
 
+    restic_cache = ResticCache(data_dir)
+    if keeper is not None:
+        keeper.disk.add(restic_cache)
+
+    async def run(request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Run a step. Only the steps that name a repository start restic."""
+        with restic_cache.in_use() if request.HasField("repository") else nullcontext():
+            return await load().run(request)
+
     try:
         if await asyncio.to_thread(lambda: any((data_dir / STATE).glob("*"))):
             await load().reader.recover()
-        yield lambda request: load().run(request)
+        yield run
     finally:
         if load.cache_info().currsize:
             await load().close()

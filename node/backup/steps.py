@@ -7,11 +7,13 @@ import contextlib
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from kybern import command
+from kybern.api import errors
 from kybern.api.helpers.replication import is_replicated
 from kybern.backups import legacy
 from kybern.backups.errors import BackupError, to_status
@@ -21,21 +23,23 @@ from kybern.backups.snapshots import message_of
 from kybern.backups.steps import RepositorySteps
 from kybern.clock import SystemClock
 from kybern.config.rules.volume_backup import is_directory
-from kybern.formats.trash import Claim, Removal
+from kybern.formats.trash import Claim, Entry, Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
-from node.backup import STATE, contents, directories, single_files
+from node.backup import STATE, cache, contents, directories, single_files
 from node.backup.imports import Imports
 from node.backup.reading import ROOM, SIZE, Reader
+from node.backup.room import Room
 from node.backup.trash_steps import TrashSteps
+from node.disk.policy import Hold
 from node.runtime.interface import ContainerRuntimeError, Runtime
-from node.volumes.fs import tree
 from node.volumes.fs.confinement import Confinement, confined
 from node.volumes.fs.prober import PROBE_TIMEOUT, PathProber
 from node.volumes.identity import confirm, confirmation_of
 from node.volumes.interface import VolumeError, run_in_thread
 from node.volumes.placement import read_uses
-from node.volumes.trash import Trash
+from node.volumes.trash import Trash, is_copy
 from node.volumes.trash_keeper import TrashKeeper
 
 log = logging.getLogger(__name__)
@@ -62,10 +66,13 @@ class VolumeSteps:
         self._data_dir = data_dir
         self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses())
         self._imports = Imports()
+        self._room = Room(keeper) if keeper else None
+        # By the identity of its directory, where a running import waits for an entry of the trash to take instead.
+        self._undeletes: dict[str, asyncio.Future[Entry]] = {}
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._trash = Trash(data_dir, SystemClock())
         self._prober = PathProber(run_in_thread)
-        self._cache = data_dir / "restic-cache"
+        self._cache = data_dir / cache.FOLDER
         self._repository_steps = RepositorySteps(self._cache)
         step = pb.VolumeRequest
         self._steps: dict[int, Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse | None]]] = {
@@ -78,7 +85,8 @@ class VolumeSteps:
         if trash is not None:
             self._steps |= {
                 step.LIST_TRASH: trash.list, step.MEASURE_TRASH: trash.measure,
-                step.READ_TRASH: trash.read, step.PURGE_TRASH: trash.purge,
+                step.READ_TRASH: trash.read, step.PURGE_TRASH: trash.purge, step.COMPARE: trash.compare,
+                step.UNDELETE: self._undelete, step.FORECAST: self._forecast,
             }  # fmt: skip
 
     async def close(self) -> None:
@@ -167,17 +175,49 @@ class VolumeSteps:
         # No pod can reach the staging directory, but restic is confined because the snapshot has a pod's links and
         # device nodes.
         async with (
-            self._creating(request, snapshot.path, size, room) as staging,
+            self._creating(request, snapshot, size, room) as staging,
             _confined(staging, writable=True) as target,
         ):
             await restic.restore(snapshot.id, target)
 
+    async def _forecast(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Say what a restore or import would push out of the trash, or fail if it would be refused."""
+        size = request.size if request.HasField("size") else _number(request.snapshot.tags, ROOM) or None
+        return await self._room.forecast(_path(request), request.snapshot, size) if self._room else pb.VolumeResponse()
+
     async def _import(self, request: pb.VolumeRequest) -> None:
-        """Create a new volume directory from the tar archive that is uploaded during this call."""
-        async with self._creating(request, _IMPORTED) as staging:
+        """Create a new volume directory from the tar archive or the entry of the trash that comes during this call."""
+        identity = request.directory.identity
+        wanted = self._undeletes[identity] = asyncio.get_running_loop().create_future()
+        unpacking = spawn(self._unpack(request), name="import", expected=(Exception,))
+        try:
+            await asyncio.wait([unpacking, wanted], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self._undeletes.pop(identity, None)
+            unpacking.cancel()
+            await asyncio.wait([unpacking])
+        if wanted.done() and self._keeper is not None:
+            await self._keeper.undelete(wanted.result(), _path(request), identity)
+        else:
+            unpacking.result()
+
+    async def _unpack(self, request: pb.VolumeRequest) -> None:
+        """Create a new volume directory from the pieces of a tar archive."""
+        async with self._creating(request, None, room=request.size) as staging:
             await self._prober.run(staging, lambda: directories.make_open(staging / _IMPORTED))
             async with _confined(staging / _IMPORTED, writable=True) as target:
                 await self._imports.unpack(request.directory.identity, target)
+
+    async def _undelete(self, request: pb.VolumeRequest) -> None:
+        """Have the running import take an entry of the trash by renaming it, or fail if that cannot be done."""
+        if self._trash_steps is None:
+            raise BackupError("this node has no trash")
+        path, entry = _path(request), await self._trash_steps.take(request.entry)
+        if is_copy(entry) or not await self._prober.run(path, lambda: directories.can_rename(entry.folder, path)):
+            raise BackupError(f"entry {request.entry} is not a directory on the file system of {path.parent}")
+        if (wanted := self._undeletes.pop(request.directory.identity, None)) is None:
+            raise errors.unavailable("it does not wait for this entry")
+        wanted.set_result(entry)
 
     async def _receive(self, request: pb.VolumeRequest) -> None:
         """Pass one piece of an uploaded archive to the running import."""
@@ -213,26 +253,32 @@ class VolumeSteps:
 
     @contextlib.asynccontextmanager
     async def _creating(
-        self, request: pb.VolumeRequest, inner: str, size: int = 0, room: int = 0
+        self, request: pb.VolumeRequest, snapshot: pb.VolumeBackup | None, size: int = 0, room: int = 0
     ) -> AsyncIterator[Path]:
-        """Yield a staging directory, and then move its subdirectory `inner` to the requested path.
+        """Yield a staging directory, and then move the snapshot's or else the imported files to the requested path.
 
         If the block fails, everything that it has written is removed.
         """
         path, identity = _path(request), request.directory.identity
-        if self._keeper is not None and room:
-            await self._keeper.make_room(path.parent, room)
-        staging = await self._prober.run(path, lambda: directories.begin_restore(path, room))
-        try:
-            yield staging
-            await run_in_thread(lambda: directories.finish_restore(self._trash, path, inner, identity, size))
-            # The old directory may be removed next, and neither restic nor tar syncs.
-            await command.run_async(["sync", "--file-system", path], timeout=None)
-        except BaseException:
-            # The master also requests the directory's removal, so there is no need to wait for a disk that hangs.
-            with contextlib.suppress(OSError, VolumeError):
-                await self._prober.run(staging, lambda: directories.remove(self._trash, path, identity, Removal.UNUSED))
-            raise
+        inner, source = (snapshot.path, snapshot) if snapshot is not None else (_IMPORTED, pb.VolumeBackup())
+        # An undelete says that it takes no room.
+        takes_room = not request.HasField("size") or request.size > 0
+        receiving = self._room.receiving(path, source, room, releases=takes_room) if self._room else None
+        async with receiving or contextlib.nullcontext():
+            staging = await self._prober.run(path, lambda: directories.begin_restore(path))
+            try:
+                yield staging
+                if self._room is not None:
+                    await self._room.check(path, source)
+                await run_in_thread(lambda: directories.finish_restore(self._trash, path, inner, identity, size))
+                # The old directory may be removed next, and neither restic nor tar syncs.
+                await command.run_async(["sync", "--file-system", path], timeout=None)
+            except BaseException:
+                # The master also requests the directory's removal, so there is no need to wait for a disk that hangs.
+                with contextlib.suppress(OSError, VolumeError):
+                    remove = partial(directories.remove, self._trash, path, identity, Removal.UNUSED)
+                    await self._prober.run(staging, remove)
+                raise
 
     async def _remove(self, request: pb.VolumeRequest) -> None:
         """Delete a directory that no pod uses, or move it to the trash if it is set aside or was overwritten."""
@@ -244,7 +290,10 @@ class VolumeSteps:
             reason = Removal.SURPLUS if claim is None else Removal.DELETED
         if claim is not None and self._keeper is not None and is_replicated(path) and not state.missing:
             reason = await self._copy_to_trash(self._keeper, path, claim)
-        await run_in_thread(lambda: directories.remove(self._trash, path, request.directory.identity, reason, claim))
+        identity, hold = request.directory.identity, Hold.NONE
+        if self._keeper is not None and reason is Removal.DELETED:
+            hold = await self._keeper.hold_after_transfer(path)
+        await run_in_thread(lambda: directories.remove(self._trash, path, identity, reason, claim, hold))
 
     async def _copy_to_trash(self, keeper: TrashKeeper, path: Path, claim: Claim) -> Removal:
         """Copy a directory of a replicated volume to its disk's trash; returns the reason for removing the original.
@@ -255,15 +304,14 @@ class VolumeSteps:
         staging = directories.staging_of(copy)
         try:
             await run_in_thread(lambda: self._trash.discard(staging, Removal.UNUSED))
-            size, _ = await run_in_thread(lambda: tree.usage(path))
-            spare, _ = await keeper.spare(copy.parent)
-            if size > spare:
-                keeper.on_shortage(claim.key)
-                return Removal.ERASED
-            await run_in_thread(lambda: directories.begin_restore(copy, size))
-            await command.run_async([*_COPY, path, staging], timeout=_COPY_TIMEOUT)
-            await command.run_async(["sync", "--file-system", staging], timeout=None)
-            await run_in_thread(lambda: directories.discard_staged(self._trash, copy, claim))
+            async with keeper.disk.scratch(copy.parent, (await keeper.measure(path)).size) as granted:
+                if not granted:
+                    raise BackupError("its disk is short of room")  # noqa: TRY301
+                await run_in_thread(lambda: directories.begin_restore(copy))
+                await command.run_async([*_COPY, path, staging], timeout=_COPY_TIMEOUT)
+                await command.run_async(["sync", "--file-system", staging], timeout=None)
+                hold = await keeper.hold_after_transfer(copy)
+                await run_in_thread(lambda: directories.discard_staged(self._trash, copy, claim, hold))
         except (OSError, BackupError, VolumeError) as error:
             log.warning("%s cannot be copied to the trash: %s", path, error)
             await run_in_thread(lambda: self._trash.discard(staging, Removal.UNUSED))
@@ -274,7 +322,9 @@ class VolumeSteps:
         """Return the claim to record in the trash for overwritten files, or None if the files are erased at once."""
         if not entry.claim or self._keeper is None or not self._keeper.retention:
             return None
-        return Claim(entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name)
+        return Claim(
+            entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name, replaced=True
+        )
 
 
 async def snapshot_to_restore(restic: Restic, request: pb.VolumeRequest) -> pb.VolumeBackup:

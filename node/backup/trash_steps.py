@@ -9,8 +9,9 @@ import subprocess
 
 from kybern.api.helpers.replication import FILES
 from kybern.backups.errors import BackupError
+from kybern.config import retention
 from kybern.formats.tar import PACK, PIECE_BYTES
-from kybern.formats.trash import Entry
+from kybern.formats.trash import Entry, undeleted_in
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.tasks import spawn
 from node.volumes.trash import is_copy
@@ -48,13 +49,27 @@ class TrashSteps:
     async def list(self, _: pb.VolumeRequest) -> pb.VolumeResponse:
         """Return all entries of the trash, with warnings about what could not be listed."""
         entries, failures = await self._keeper.entries()
-        return pb.VolumeResponse(trash=map(_message_of, entries), warnings=failures)
+        undeleted = (await self._keeper.entries(undeleted_in))[0]
+        return pb.VolumeResponse(
+            trash=map(_message_of, entries), undeleted=map(_message_of, undeleted), warnings=failures
+        )
+
+    async def compare(self, _: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Compare the trash with the cluster's records, and return the node's latest decisions on retention."""
+        await self._keeper.compare()
+        return pb.VolumeResponse(retention=retention.encode(self._keeper.settings.retention.latest))
+
+    async def take(self, name: str) -> Entry:
+        """Return an entry that is about to be undeleted. It is held, and its export ends."""
+        await self._keeper.hold(entry := await self._find(name))
+        await self._end(name)
+        return entry
 
     async def measure(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Return the size of a trash entry, and the spare space on its disk."""
         entry = await self._find(request.entry)
-        (used, _), (spare, _) = await self._keeper.usage(entry), await self._keeper.spare(entry.folder)
-        return pb.VolumeResponse(used_bytes=used, spare_bytes=max(spare, 0))
+        used, spare = await self._keeper.usage(entry), await self._keeper.disk.spare(entry.folder)
+        return pb.VolumeResponse(used_bytes=used.size, spare_bytes=max(spare, 0))
 
     async def read(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Return the piece of a trash entry's tar archive at the requested offset. An empty piece marks the end."""

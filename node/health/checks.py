@@ -24,7 +24,7 @@ from node.health.directories import StrayDirectoryCheck
 from node.health.disks import DiskCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
-from node.health.trash import TrashCheck
+from node.health.trash import TrashCheck, shortages
 from node.health.volumes import VolumeCheck
 from node.netstack import NetworkStack
 
@@ -80,6 +80,8 @@ def checks_of(
             Check("claim sizes", ClaimSizeCheck(agent).look, 30),
             Check("trash", TrashCheck(volumes.placement.trash, root, replicator, agent.context.blocking).look, 30),
         ]
+    if agent.trash is not None:
+        checks.append(Check("purges", partial(shortages, agent.trash, agent.context.blocking), 10))
     if replicator is not None:
         strays = StrayCopyCheck(replicator, root, agent.context.blocking)
         # The delay lets the agent remove the devices of such copies first.

@@ -17,8 +17,8 @@ from kybern.api.helpers.replication import is_replicated
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import size
 from node.agent.agent import Agent
+from node.disk.space import WARNING_SHARE
 from node.findings import warning
-from node.health.space import WARNING_SHARE
 from node.health.volumes import claims_in_use
 from node.volumes.fs import tree
 from node.volumes.interface import VolumeError

@@ -85,7 +85,9 @@ def _directories_in(folder: Path) -> list[Path]:
     return [
         path
         for path in folder.glob(_DIRECTORY)
-        if identity.read(path).identity and identity.is_confirmed(path) and not tree.is_empty(path)
+        # The target of an undelete is the only copy, even before it is confirmed.
+        if identity.origin_of(path)
+        or (identity.read(path).identity and identity.is_confirmed(path) and not tree.is_empty(path))
     ]
 
 

@@ -18,8 +18,8 @@ from kybern.config.models import CriRuntime
 from kybern.config.rules import thresholds
 from kybern.findings import Finding
 from node.agent.agent import Agent
+from node.disk.space import Space, shortage_of, space_of
 from node.findings import on_node
-from node.health.space import Space, shortage_of, space_of
 from node.runtime.interface import ContainerRuntimeError
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import VolumeError
@@ -71,7 +71,6 @@ class DiskCheck:
         self._images: Path | None = None
         self._spaces: dict[Path, Space] = {}
         self._written_at = -math.inf
-        self._short = False
 
     @property
     def devices(self) -> set[int]:
@@ -117,15 +116,9 @@ class DiskCheck:
         )
 
     async def shortages(self) -> list[Finding]:
-        """Return a finding if disks were short of space or inodes at the last test.
-
-        A new shortage also starts the removal of unused images.
-        """
+        """Return a finding if disks were short of space or inodes at the last test."""
         by_device = {space.device: (folder, space) for folder, space in reversed(self._spaces.items())}
         short = [(folder, s) for folder, space in by_device.values() if (s := shortage_of(space, self._thresholds))]
-        if short and not self._short:
-            self._agent.collect_images()
-        self._short = bool(short)
         if not short:
             return []
         short.sort(key=lambda entry: (entry[1].severity, entry[0]))

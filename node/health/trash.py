@@ -1,4 +1,4 @@
-"""Reports the data that the node has set aside, and says how to get it back."""
+"""Reports the data that the node has set aside, has purged before its time, or cannot purge from a short disk."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from pathlib import Path
 
 from kybern import reasons
 from kybern.api.helpers.replication import FILES
-from kybern.findings import Finding
+from kybern.findings import Finding, Next
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
+from kybern.formatting import several
 from kybern.struct import replace
+from node.disk.policy import Hold
 from node.findings import on_node, warning
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, VolumeError
 from node.volumes.replicated.replicator import Replicator
-from node.volumes.trash import Trash, is_copy
+from node.volumes.trash import Trash, hold_of, is_copy
+from node.volumes.trash_keeper import TrashKeeper
 
 _EXPLANATIONS = {
     Removal.UNVERIFIED: "A restore, move or import has left it, and it may be the only copy or the newest.",
@@ -58,6 +61,36 @@ class TrashCheck:
                 self._entries[folder] = await self._prober.run(folder, partial(entries_in, folder))
         entries = [entry for entries in self._entries.values() for entry in entries if not entry.is_deleted]
         return [_finding(entries)] if entries else []
+
+
+async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
+    """Return a warning about recent purges ahead of their time, and one about entries that keep a disk short."""
+    findings = []
+    if losses := await blocking(keeper.trash.losses):
+        claims = list(dict.fromkeys(claim for claim, _ in reversed(losses)))
+        cause = (
+            f"The node has purged the deleted files of {several(claims)} before their time, because their disk was "
+            f"short of room; the last time was {losses[-1][1]:%Y-%m-%d %H:%M} UTC."
+        )
+        step = on_node("delete files or enlarge the disk, so that the trash can keep deleted claims", "sudo df -h")
+        findings.append(warning(reasons.TRASH_PURGED_EARLY, cause, step))
+    kept = []
+    for entry in (await keeper.entries(lambda folder: _kept_in(folder, closed=bool(keeper.closed))))[0]:
+        with suppress(OSError):
+            if await keeper.disk.is_short(entry.folder):
+                kept.append(entry)
+    if kept:
+        claims = list(dict.fromkeys(e.record.claim.key if e.record and e.record.claim else e.data.name for e in kept))
+        why = "a restore or import has replaced them, or they may be newer than what it has brought"
+        why = f"it cannot compare them with the cluster's records: {keeper.closed}" if keeper.closed else why
+        cause = f"A disk is short of room, but the node keeps the deleted files of {several(claims)}, because {why}."
+        command = shlex.join(["kybern", "volume", "purge", kept[0].folder.name])
+        findings.append(warning(reasons.TRASH_HELD, cause, Next("Import what you still need, then purge it", command)))
+    return findings
+
+
+def _kept_in(folder: Path, *, closed: bool) -> list[Entry]:
+    return [entry for entry in entries_in(folder) if entry.is_deleted and (closed or hold_of(entry) is Hold.FIRM)]
 
 
 def _finding(entries: Sequence[Entry]) -> Finding:

@@ -15,7 +15,7 @@ from kybern.api.types.pods import Volume
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import sentence
 from node.agent.agent import Agent
-from node.health.space import Space, shortage_of, space_of
+from node.disk.space import Space, shortage_of, space_of
 from node.volumes.interface import VolumeError
 from node.volumes.persistent import claim_of, is_read_only
 

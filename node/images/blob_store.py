@@ -17,9 +17,10 @@ from kybern import atomic_file
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.clock import Clock
-from kybern.config.rules.thresholds import IMAGE_DISK, NODE_DISK, Threshold
+from kybern.config.rules.thresholds import Threshold
 from kybern.images.blob_client import NO_ROOM, StoredBlob
 from kybern.images.manifests import CHUNK_BYTES, UNUSED_TIMEOUT, Blob, is_digest
+from node.disk.policy import eviction_level
 
 log = logging.getLogger(__name__)
 
@@ -73,8 +74,7 @@ class BlobStore:
         with self._disk_errors():
             await asyncio.to_thread(atomic_file.make_directories, self._directory, mode=0o700)
             disk = await asyncio.to_thread(shutil.disk_usage, self._directory)
-        limits = [self._eviction[signal] for signal in (NODE_DISK, IMAGE_DISK) if signal in self._eviction]
-        reserve = max((limit.least(disk.total) for limit in limits), default=0)
+        reserve = eviction_level(disk.total, self._eviction)
         if self._make_room is not None and (needed := blob.size + self._incoming_bytes + reserve) > disk.free:
             await self._make_room(self._directory, needed)
             with self._disk_errors():

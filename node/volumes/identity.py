@@ -146,9 +146,18 @@ def marks_of(path: Path) -> tuple[Path, ...]:
     return marker_of(path), _unconfirmed_mark(path)
 
 
-def mark_unconfirmed(path: Path) -> None:
-    """Note that a directory is the target of a transfer that has not taken effect."""
-    atomic_file.write(_unconfirmed_mark(path), b"")
+def mark_unconfirmed(path: Path, origin: Path | None = None) -> None:
+    """Note that a directory is the target of a transfer that has not taken effect. It may come from an `origin`."""
+    atomic_file.write(_unconfirmed_mark(path), os.fsencode(origin or ""))
+
+
+def origin_of(path: Path) -> Path | None:
+    """The place in the trash from which an unconfirmed directory was renamed. Such a directory is the only copy."""
+    try:
+        noted = _unconfirmed_mark(path).read_bytes()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return Path(os.fsdecode(noted)) if noted else None
 
 
 def is_confirmed(path: Path) -> bool:

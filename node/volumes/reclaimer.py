@@ -37,7 +37,6 @@ log = logging.getLogger(__name__)
 
 _RETRY_INTERVAL = 10.0
 _ADOPT_INTERVAL = 30.0
-_TRASH_INTERVAL = 30.0
 # Directories on one disk that are removed at the same time.
 _MAX_REMOVALS = 4
 
@@ -105,10 +104,6 @@ def _is_in_trash(path: Path, recorded: str) -> bool:
     return any(record is not None and (record.path, record.identity) == (str(path), recorded) for record in records)
 
 
-def _is_bound_at(volume: StorageObject, paths: Collection[Path]) -> bool:
-    return volume.status.get("phase") == "Bound" and Path(host_path_of(volume)) in paths
-
-
 class Reclaimer:
     """Follows the local volumes of this node."""
 
@@ -151,8 +146,6 @@ class Reclaimer:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._volumes.run(), name="local-volumes")
             tasks.create_task(self._adopt(), name="adopt-volumes")
-            if self._keeper is not None:
-                tasks.create_task(self._protect_revived(self._keeper), name="revived-volumes")
             while True:
                 self._changed.clear()
                 removing = {uid: task for uid, task in removing.items() if not task.done()}
@@ -190,20 +183,6 @@ class Reclaimer:
                     except (VolumeError, StatusError, OSError) as error:
                         log.info("cannot adopt volume %s yet: %s", volume.name, error)
             await asyncio.sleep(_ADOPT_INTERVAL)
-
-    async def _protect_revived(self, keeper: TrashKeeper) -> None:
-        """Keep the trash from purging the directories of volumes that a restored store has brought back."""
-        await self._volumes.synced()
-        while True:
-            entries, _ = await keeper.entries()
-            deleted = {Path(entry.record.path) for entry in entries if entry.record and entry.is_deleted}
-            for cached in [volume for volume in self._volumes.all() if _is_bound_at(volume, deleted)]:
-                with suppress(StatusError):
-                    # The cache may miss that an overwrite has just given the volume another directory.
-                    volume = decode(await self._client.get(PERSISTENT_VOLUMES, cached.name), StorageObject)
-                    if _is_bound_at(volume, deleted):
-                        await keeper.set_aside(Path(host_path_of(volume)))
-            await asyncio.sleep(_TRASH_INTERVAL)
 
     async def _reclaim(self, cached: StorageObject) -> None:
         try:

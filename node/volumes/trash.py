@@ -13,6 +13,7 @@ import logging
 import os
 import secrets
 from contextlib import suppress
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import msgspec
@@ -28,13 +29,16 @@ from kybern.formats.trash import (
     INDEX,
     PURGING,
     RECORD,
+    UNDELETED,
     Claim,
     Entry,
     Record,
     Removal,
-    entries_in,
     indexed_folders,
+    read_record,
+    undeleted_in,
 )
+from node.disk.policy import Hold
 from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.interface import Host, run_in_thread
@@ -44,6 +48,14 @@ log = logging.getLogger(__name__)
 # A disk with less than this may be unable to take an entry's folders and record.
 _MIN_FREE_BYTES = 1 << 20
 _MIN_FREE_INODES = 8
+# The file of an entry that a transfer holds. It is empty for a firm hold, so that a full disk can take it.
+_HOLD = "hold"
+_SOFT = b"soft"
+# The file in the agent's data directory with the claims whose files have gone before their time.
+_LOSSES = "trash-losses.json"
+_MAX_LOSSES = 100
+# A loss is reported for this long.
+LOSS_PERIOD = timedelta(days=1)
 
 
 def claim_to_keep(volume: StorageObject, retention: float, *, secondary: bool = False) -> Claim | None:
@@ -59,6 +71,7 @@ def claim_to_keep(volume: StorageObject, retention: float, *, secondary: bool = 
         access_modes=tuple(volume.spec.get("accessModes") or ()),
         directory=Path(host_path_of(volume)).name,
         secondary=secondary,
+        replaced=False,
     )
 
 
@@ -70,8 +83,12 @@ class Trash:
         self._index = data_dir / INDEX
         self._clock = clock
 
-    def discard(self, path: Path, reason: Removal, claim: Claim | None = None) -> Path | None:
+    def discard(self, path: Path, reason: Removal, claim: Claim | None = None, hold: Hold = Hold.NONE) -> Path | None:
         """Remove a volume's directory and its marks. Returns the entry, if the data is kept. Blocks."""
+        if (origin := identity.origin_of(path)) is not None and os.path.lexists(path):
+            if (origin.parent / RECORD).exists():
+                return _put_back(path, origin)
+            reason = Removal.UNVERIFIED
         if not reason.keeps_data or not os.path.lexists(path):
             tree.remove(path)
             for mark in identity.marks_of(path):
@@ -82,14 +99,18 @@ class Trash:
             atomic_file.make_directories(entry.parent, mode=0o700)
             for file, text in files.items():
                 atomic_file.write(file, text.encode())
+            set_hold(entry, hold)
             path.rename(entry / path.name)
         except OSError as error:
             with suppress(OSError):
                 (entry / RECORD).unlink(missing_ok=True)
+                set_hold(entry, Hold.NONE)
                 entry.rmdir()
             # Deleting a claim must free a full disk.
-            if reason is Removal.DELETED and (error.errno == errno.EDQUOT or _is_full(path)):
-                return self.discard(path, Removal.ERASED)
+            if reason is Removal.DELETED and hold is Hold.NONE and (error.errno == errno.EDQUOT or _is_full(path)):
+                self.discard(path, Removal.ERASED)
+                self.note_loss(claim.key if claim else path.name)
+                return None
             raise
         for mark in identity.marks_of(path):
             with suppress(FileNotFoundError):
@@ -123,7 +144,9 @@ class Trash:
             await host.run("mv", "--no-target-directory", folder, str(entry / path.name))
         except OSError:
             if reason is Removal.DELETED and await run_in_thread(lambda: _is_full(path)):
-                return await self.discard_copy(host, folder, Removal.ERASED)
+                await self.discard_copy(host, folder, Removal.ERASED)
+                await run_in_thread(lambda: self.note_loss(claim.key if claim else path.name))
+                return None
             raise
         await host.run("sync", "--file-system", str(entry))
         _log_kept(path, entry, reason)
@@ -158,6 +181,36 @@ class Trash:
         """The trash folders that this node has used. Blocks."""
         return indexed_folders(self._data_dir)
 
+    def tidy(self, folder: Path, retention: float) -> None:
+        """Finish the interrupted purges in a trash folder, and forget undeleted entries after their time. Blocks."""
+        for mark in list(folder.glob(f"*/{PURGING}")):
+            try:
+                purge(mark.parent)
+            except OSError as error:
+                log.warning("%s cannot be purged yet: %s", mark.parent, error)
+        for entry in undeleted_in(folder):
+            target = Path(os.fsdecode((entry.folder / UNDELETED).read_bytes()))
+            is_over = entry.record is not None and (self._clock.now() - entry.record.time).total_seconds() > retention
+            # The data can come back only while its directory is unconfirmed.
+            if is_over and identity.is_confirmed(target) and not entry.data.exists():
+                purge(entry.folder)
+
+    def note_loss(self, claim: str) -> None:
+        """Note that the deleted files of a claim have gone before their time. Blocks, and raises nothing."""
+        losses = [*self.losses(), (claim, self._clock.now())][-_MAX_LOSSES:]
+        try:
+            atomic_file.write(self._data_dir / _LOSSES, msgspec.json.encode(losses))
+        except OSError as error:
+            log.warning("the deleted files of %s have gone before their time, which cannot be noted: %s", claim, error)
+
+    def losses(self) -> list[tuple[str, datetime]]:
+        """The claims of `note_loss` within `LOSS_PERIOD`, each with its time. Blocks, and raises nothing."""
+        try:
+            losses = msgspec.json.decode((self._data_dir / _LOSSES).read_bytes(), type=list[tuple[str, datetime]])
+        except (OSError, msgspec.MsgspecError):
+            return []
+        return [(claim, time) for claim, time in losses if abs(self._clock.now() - time) < LOSS_PERIOD]
+
 
 def superseded_entry(volume_uid: str) -> str:
     """The name of the entry for a volume's old copy. It is derived, so that no crash can lose track of the entry."""
@@ -169,13 +222,58 @@ def is_copy(entry: Entry) -> bool:
     return entry.data.name.endswith(FOLDER_SUFFIX) and entry.data.name.count("_") == 1
 
 
-def set_aside_deleted(path: Path) -> None:
-    """Turn the deleted data that was at a path into data that is set aside. Blocks."""
-    for entry in entries_in(path.parent / FOLDER):
-        if entry.record is not None and entry.is_deleted and entry.data.name == path.name:
-            record = msgspec.structs.replace(entry.record, reason=Removal.UNKNOWN)
-            atomic_file.write(entry.folder / RECORD, msgspec.json.encode(record))
-            _log_kept(path, entry.folder, record.reason)
+def set_aside(entry: Entry) -> None:
+    """Turn deleted data into data that stays until an administrator purges it. Blocks."""
+    if entry.record is not None and entry.data.is_dir() and not (entry.folder / PURGING).exists():
+        record = msgspec.structs.replace(entry.record, reason=Removal.UNKNOWN)
+        atomic_file.write(entry.folder / RECORD, msgspec.json.encode(record))
+        _log_kept(Path(record.path), entry.folder, record.reason)
+
+
+def set_hold(entry: Path, hold: Hold) -> None:
+    """Note durably how an entry is held. Blocks."""
+    if hold is Hold.NONE:
+        (entry / _HOLD).unlink(missing_ok=True)
+    else:
+        # A write that is cut short leaves a firm hold.
+        (entry / _HOLD).write_bytes(_SOFT if hold is Hold.SOFT else b"")
+        atomic_file.sync_directory(entry)
+
+
+def hold_of(entry: Entry) -> Hold | None:
+    """How an entry is held; None if it is not a deleted claim any more. Blocks."""
+    if not entry.data.is_dir() or not Entry(entry.data, read_record(entry.folder)).is_deleted:
+        return None
+    try:
+        return Hold.SOFT if (entry.folder / _HOLD).read_bytes() == _SOFT else Hold.FIRM
+    except FileNotFoundError:
+        return Hold.NONE
+
+
+def undelete(entry: Entry, path: Path, new_identity: str) -> None:
+    """Rename an entry's data to a transfer's target. Until that is confirmed, `discard` puts it back. Blocks."""
+    if os.path.lexists(path) or (entry.folder / PURGING).exists():
+        raise OSError(errno.EEXIST, "the directory exists already, or the entry is being purged", str(path))
+    atomic_file.write(entry.folder / UNDELETED, os.fsencode(path))
+    # The parent's mode keeps the host's users out of the volume.
+    atomic_file.make_directories(path.parent, mode=0o700)
+    identity.mark_unconfirmed(path, entry.data)
+    entry.data.rename(path)
+    atomic_file.sync_directory(entry.folder)
+    identity.write(path, new_identity)
+    log.info("%s is undeleted as %s", entry.data, path)
+
+
+def _put_back(path: Path, origin: Path) -> Path:
+    """Undo `undelete`, and return the entry."""
+    path.rename(origin)
+    atomic_file.sync_directory(origin.parent)
+    for mark in (*identity.marks_of(path), origin.parent / UNDELETED):
+        mark.unlink(missing_ok=True)
+    if (record := read_record(origin.parent)) is not None and record.identity:
+        identity.write(origin, record.identity)
+    log.info("%s is back in the trash as %s", path, origin)
+    return origin.parent
 
 
 def purge(entry: Path) -> None:
@@ -190,15 +288,6 @@ def purge(entry: Path) -> None:
         for data in [path for path in entry.iterdir() if path.is_dir()]:
             tree.remove(data)
         tree.remove(entry)
-
-
-def finish_purges(folder: Path) -> None:
-    """Delete the entries of a trash folder whose purge was interrupted. Blocks."""
-    for mark in list(folder.glob(f"*/{PURGING}")):
-        try:
-            purge(mark.parent)
-        except OSError as error:
-            log.warning("%s cannot be purged yet: %s", mark.parent, error)
 
 
 def _is_full(path: Path) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
+from kybern.admin.host import volumes
 from kybern.errors import UserError
 from kybern.formats.tar import PACK, PIECE_BYTES
 
@@ -49,6 +50,18 @@ def pieces(source: str, warn: Callable[[str], None]) -> Generator[bytes, None, N
         raise UserError(f"cannot read {source}: {getattr(error, 'strerror', None) or error}") from error
     if len(first) < _BLOCK:
         raise UserError(f"{source} is not a tar archive", _NOT_TAR)
+
+
+def size_of(source: str) -> int | None:
+    """About how many bytes the files of a source of `pieces` take; None if that is not known beforehand. Blocks."""
+    path = Path(source)
+    with contextlib.suppress(OSError):
+        if source != "-" and path.is_dir():
+            return volumes.size_of(path.resolve())
+        if source != "-" and path.is_file():
+            with path.open("rb") as file:
+                return path.stat().st_size if _is_tar(file.read(_BLOCK)) else None
+    return None
 
 
 def packed(path: Path, warn: Callable[[str], None]) -> Generator[bytes, None, None]:

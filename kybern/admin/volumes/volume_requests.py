@@ -10,6 +10,7 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import msgspec
@@ -18,7 +19,7 @@ from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, Request, Result
+from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, REQUEST_HINTS, Hints, Request, Result
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.types import Node, decode
@@ -50,6 +51,15 @@ _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
 
 class _ApiUnavailableError(UserError):
     """The API does not answer, so a request can be neither followed nor cancelled."""
+
+
+@dataclass(frozen=True, slots=True)
+class Undelete:
+    """An entry of a node's trash that an import takes by renaming it. `copy` opens its archive if that is refused."""
+
+    node: str
+    entry: str
+    copy: Callable[[], Awaitable[Iterator[bytes]]]
 
 
 class VolumeRequests:
@@ -152,25 +162,30 @@ class VolumeRequests:
         self,
         wanted: Mapping[str, Mapping[str, Any]],
         documents: Mapping[str, Document] | None = None,
-        archive: Iterator[bytes] | None = None,
+        archive: Iterator[bytes] | Undelete | None = None,
         progress: Progress = lambda _: None,
+        *,
+        size: int | None = None,
     ) -> dict[str, Result]:
         """As `run`, for claims that change together or not at all. `wanted` has the fields of each one's request.
 
         A claim that does not exist is created from its document, and goes again unless the request succeeds.
-        `archive` has the pieces of an import, and may block.
+        `archive` has the pieces of an import, and may block. With their `size`, the node can say what they push out of
+        its trash.
         """
         if len(wanted) > volume_transfers.MAX_GROUP:
             raise UserError(f"at most {volume_transfers.MAX_GROUP} claims can change together")
         shared: dict[str, Any] = {"id": secrets.token_hex(8), "group": tuple(wanted) if len(wanted) > 1 else ()}
         for name in wanted:
             self._check_idle(await self.find(name))
+        hints = Hints(shared["id"], size, archive.node if isinstance(archive, Undelete) else "")
+        notes = {REQUEST_HINTS: volume_backups.encode(hints)} if hints != Hints(hints.id) else {}
         made: dict[str, Request] = {}
         try:
             for name, fields in wanted.items():
                 # Noted first: the write may arrive although its answer does not.
                 made[name] = Request(claim_uid="", **shared, **fields)
-                await self._submit(name, made[name], (documents or {}).get(name))
+                await self._submit(name, made[name], (documents or {}).get(name), notes)
             results = await self._follow(made, archive, progress)
         except _ApiUnavailableError:
             raise
@@ -199,15 +214,15 @@ class VolumeRequests:
             hint = f"wait for it, or cancel it: kubectl annotate pvc {claim.name} -n {self.namespace} {REQUEST}-"
             raise UserError(f"the {other.action} of claim {claim.name} is still in progress", hint)
 
-    async def _submit(self, name: str, request: Request, document: Document | None) -> None:
+    async def _submit(self, name: str, request: Request, document: Document | None, notes: Mapping[str, str]) -> None:
         while True:
             try:
                 if document is not None and await self.find(name) is None:
-                    await self._create(document, request)
+                    await self._create(document, request, notes)
                 else:
                     self._check_idle(claim := await self.claim(name))
                     own = msgspec.structs.replace(request, claim_uid=claim.uid)
-                    await self._annotate(claim, volume_backups.encode(own))
+                    await self._annotate(claim, {REQUEST: volume_backups.encode(own), **notes})
             except StatusError as error:
                 if error.reason not in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
                     raise
@@ -215,21 +230,21 @@ class VolumeRequests:
             else:
                 return
 
-    async def _create(self, document: Document, request: Request) -> None:
+    async def _create(self, document: Document, request: Request, notes: Mapping[str, str]) -> None:
         """Create a claim with its hold and its request in one write.
 
         So no pod gets the empty claim, even if this command dies.
         """
         meta = document["metadata"]
         hold = volume_transfers.hold_for(request.action)
-        values = {REQUEST: volume_backups.encode(request), PROVISIONAL: "true", VOLUME_HOLD: hold}
+        values = {REQUEST: volume_backups.encode(request), PROVISIONAL: "true", VOLUME_HOLD: hold, **notes}
         body = {**document, "metadata": {**meta, "annotations": {**meta.get("annotations", {}), **values}}}
         query = {"fieldManager": self._manager} if self._manager else {}
         await self.api.ask("POST", path(PERSISTENT_VOLUME_CLAIMS, self.namespace), query, msgspec.json.encode(body))
         self._tell(f"{meta['name']}: created the claim")
 
-    async def _annotate(self, claim: StorageObject, value: str | None) -> None:
-        meta = {"uid": claim.uid, "resourceVersion": claim.metadata.resource_version, "annotations": {REQUEST: value}}
+    async def _annotate(self, claim: StorageObject, values: Mapping[str, str | None]) -> None:
+        meta = {"uid": claim.uid, "resourceVersion": claim.metadata.resource_version, "annotations": dict(values)}
         await self.api.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, {"metadata": meta}, self.namespace)
 
     async def _withdraw(self, made: Mapping[str, Request]) -> None:
@@ -237,7 +252,7 @@ class VolumeRequests:
         for name, request in made.items():
             while (claim := await self.find(name)) is not None and _is_pending(claim, request):
                 try:
-                    await self._annotate(claim, None)
+                    await self._annotate(claim, {REQUEST: None, REQUEST_HINTS: None})
                 except StatusError as error:
                     if error.reason != Reason.CONFLICT:
                         raise
@@ -270,10 +285,11 @@ class VolumeRequests:
             self._tell(f"{name}: removed the claim again")
 
     async def _follow(
-        self, made: Mapping[str, Request], archive: Iterator[bytes] | None, progress: Progress
+        self, made: Mapping[str, Request], archive: Iterator[bytes] | Undelete | None, progress: Progress
     ) -> dict[str, Result]:
         now = asyncio.get_running_loop().time
         began, told, results = now(), dict.fromkeys(made, ""), dict[str, Result]()
+        warned: dict[str, list[str]] = {name: [] for name in made}
         while len(results) < len(made):
             await asyncio.sleep(min(max((now() - began) * _POLL_SHARE, _MIN_POLL_INTERVAL), _POLL_INTERVAL))
             for name, request in made.items():
@@ -281,17 +297,24 @@ class VolumeRequests:
                     continue
                 claim = await self._with_retries(name, request, functools.partial(self.claim, name))
                 if (result := _result_for(claim, request)) is not None and result.phase != "Running":
-                    results[name] = result
+                    fresh = tuple(warning for warning in result.warnings if warning not in warned[name])
+                    results[name] = msgspec.structs.replace(result, warnings=fresh)
                     continue
                 if not _is_pending(claim, request):
                     results[name] = Result(request.id, "Failed", "it was cancelled")
                     continue
+                for warning in result.warnings[len(warned[name]) :] if result is not None else ():
+                    warned[name].append(warning)
+                    self._tell(f"{name}: warning: {warning}")
                 queued = "waiting for its turn in the namespace" if now() - began > _QUEUED_NOTICE else ""
                 if (message := result.message if result is not None else queued) != told[name]:
                     told[name] = message
                     self._tell(f"{name}: {message}")
                 if archive is not None and message == volume_transfers.RECEIVING:
-                    await self._upload(name, request, archive, progress)
+                    if isinstance(archive, Undelete):
+                        archive = await self._undelete(name, request, archive)
+                    if archive is not None:
+                        await self._upload(name, request, archive, progress)
                     archive = None
         return {name: results[name] for name in made}
 
@@ -309,6 +332,18 @@ class VolumeRequests:
                     hint = f"the {request.action} may go on; `kubectl describe pvc {name}` shows how it ends"
                     raise _ApiUnavailableError(error.message, hint) from error
             await asyncio.sleep(_POLL_INTERVAL)
+
+    async def _undelete(self, name: str, request: Request, undelete: Undelete) -> Iterator[bytes] | None:
+        """Have the node rename an entry. Returns the archive to upload instead, if it cannot."""
+        query = {"namespace": self.namespace, "claim": name, "request": request.id, "entry": undelete.entry}
+        send = functools.partial(self.api.ask, "PUT", volume_transfers.IMPORT_PATH, query, b"")
+        try:
+            await self._with_retries(name, request, send)
+        except StatusError as error:
+            if _is_pending(await self.claim(name), request):
+                self._tell(f"{name}: copying the files, because they cannot be renamed: {error.message}")
+                return await undelete.copy()
+        return None
 
     async def _upload(self, name: str, request: Request, archive: Iterator[bytes], progress: Progress) -> None:
         """Send an archive. If the import ends first, its result says why."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -20,7 +20,7 @@ from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.settings_notes import try_settings
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
-from kybern.config import paths, settings
+from kybern.config import paths, retention, settings
 from kybern.document import Document
 from kybern.errors import UserError
 
@@ -73,7 +73,7 @@ def set_values(
             stored = paths.with_value(stored, path, value)
         return stored
 
-    _update(_api(kubeconfig, context, folder), change, dry_run=dry_run)
+    _update(_api(kubeconfig, context, folder), change, dry_run=dry_run, named=[".".join(path) for path, _ in values])
 
 
 @config.command("unset")
@@ -110,10 +110,14 @@ def edit(
         try_settings(api, before.effective(), before.effective(text))
 
 
-def _update(api: ObjectsClient, change: Callable[[Document], Document], *, dry_run: bool) -> None:
+def _update(
+    api: ObjectsClient, change: Callable[[Document], Document], *, dry_run: bool, named: Sequence[str] = ()
+) -> None:
     before = _call(settings_editor.read(api))
-    changed = _call(settings_editor.update(api, change, dry_run=dry_run))
+    changed = _call(settings_editor.update(api, change, dry_run=dry_run, confirmed=named))
     _report(changed, dry_run=dry_run)
+    if not changed and not dry_run and (confirmed := [name for name in named if name in retention.NAMES]):
+        typer.echo(f"confirmed: {', '.join(confirmed)}", err=True)
     if changed and not dry_run:
         try_settings(api, before.effective(), settings.merge(before.file, change(settings.parse(before.text))))
 

@@ -14,7 +14,7 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.volumes import archives, promotion
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.admin.volumes.volume_requests import Undelete, VolumeRequests
 from kybern.api import quantity
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.backups.volume_trash import Item
@@ -147,6 +147,8 @@ def import_(
 
     A missing claim is created. It needs no backup destination. The pods that use the claim are deleted once its files
     are ready. An import that fails or is interrupted leaves the claim as it was.
+
+    A deleted claim gets its own files back by a rename, which takes them out of the trash.
     """
     name = claim_name(claim)
     if bool(source) == bool(from_trash):
@@ -160,20 +162,21 @@ def import_(
         pieces = archives.pieces(source, lambda text: tell(f"warning: {text}"))
         # Before anything changes in the cluster.
         local = itertools.chain([next(pieces)], pieces)
+    local_size = archives.size_of(source) if source else None
 
     async def run(requests: VolumeRequests) -> None:
         if to:
             await requests.check_node(node_name("--to", to))
-        archive, document = local, volume_transfers.new_claim(name, size or _DEFAULT_SIZE, storage_class)
+        archive: Iterator[bytes] | Undelete | None = local
+        known_size, document = local_size, volume_transfers.new_claim(name, size or _DEFAULT_SIZE, storage_class)
         if from_trash:
             listing = await trash.list_items(requests.api, tell)
             item = trash.choose(listing.items, from_trash, complete=not listing.warnings)
             if not namespace and not item.claim.startswith(f"{requests.namespace}/"):
                 problem = f"{from_trash} is not a deleted claim of namespace {requests.namespace}"
                 raise UserError(problem, "name the namespace that gets the files with -n")
-            if not to:
-                await trash.require_room(requests.api, item)
-            archive = await trash.open_archive(requests.api, item)
+            key = f"{requests.namespace}/{name}"
+            archive, known_size = await trash.source_of(requests.api, item, key, to, storage_class)
             document = volume_transfers.new_claim(
                 name, size or item.storage or _DEFAULT_SIZE, storage_class or item.storage_class, item.access_modes
             )
@@ -181,7 +184,9 @@ def import_(
             await name_overwritten(requests, [name])
         fields = {name: {"action": "import", "node": to, "overwrite": overwrite}}
         with closing(ProgressLine()) as line:
-            results = await requests.run_together(fields, {name: document}, archive, partial(line.progress, name))
+            results = await requests.run_together(
+                fields, {name: document}, archive, partial(line.progress, name), size=known_size
+            )
         print_results("import", results)
 
     run_requests(run, namespace, kubeconfig, context, folder)
@@ -233,8 +238,12 @@ def purge(
     doomed: list[Item] = []
 
     async def find(requests: VolumeRequests) -> None:
-        items = (await trash.list_items(requests.api, tell)).items
-        doomed.extend(dict.fromkeys(item for word in entries for item in trash.matching(items, word)))
+        listing = await trash.list_items(requests.api, tell)
+        for word in entries:
+            matches = trash.matching([*listing.items, *listing.undeleted], word)
+            if not (left := [item for item in matches if item in listing.items]):
+                typer.echo(printable(f"{word} was undeleted, so there is nothing to purge"))
+            doomed.extend([item for item in left if item not in doomed])
 
     async def run(requests: VolumeRequests) -> None:
         for item in doomed:
@@ -242,6 +251,8 @@ def purge(
             typer.echo(printable(f"purged {item.name} on node {item.node}"))
 
     run_requests(find, "", kubeconfig, context, folder)
+    if not doomed:
+        return
     if not yes:
         tell(trash.table(doomed, datetime.now(UTC)))
         tell("These may be the last copies of their files.")

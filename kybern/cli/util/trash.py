@@ -9,8 +9,10 @@ from datetime import datetime
 
 import msgspec
 
+from kybern.admin.volumes.volume_requests import Undelete
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing, Piece, Room
+from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.cli.util.tables import format_size, render
 from kybern.client.rest import Api
 from kybern.duration import format_age
@@ -34,7 +36,7 @@ async def list_items(api: Api, tell: Callable[[str], None]) -> Listing:
     for warning in listing.warnings:
         tell(f"warning: {warning}")
     items = sorted(listing.items, key=lambda item: (item.claim, item.time.timestamp() if item.time else 0))
-    return Listing(tuple(items), listing.warnings)
+    return Listing(tuple(items), listing.warnings, listing.undeleted)
 
 
 def matching(items: Sequence[Item], word: str) -> list[Item]:
@@ -72,9 +74,37 @@ def table(items: Sequence[Item], now: datetime) -> str:
     return render([tuple(map(printable, row)) for row in rows])
 
 
-async def require_room(api: Api, item: Item) -> None:
+async def source_of(
+    api: Api, item: Item, claim: str, node: str, storage_class: str
+) -> tuple[Iterator[bytes] | Undelete, int | None]:
+    """How a `NAMESPACE/CLAIM` gets an entry's files, and their size if it is known. The options may be empty.
+
+    The claim that they belonged to gets them by a rename, and so does another claim if a copy has no room.
+    """
+
+    async def copy() -> Iterator[bytes]:
+        if not node:
+            _require_room(item, await _room(api, item))
+        return await open_archive(api, item)
+
+    # The copy of a replicated volume is a file system in a file.
+    directory = item.path.rpartition("/")[2]
+    is_device = directory.endswith(FOLDER_SUFFIX) and directory.count("_") == 1
+    can_rename = not is_device and node in ("", item.node) and storage_class in ("", item.storage_class)
+    if can_rename and claim == item.claim:
+        return Undelete(item.node, item.name, copy), None
+    room = await _room(api, item)
+    if can_rename and room.used > room.spare:
+        return Undelete(item.node, item.name, copy), None
+    return await copy(), None if is_device else room.used or None
+
+
+async def _room(api: Api, item: Item) -> Room:
+    return msgspec.convert(await api.get(TRASH_PATH, _query(item), _TIMEOUT), Room)
+
+
+def _require_room(item: Item, room: Room) -> None:
     """Refuse a copy that could push other deleted claims out of the trash."""
-    room = msgspec.convert(await api.get(TRASH_PATH, _query(item), _TIMEOUT), Room)
     if room.used > room.spare:
         raise UserError(
             f"a copy of the files takes {format_size(room.used)}, and node {item.node} has {format_size(room.spare)} "

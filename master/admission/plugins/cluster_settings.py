@@ -15,7 +15,8 @@ from kybern.api.helpers import credentials, machines, reboots
 from kybern.api.resources import Resource
 from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node
-from kybern.config import changes, settings
+from kybern.clock import Clock
+from kybern.config import changes, retention, settings
 from kybern.config.models import Cluster
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest
@@ -85,6 +86,43 @@ class ClusterSettings:
             owners: dict[ip.Address, str] = dict.fromkeys(linux.gateways() if masters else (), "the masters' router")
             owners |= machines.owners((msgspec.json.decode(node.raw, type=Node) for node in nodes), masters)
             changes.check_addresses(before, after, owners)
+
+
+class RetentionStamps:
+    """Stamps the settings of retention that a write changes or confirms (`kybern.config.retention`)."""
+
+    def __init__(self, base: Cluster, clock: Clock) -> None:
+        self._base = base
+        self._clock = clock
+
+    async def admit(self, request: AdmissionRequest) -> None:
+        """Write the stamps. What the user has sent for them can only confirm a setting."""
+        if request.resource != resources.CONFIG_MAPS or request.namespace != settings.NAMESPACE:
+            return
+        if request.document is None or (request.document.get("metadata") or {}).get("name") != settings.NAME:
+            return
+        old, metadata = request.old or {}, request.document["metadata"]
+        annotations = dict(metadata.get("annotations") or {})
+        try:
+            after = await asyncio.to_thread(self._effective, request.document)
+        except ValueError:
+            # `ClusterSettings` refuses the write, and says why.
+            return
+        before = self._base
+        with contextlib.suppress(ValueError):
+            before = await asyncio.to_thread(self._effective, old)
+        stored, sent = (
+            retention.stamps_of((old.get("metadata") or {}).get("annotations") or {}),
+            retention.stamps_of(annotations),
+        )
+        annotations.pop(retention.DECIDED, None)
+        if text := retention.stamped(stored, sent, before, after, int(self._clock.now().timestamp() * 1e6)):
+            annotations[retention.DECIDED] = text
+        if annotations or "annotations" in metadata:
+            metadata["annotations"] = annotations
+
+    def _effective(self, document: Document) -> Cluster:
+        return settings.overlay(self._base, settings.known(_stored(document)))
 
 
 def _check_revocations(document: Document) -> None:

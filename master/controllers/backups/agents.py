@@ -20,6 +20,8 @@ from kybern.rpc.errors import from_rpc
 # A function that runs a step on a node, and raises StatusError on failure.
 AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
+TOO_OLD = "its agent is too old for backups: upgrade it"
+
 _METHOD = f"/{pb.DESCRIPTOR.services_by_name['NodeAgent'].full_name}/Volume"
 _LENGTH_DELIMITED = 2
 _DEFAULT_PORT = 10250
@@ -38,6 +40,10 @@ _CONNECT_TIMEOUT = 10.0
 
 class AgentUnavailableError(BackupError):
     """A node's agent does not answer, or is too old for the step. Another node may be able to run the step."""
+
+
+class AgentTooOldError(AgentUnavailableError):
+    """A node's agent does not know the step."""
 
 
 def over_grpc(dialer: AgentDialer) -> AskNode:
@@ -77,7 +83,7 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
     except grpc.aio.AioRpcError as error:
         texts = {
             # Legacy (0.1.0): its agents make no backups.
-            grpc.StatusCode.UNIMPLEMENTED: "its agent is too old for backups: upgrade it",
+            grpc.StatusCode.UNIMPLEMENTED: TOO_OLD,
             grpc.StatusCode.UNAVAILABLE: "its agent does not answer",
             grpc.StatusCode.DEADLINE_EXCEEDED: f"its agent has not finished within {timeout:g} s",
         }
@@ -125,6 +131,6 @@ async def ask_node(ask: AskNode, node: Node, request: pb.VolumeRequest) -> pb.Vo
         if error.reason == Reason.NOT_FOUND:
             raise NoRepositoryError(f"node {node.name} finds no repository at {request.repository.location}") from error
         if UNKNOWN_STEP in error.message:
-            raise AgentUnavailableError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
+            raise AgentTooOldError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
         kind = AgentUnavailableError if error.code == 502 else type(from_status(error))
         raise kind(f"on node {node.name}: {error.message}") from error

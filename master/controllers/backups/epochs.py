@@ -20,6 +20,16 @@ async def has_epoch_changed(client: Client, noted: Iterable[str | None]) -> bool
     """Whether the store has begun a new epoch, as after a restore, since any of the `noted` revisions."""
     if not (revisions := [parse_count(text) for text in noted if text]):
         return False
-    # Any list has the store's revision, and this list is short.
-    listed = await client.list(PERSISTENT_VOLUME_CLAIMS, SYSTEM)
-    return any(abs(listed.revision - revision) >= _MIN_EPOCH_JUMP for revision in revisions)
+    now = await revision_of(client)
+    return any(are_apart(revision, now) for revision in revisions)
+
+
+async def revision_of(client: Client) -> int:
+    """The store's revision."""
+    # Any list has it, and this list is short.
+    return (await client.list(PERSISTENT_VOLUME_CLAIMS, SYSTEM)).revision
+
+
+def are_apart(one: int, other: int) -> bool:
+    """Whether two revisions may be from different epochs. Pure."""
+    return abs(one - other) >= _MIN_EPOCH_JUMP

@@ -33,6 +33,8 @@ Task = Literal["rekey", "tidy", "check", "repair"]
 
 _SURVEY_INTERVAL = 600.0
 _SURVEY_RETRY_INTERVAL = 60.0
+# While a retention waits for a person, whose answer changes no setting and so wakes nobody.
+_CONFIRMATION_INTERVAL = 15.0
 # The interval of retention runs and of checks of a damaged repository, and the lifetime of a request's result.
 _DAY = timedelta(days=1)
 _replace = msgspec.structs.replace
@@ -103,6 +105,14 @@ class Maintenance:
         stored = self._state.get(Key(SYSTEM, backup_state.NAME))
         return stored.data if stored is not None else {}
 
+    @property
+    def _settings(self) -> VolumeBackup:
+        """The settings, with the retention that is in force."""
+        policy = self._destinations.gate.retention.backup_policy
+        return msgspec.structs.replace(
+            self._backups.settings, **{f"keep_{period}": count for period, count in policy.items()}
+        )
+
     async def survey(self) -> float | None:
         """Check that the destination is usable and owned, record its status, and queue its repositories.
 
@@ -168,7 +178,7 @@ class Maintenance:
 
     def _due_times(self, name: str) -> dict[Task, datetime]:
         """Return when each maintenance task is due for a repository; none unless the last survey has found it."""
-        (location, names, keys), settings = self._surveyed, self._backups.settings
+        (location, names, keys), settings = self._surveyed, self._settings
         if name not in names or location != settings.destination:
             return {}
         return due_times(name, self._record(name, location), keys, settings, self._controller.clock.now())
@@ -176,7 +186,10 @@ class Maintenance:
     def due_in(self, name: str) -> float | None:
         """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""
         due = min(self._due_times(name).values(), default=None)
-        return (due - self._controller.clock.now()).total_seconds() if due is not None else None
+        if due is None:
+            return None
+        seconds = (due - self._controller.clock.now()).total_seconds()
+        return min(seconds, _CONFIRMATION_INTERVAL) if self._destinations.gate.retention.waiting else seconds
 
     async def run_due_task(self, name: str) -> None:
         """Run the first maintenance task that is due for a repository. A failure is recorded and not raised."""
@@ -206,7 +219,7 @@ class Maintenance:
                     await self._write(name, _replace(tended, failed=now, error=f"{task}: {error}"))
                 raise
             # The repository is somebody else's or does not exist, so it needs no maintenance.
-            idle = Tended(tended.destination, now, self._surveyed[2], now, _policy(settings))
+            idle = Tended(tended.destination, now, self._surveyed[2], now, _policy(self._settings))
             await self._write(name, idle)
             if foreign:
                 raise
@@ -236,7 +249,7 @@ class Maintenance:
         listing = await repository.listing()
         if task == "tidy":
             await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
-            return _replace(tended, tidied=now, policy=_policy(settings))
+            return _replace(tended, tidied=now, policy=_policy(self._settings))
         damage, lacking = await repository.check(repair=task == "repair")
         # Only a repair can tell lost data from a lost index, so a check marks no further backups as broken.
         if task == "check" and not tended.broken.keys() >= set(lacking):

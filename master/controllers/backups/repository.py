@@ -31,12 +31,14 @@ from kybern.backups.marks import Listing, Notes
 from kybern.backups.repository import Memory, Repository
 from kybern.client.interface import Client
 from kybern.clock import Clock
+from kybern.config import retention as decisions
 from kybern.config.live import LiveSettings
 from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import is_directory
 from kybern.document import Document
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.agents import AskNode
+from master.controllers.backups.gate import PurgeGate
 from master.controllers.backups.routing import Host, Routes, ThisHost
 
 TAKE_OVER = "kybern backup take-over"
@@ -61,6 +63,7 @@ class Destinations:
         self.settings = settings
         self.clock = clock
         self.routes = Routes(client, ask, host or ThisHost())
+        self.gate = PurgeGate.through(client, settings, clock, ask)
         self.cache = self.routes.host.cache
         self._memory = Memory(clock.monotonic, _KEYS_OF_THIS_HOST if host is None else {})
 
@@ -353,7 +356,11 @@ class OwnDestination(Destination):
         if not self._used:
             await self._opener.note({backup_state.USED: self.location})
             self._used = True
-        mark = await repository.write_mark(marks.mark_tags(snapshot, self.cluster, listing.next_sequence, notes), began)
+        mark_tags = marks.mark_tags(snapshot, self.cluster, listing.next_sequence, notes)
+        latest = self._opener.gate.retention.latest
+        if decided := decisions.encode({name: latest[name] for name in decisions.KEEP.values()}):
+            mark_tags.append(f"{marks.RETENTION}={decided}")
+        mark = await repository.write_mark(mark_tags, began)
         new = marks.sort_out([pb.VolumeBackup(id=snapshot, claim=host, tags=tags, path=path), mark], self.cluster)
         updated = Listing(
             [*listing.backups, *new.backups],
@@ -376,7 +383,13 @@ class OwnDestination(Destination):
         # while data is missing.
         if not self.tended(repository).sound:
             return listing
+        gate = self._opener.gate
+        gate.learn(backup.tags.get(marks.RETENTION, "") for backup in listing.backups if backup.own)
         expired = retention.expired(listing.backups, retention.policy_of(settings), claims)
+        if expired and not await gate.is_open():
+            expired = []
+        due = {backup.id for backup in retention.expired(listing.backups, gate.retention.backup_policy, claims)}
+        expired = [backup for backup in expired if backup.id in due]
         if ids := [*listing.snapshots_of(expired), *listing.leftovers]:
             await self.check_owner()
             await repository.remove(ids)

@@ -10,6 +10,7 @@ from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_transfers import (
     PROVISIONAL,
     REQUEST,
+    REQUEST_HINTS,
     REQUEST_REVISION,
     RESULT,
     TRANSFER,
@@ -181,10 +182,13 @@ class Requests:
     async def _perform(self, asked: Asked, absent: str) -> Sequence[Outcome]:
         """Finish the claims' earlier transfers, check that the request is still valid, and run its action."""
         first, request = asked[0]
+        foretold: dict[str, tuple[str, ...]] = {}
 
-        async def progress(claim: Item, message: str) -> None:
+        async def progress(claim: Item, message: str, warnings: Sequence[str] = ()) -> None:
             """Publish a progress message in the claim's result annotation."""
-            await self._annotate(claim, {RESULT: volume_backups.encode(Result(request.id, "Running", message))})
+            foretold[claim.uid] = (*foretold.get(claim.uid, ()), *warnings)
+            result = Result(request.id, "Running", message, foretold[claim.uid])
+            await self._annotate(claim, {RESULT: volume_backups.encode(result)})
 
         if request.action != "backup":
             for claim, _ in asked:
@@ -215,7 +219,12 @@ class Requests:
             "import": transfers.import_,
             "convert": transfers.convert,
         }
-        return await acts[request.action](asked, progress)
+        outcomes = await acts[request.action](asked, progress)
+        # A client that polls may have missed all progress.
+        return [
+            Outcome(outcome.message, (*foretold.get(claim.uid, ()), *outcome.warnings))
+            for (claim, _), outcome in zip(asked, outcomes, strict=True)
+        ]
 
     async def _overwrites_from_earlier_epoch(self, asked: Asked) -> bool:
         """Whether a request with `overwrite` was made in an earlier epoch of the store, as before a restore."""
@@ -235,7 +244,7 @@ class Requests:
                 latest = decode(await client.get(PERSISTENT_VOLUME_CLAIMS, claim.name, claim.namespace), Item)
                 values: Document = {RESULT: volume_backups.encode(result)}
                 if latest.metadata.annotations.get(REQUEST) == claim.metadata.annotations[REQUEST]:
-                    values[REQUEST] = None
+                    values |= {REQUEST: None, REQUEST_HINTS: None}
                 if PROVISIONAL in latest.metadata.annotations and not await self._is_disposable(latest):
                     values[PROVISIONAL] = None
                 if latest.uid == claim.uid:

@@ -66,7 +66,10 @@ class Sources:
         except NoRepositoryError as error:
             raise BackupError(f"claim {name} has no backup: {error}") from error
         tags = [f"{key}={value}" for key, value in backup.tags.items()]
-        return Source(repository, pb.VolumeBackup(id=backup.id, tags=tags, path=listing.paths[backup.id])), backup
+        snapshot = pb.VolumeBackup(id=backup.id, tags=tags, path=listing.paths[backup.id])
+        # The node holds the entries of its trash that are newer.
+        snapshot.time.FromDatetime(backup.time)
+        return Source(repository, snapshot), backup
 
     async def _grant(self, claim: Item, request: Request) -> tuple[Grant, dict[str, bytes]]:
         """Read and verify the grant that a request names. Return the grant and the other data of its Secret.

@@ -8,19 +8,21 @@ uses nor removes them. Creates PersistentVolumes, and deletes the pods that use 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
+from typing import Protocol
 
 from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups.volume_backups import encode
-from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer
+from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Directory, Request, Transfer, hints_of
 from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.replication import Replication
-from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in, same_node_as
+from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in, requested, same_node_as
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER, VOLUME_HOLD
 from kybern.api.syntax.names import FILE_NAME_LENGTH
@@ -33,7 +35,7 @@ from kybern.formatting import argument
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import placement, planning
-from master.controllers.backups.agents import ask_node
+from master.controllers.backups.agents import AgentTooOldError, ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.backups.sources import Sources
 from master.controllers.backups.switching import Switching, is_switched, transfer_in, undecided
@@ -41,8 +43,6 @@ from master.controllers.storage.persistent_volumes import BUILT_IN, new_volume, 
 from master.controllers.storage.replicated.volumes import new_record
 from master.controllers.util.volumes import Item, allows, claims_of
 
-# Tells the user what is being done with a claim.
-Progress = Callable[[Item, str], Awaitable[None]]
 Asked = Sequence[tuple[Item, Request]]
 
 _POLL_INTERVAL = 0.5
@@ -56,6 +56,13 @@ _MAX_GRACE = 3600
 # Seconds that nodes have to reach a new leader, and between two attempts to ask them.
 _RECONNECT_TIMEOUT = 60.0
 _RECONNECT_INTERVAL = 5.0
+
+
+class Progress(Protocol):
+    """Tells the user what is being done with a claim, and what the user should know before it is done."""
+
+    async def __call__(self, claim: Item, message: str, warnings: Sequence[str] = ()) -> None:
+        """Publish the message. The warnings stay published until the request ends."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,12 +113,14 @@ class Transfers:
         """Restore backups into new directories, stop the claims' pods, and switch the claims to those directories."""
         parts = await self._plan_replacement(asked)
         sources = [await self._sources.for_restore(part.claim, part.request, part.node) for part in parts]
-        await self._begin(parts, "restored")
+        await self._begin(parts, "restored", progress)
         outcomes = []
         for part, (source, backup) in zip(parts, sources, strict=True):
             age = format_age(max((self._controller.clock.now() - backup.time).total_seconds(), 0))
             what = f"backup {backup.short_id} from {backup.origin} ({age} old) on node {part.node.name}"
-            await progress(part.claim, f"restoring {what}")
+            await progress(
+                part.claim, f"restoring {what}", await self._forecast(part, part.directory, snapshot=source.snapshot)
+            )
             await source.fill(part.node, part.directory)
             part.warnings += (f"when the backup was made: {warning}" for warning in backup.warnings)
             outcomes.append(f"restored {what}")
@@ -121,10 +130,15 @@ class Transfers:
     async def import_(self, asked: Asked, progress: Progress) -> list[Outcome]:
         """Replace the claims' files with the archives that the user uploads to the nodes during this call."""
         parts = await self._plan_replacement(asked)
-        await self._begin(parts, "imported")
+        await self._begin(parts, "imported", progress)
         for part in parts:
-            await progress(part.claim, RECEIVING)
-            await self._ask(part.node, Step.IMPORT, part.directory)
+            hints = hints_of(part.claim.metadata.annotations, part.request)
+            size = 0 if hints.node == part.node.name else hints.size
+            await progress(
+                part.claim, RECEIVING, await self._forecast(part, part.directory, size=size) if size != 0 else ()
+            )
+            step = pb.VolumeRequest(step=Step.IMPORT, directory=part.directory, size=size)
+            await ask_node(self._backups.ask, part.node, step)
         await self._replace(parts, progress)
         return [Outcome(f"imported on node {part.node.name}", tuple(part.warnings)) for part in parts]
 
@@ -174,6 +188,29 @@ class Transfers:
         done = {part.claim.name: Outcome("converted to a replicated volume", tuple(part.warnings)) for part in parts}
         return [done.get(claim.name) or Outcome("is replicated already") for claim, _ in asked]
 
+    async def _forecast(
+        self,
+        part: _Part,
+        directory: pb.VolumeDirectory,
+        *,
+        snapshot: pb.VolumeBackup | None = None,
+        size: int | None = None,
+    ) -> list[str]:
+        """Ask the target node what a snapshot or an import would push out of its trash. It may refuse the transfer."""
+        step = pb.VolumeRequest(step=Step.FORECAST, directory=directory, snapshot=snapshot, size=size)
+        try:
+            response = await ask_node(self._backups.ask, part.node, step)
+            # Files of an unknown size are taken to fit into their claim.
+            is_harmless = snapshot is None and size is None and response.spare_bytes > requested(part.claim)
+            warnings = [] if is_harmless else list(response.warnings)
+        except AgentTooOldError:
+            # Legacy (0.3.0): its agents purge the oldest entries, whichever those are.
+            warnings = []
+            with contextlib.suppress(AgentTooOldError):
+                if (await self._ask(part.node, Step.LIST_TRASH, directory)).trash:
+                    warnings = ["its agent is too old to say what this pushes out of the trash, or to hold newer files"]
+        return [f"on node {part.node.name}, {warning}" for warning in warnings]
+
     async def _check_quota(self, claim: Item, kind: Item) -> None:
         """Refuse a conversion to a storage class that a ResourceQuota limits.
 
@@ -189,7 +226,7 @@ class Transfers:
 
     async def _copy_all(self, parts: Sequence[_Part], homes: Mapping[str, Node], verb: str, progress: Progress) -> None:
         """Begin a transfer, stop the pods, copy each claim's files to its new directory, and commit."""
-        await self._begin(parts, verb)
+        await self._begin(parts, verb, progress)
         await self._stop_pods(parts, progress)
         for part in parts:
             await self._copy(part, homes[part.claim.name], progress)
@@ -247,7 +284,17 @@ class Transfers:
             old = self._backups.directory(claim) if claim.spec.get("volumeName") else None
             primary = self._primary_of(claim, request)
             await self._check_replaceable(claim, old, request)
-            parts.append(_Part(claim, request, old, primary or self._choose_node(claim, request.node, old, parts)))
+            parts.append(
+                _Part(
+                    claim,
+                    request,
+                    old,
+                    primary
+                    or self._choose_node(
+                        claim, request.node, old, parts, hints_of(claim.metadata.annotations, request).node
+                    ),
+                )
+            )
         return parts
 
     def _primary_of(self, claim: Item, request: Request) -> Node | None:
@@ -341,8 +388,10 @@ class Transfers:
         node = self._caches.nodes.get(Key("", directory.node)) if directory is not None else None
         return None if planning.is_fenced(node) else node
 
-    def _choose_node(self, claim: Item, named: str, old: Directory | None, earlier: Sequence[_Part]) -> Node:
-        """Choose the node for a claim's new directory, preferring the nodes with its pods' other volumes."""
+    def _choose_node(
+        self, claim: Item, named: str, old: Directory | None, earlier: Sequence[_Part], hinted: str = ""
+    ) -> Node:
+        """Choose the node for a claim's new directory: rather one with its pods' other volumes, or else `hinted`."""
         caches, users = self._caches, self._caches.pods_of(claim.key)
         chosen = {part.claim.key: part.node.name for part in earlier}
 
@@ -358,7 +407,7 @@ class Transfers:
         # A pod runs where all of its volumes are.
         siblings = sorted({key for pod in users for key in claims_of(pod)} - {claim.key}, key=lambda k: k not in chosen)
         siblings += (Key(claim.namespace, name) for name in same_node_as(claim.metadata.annotations))
-        preferred = [*filter(None, map(home, siblings)), *([old.node] if old is not None else [])]
+        preferred = [*filter(None, (*map(home, siblings), hinted)), *([old.node] if old is not None else [])]
         waiting = (pod for pod in caches.pods.all() if not pod.spec.node_name)
         expected = {pod.uid: next(filter(None, map(home, claims_of(pod))), "") for pod in waiting}
         expected |= {pod.uid: node for key, node in chosen.items() for pod in caches.pods_of(key)}
@@ -376,12 +425,20 @@ class Transfers:
         node = self._live_node(part.old)
         return None if node is None or part.old is None else await self._ask(node, Step.INSPECT, message_of(part.old))
 
-    async def _begin(self, parts: Sequence[_Part], verb: str) -> None:
+    async def _begin(self, parts: Sequence[_Part], verb: str, progress: Progress) -> None:
         """Choose the new directories, create any missing volumes, and record the transfer and a hold on each volume."""
         rng = self._controller.context.rng
         volumes = {_volume_name(part.claim): f"{rng.getrandbits(64):016x}" for part in parts}
         # The new volumes are built before anything is written, because building one may be refused.
         documents = [None if part.old is not None else self._new_volume(part) for part in parts]
+        for part, document in zip(parts, documents, strict=True):
+            # A new replicated volume takes all of its room as soon as it is created.
+            if document is not None and (record := replication.record_of(document["metadata"]["annotations"])):
+                beside = PurePosixPath(record.folder).with_name(
+                    f"copy_{part.claim.namespace}_{part.claim.name}"[:FILE_NAME_LENGTH]
+                )
+                warnings = await self._forecast(part, pb.VolumeDirectory(path=str(beside)), size=record.size)
+                await progress(part.claim, "creating the replicated volume", warnings)
         for part, document in zip(parts, documents, strict=True):
             claim, name = part.claim, _volume_name(part.claim)
             path = part.old.path if part.old is not None else path_in((document or {})["spec"])

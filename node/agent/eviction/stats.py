@@ -10,7 +10,6 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from typing_extensions import override
@@ -70,11 +69,6 @@ class NodeStatsProvider(StatsProvider):
         if self._images is None:
             self._images = await self._runtime.image_directory()
         return self._images
-
-    async def image_usage(self) -> tuple[int, int]:
-        """Used and total bytes of the file system that holds images."""
-        disk = await self._blocking(partial(_disk, await self.images()))
-        return disk.total - disk.free, disk.total
 
     @override
     async def available(self) -> Mapping[str, SignalObservation]:

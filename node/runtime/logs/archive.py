@@ -150,13 +150,16 @@ class LogArchive:
             self._remove([log for log in self._logs.values() if log.kept_at < oldest])
             self._remove(surplus(self._logs.values(), self.limits.max_bytes))
 
-    def halve(self) -> bool:
-        """Give back at least half of the space; False if there was nothing."""
+    def all(self) -> list[KeptLog]:
+        """The logs of all namespaces."""
         with self._lock:
             self._load()
-            total = sum(log.weight for log in self._logs.values())
-            self._remove(surplus(self._logs.values(), total // 2))
-            return total > 0
+            return list(self._logs.values())
+
+    def remove(self, container_id: str) -> None:
+        """Remove the log of a container, if it is there."""
+        with self._lock:
+            self._remove([self._logs[container_id]] if container_id in self._logs else [])
 
     def of(self, namespace: str, ended: Iterable[Container] = ()) -> list[KeptLog]:
         """The logs of all namespaces that have had a name, the last to end first.

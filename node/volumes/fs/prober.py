@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from kybern.api.helpers.volume_faults import VolumeFault
+from node.disk.owner import Measure
+from node.disk.space import Space, space_of
 from node.volumes.interface import Blocking, VolumeError
 
 T = TypeVar("T")
@@ -51,3 +56,23 @@ class PathProber:
                 self._hung[path] = returned
         message = f"the file system of {path} has not answered for {self._timeout:g} s or more"
         raise VolumeError(message, VolumeFault("VolumeHangs", path=str(path)))
+
+
+@contextmanager
+def as_os_error() -> Iterator[None]:
+    """Report a file system that hangs as an OSError, for callers that know nothing of volumes."""
+    try:
+        yield
+    except VolumeError as error:
+        raise OSError(errno.ETIMEDOUT, str(error)) from error
+
+
+def measuring(blocking: Blocking) -> Measure:
+    """The function with which the disks' owner measures real file systems."""
+    prober = PathProber(blocking)
+
+    async def measure(path: Path) -> Space:
+        with as_os_error():
+            return await prober.run(path, partial(space_of, path))
+
+    return measure

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
+from kybern.api.helpers.backups.volume_transfers import TRANSFER
 from kybern.api.helpers.replication import (
     DEVICE_HANGS,
     DISK_HANGS,
@@ -25,7 +26,7 @@ from kybern.api.helpers.replication import (
     Replication,
     Standing,
 )
-from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.types import decode
 from kybern.backoff import Backoff
@@ -103,7 +104,9 @@ class Replica:
         self._node = node
         self.volume, self.record = volume, record
         allocating = node.allocating.setdefault(record.folder.rpartition("/")[0], asyncio.Lock())
-        self._files = CopyFiles(node.host, record.folder, allocating, node.keeper.make_room if node.keeper else None)
+        self._files = CopyFiles(
+            node.host, record.folder, allocating, node.keeper.disk.make_room if node.keeper else None
+        )
         self._device = Device(node.host, volume.name, record.minor, self._files)
         self._upkeep = Upkeep(self._device, self._files, node.clock)
         self._trash = Trash(node.data_dir, node.clock)
@@ -525,9 +528,6 @@ class Replica:
             volume, latest = await self._read_record()
             await self._write_record(volume, replace(latest, copies={**latest.copies, name: self._memory.identity}))
         elif not exists:
-            if self._node.keeper is not None:
-                # A restored store may have brought back a deleted volume.
-                await self._node.keeper.set_aside(Path(record.folder))
             raise OSError(f"{FILES_FAULT_PREFIX} {record.folder} do not exist; is its disk mounted?")
         elif creates or not self._is_expected(record):
             raise OSError(OTHER_FILES.message)
@@ -547,8 +547,12 @@ class Replica:
     async def _replace_files(self, record: Replication, size: int) -> Memory:
         """Discard the old copy and create empty files. The old copy is purged if the disk has no room for both."""
         await self._discard(record)
+        keeper, in_transfer = self._node.keeper, TRANSFER in self.volume.metadata.annotations
+        # The copy takes its room before the transfer's own steps reach a node, and they never reach the peer.
+        holding = keeper.allocating(Path(record.folder), claim_key(self.volume)) if keeper and in_transfer else None
         try:
-            return await self._files.create(record.minor, size, self.volume.uid)
+            async with holding or contextlib.nullcontext():
+                return await self._files.create(record.minor, size, self.volume.uid)
         except NoRoomError as error:
             old_size = await self._trash.size_of_copy(self._node.host, record.folder, self._old_entry)
             if record.blank or error.missing > old_size:

@@ -12,11 +12,13 @@ from kybern.api import errors, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers import reboots
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
+from kybern.api.types import ConfigMap, decode
 from kybern.client.fake import FakeClient
 from kybern.client.settings import SettingsFollower, restart_on_change
-from kybern.config import settings
+from kybern.config import retention, settings
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
+from kybern.config.retention import TRASH_TTL
 from kybern.problems import problems
 from master.admission.plugins.cluster_settings import ClusterSettings
 from master.apiserver.bootstrap.controller import BootstrapController
@@ -202,3 +204,30 @@ async def test_a_component_is_restarted_only_for_its_settings():
             await asyncio.sleep(0)
         live.set(Cluster(event_ttl=5, leader_lease=9))
         assert (await starts.get()).leader_lease == 9
+
+
+async def test_only_a_change_or_a_confirmation_renews_the_stamp_of_a_retention(api):
+    await api.bootstrap()
+    client = LocalClient(api.handlers, api.user)
+
+    async def stamp_after(text, annotations):
+        patch = {"metadata": {"annotations": annotations}, "data": {settings.KEY: text}}
+        written = decode(await client.patch(resources.CONFIG_MAPS, settings.NAME, patch, settings.NAMESPACE), ConfigMap)
+        return retention.stamps_of(written.metadata.annotations)[TRASH_TTL]
+
+    await api.create(resources.CONFIG_MAPS, stored("event_ttl: 5"), settings.NAMESPACE)
+    assert not await stamp_after("event_ttl: 6", {})
+    first = await stamp_after("volume_trash_ttl: 0", {})
+    assert 0 < first == await stamp_after("{volume_trash_ttl: 0, event_ttl: 7}", {retention.DECIDED: None})
+    confirming = retention.confirming({retention.DECIDED: f"{TRASH_TTL}={first}"}, [TRASH_TTL])
+    assert await stamp_after("volume_trash_ttl: 0", confirming) > first
+
+
+async def test_an_agent_that_restarts_remembers_a_retention_that_the_store_has_forgotten(tmp_path):
+    client = FakeClient()
+    for ttl, stamp, in_force in ((100, 2, 100), (0, 1, 100), (0, 1, 100), (0, 3, 0)):
+        document = stored(f"volume_trash_ttl: {ttl}")
+        document["metadata"]["annotations"] = {retention.DECIDED: f"{TRASH_TTL}={stamp}"}
+        client.put(resources.CONFIG_MAPS, document)
+        await SettingsFollower(client, Cluster(), live := LiveSettings(Cluster()), tmp_path / "saved").start(())
+        assert live.retention.in_force(TRASH_TTL) == in_force

@@ -8,6 +8,7 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.rbac import ROLE_BINDINGS
 from master.apiserver.local_client import LocalClient
 from master.interface import User
+from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
 from tests.integration.apiserver.api import Api
 from tests.integration.apiserver.test_authorization import N1
@@ -33,3 +34,16 @@ async def test_neither_a_node_nor_the_administrator_of_a_namespace_may_use_the_t
         for method, query in REQUESTS:
             with pytest.raises(StatusError, match="forbidden"):
                 await handler.handle(user, method, query)
+
+
+async def test_the_owner_of_a_claim_may_not_have_an_entry_renamed_into_it(api: Api) -> None:
+    await api.bootstrap()
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
+    await api.create(
+        ROLE_BINDINGS, {"metadata": {"name": "t"}, "roleRef": role, "subjects": [{"kind": "User", "name": "t"}]}
+    )
+    await api.server.cacher.fresh()
+    handler = ImportHandler(api.handlers, LocalClient(api.handlers, api.user), Mock())
+    query = {"namespace": "default", "claim": "data", "request": "1", "entry": "e"}
+    with pytest.raises(StatusError, match=r"volumetrash.* is forbidden"):
+        await handler.receive(User("t", ("system:authenticated",)), query, b"")

@@ -112,7 +112,9 @@ def pushed_image(replicate: Callable[[Fault], AsyncMock]) -> Callable[[Fault], C
         fault.patch.setattr(manifests, "blobs_of", lambda _: ["layer"])
         fault.patch.setattr(placement, "garbage", lambda *_: {})
         catalog = ANY(all=AsyncMock(return_value=([ANY(name="docker.io/library/shop:1", variants=())], [])))
-        images = store.ImageStore(catalog, ANY(survey=AsyncMock(), replicate=replicate(fault)), ANY(), LoopClock())
+        images = store.ImageStore(
+            catalog, ANY(survey=AsyncMock(), replicate=replicate(fault)), ANY(), LoopClock(), AsyncMock()
+        )
         images._pinned = ANY(release=AsyncMock())
         async for _ in every(10):
             await images.maintain()

@@ -212,6 +212,14 @@ async def test_unused_layers_are_collected_and_shared_ones_stay(world):
     assert world.files() == []
 
 
+async def test_no_layer_is_collected_while_the_gate_is_closed(world, monkeypatch):
+    await world.push(saved("app:1", ONE))
+    await client.remove_image(world.api, "app:1")
+    monkeypatch.setattr(world.images.pushed, "_may_purge", lambda: asyncio.sleep(0, result=False))
+    await world.maintain(after=UNUSED_TIMEOUT)
+    assert world.holders(ONE)
+
+
 async def test_a_push_between_the_collectors_listing_and_its_deletions_keeps_its_layers(world, monkeypatch):
     await world.push(saved("app:1", BASE))
     await client.remove_image(world.api, "app:1")

@@ -7,7 +7,7 @@ import pytest
 
 _SCRIPT = """mkfs.ext4 -q image 8M >/dev/null; mkdir mount; mount -o loop,errors=$1 image mount
 echo on purpose >/sys/fs/ext4/$(basename $(findmnt -no SOURCE mount))/trigger_fs_error; sync
-$0 -c 'import pathlib; from node.health.space import space_of; print(space_of(pathlib.Path("mount")).read_only)'"""
+$0 -c 'import pathlib; from node.disk.space import space_of; print(space_of(pathlib.Path("mount")).read_only)'"""
 
 
 @pytest.mark.lab

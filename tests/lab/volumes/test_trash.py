@@ -7,14 +7,12 @@ import pytest
 from kybern import atomic_file, command
 from kybern.backups.errors import BackupError
 from kybern.clock import SystemClock
-from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster
 from kybern.formats.trash import Claim, Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup.trash_steps import TrashSteps
 from node.volumes.replicated.host import ThisHost
 from node.volumes.trash import Trash
-from node.volumes.trash_keeper import TrashKeeper
+from tests.unit.node.volumes.small_disk import Disk
 
 pytestmark = pytest.mark.lab
 
@@ -26,7 +24,7 @@ async def test_the_files_of_a_deleted_copy_are_read(tmp_path, directory):
     await command.run_async(["mkfs.ext4", "-q", "-d", tmp_path / "content", folder / "data", "8M"])
     claim = Claim("shop/db", directory=directory)
     await Trash(tmp_path, SystemClock()).discard_copy(ThisHost(), str(folder), Removal.DELETED, "one", claim)
-    steps = TrashSteps(TrashKeeper(tmp_path, LiveSettings(Cluster(volumes_dir=str(tmp_path))), {}, SystemClock()))
+    steps = TrashSteps(Disk(tmp_path).keeper())
     (entry,) = (await steps.list(pb.VolumeRequest())).trash
     with pytest.raises(BackupError, match="cd") if directory == "missing" else contextlib.nullcontext():
         archive = (await steps.read(pb.VolumeRequest(entry=entry.name))).archive

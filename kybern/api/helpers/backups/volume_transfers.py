@@ -16,6 +16,7 @@ from kybern import reasons
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, Record, decode, encode
 
 # PUT with `namespace`, `claim`, `request`, `offset` and `last` takes a piece of the archive of an import.
+# With `entry` instead of the last two, the import takes that entry of its node's trash by renaming it.
 IMPORT_PATH = "/kybern/v1/volumeimports"
 # The message of an import's result while its node waits for those pieces.
 RECEIVING = "receiving the files"
@@ -28,6 +29,8 @@ MAX_GROUP = 64
 REQUEST = "backup.kybern.io/request"
 # The store's revision when a request with `overwrite` was made. The API server writes it.
 REQUEST_REVISION = "backup.kybern.io/request-revision"
+# The `Hints` of the request. They are apart from it, because older masters refuse a request with unknown fields.
+REQUEST_HINTS = "backup.kybern.io/request-hints"
 RESULT = "backup.kybern.io/result"
 # The claim was created for a restore or import, with a hold, and goes again if that fails.
 PROVISIONAL = "backup.kybern.io/provisional"
@@ -73,6 +76,16 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     grant: _Name = ""
     # Convert: the replicated class whose parameters the volume gets.
     storage_class: _Name = ""
+
+
+class Hints(Record, frozen=True):
+    """What the sender of the import with this id knows about its files."""
+
+    id: str
+    # About how many bytes they take.
+    size: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] | None = None
+    # The node in whose trash they are, and which can rename them.
+    node: _Name = ""
 
 
 class Grant(Record, frozen=True):
@@ -125,6 +138,12 @@ class Transfer(Record, frozen=True):
 def request_of(annotations: Mapping[str, str]) -> Request | None:
     """The request in a claim's annotations, if there is a valid one."""
     return decode(annotations.get(REQUEST), Request)
+
+
+def hints_of(annotations: Mapping[str, str], request: Request) -> Hints:
+    """The hints for a request in its claim's annotations; empty ones if there are none."""
+    hints = decode(annotations.get(REQUEST_HINTS), Hints)
+    return hints if hints is not None and hints.id == request.id else Hints(request.id)
 
 
 def result_of(annotations: Mapping[str, str]) -> Result | None:

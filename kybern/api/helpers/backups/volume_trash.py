@@ -33,6 +33,8 @@ class Listing(msgspec.Struct, frozen=True):
 
     items: tuple[Item, ...] = ()
     warnings: tuple[str, ...] = ()
+    # The entries whose files an undelete has taken. They hold nothing.
+    undeleted: tuple[Item, ...] = ()
 
 
 class Room(msgspec.Struct, frozen=True):

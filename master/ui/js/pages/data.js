@@ -69,7 +69,7 @@ function BringBack({ item }) {
   const mayCreate = useAllowed("create", byId.value.get("persistentvolumeclaims"), { namespace });
   const act = (fields) => runCommand(`Bringing back ${fields.claim}`, { ...fields, action: "undelete", entry: item.name, overwrite: "overwrite" in fields });
   const content = ({ close }) => html`<${Confirm} verb="Bring back" act=${act} close=${close}>
-    <p>The files are copied from the trash of ${item.node} into this claim, which is created if it is missing.</p>
+    <p>The files in the trash of ${item.node} go into this claim, which is created if it is missing.</p>
     <label for="into-namespace">Namespace</label><input id="into-namespace" name="namespace" required defaultValue=${namespace} />
     <label for="into-claim">Claim</label><input id="into-claim" name="claim" required defaultValue=${claim} />
     <label><input type="checkbox" name="overwrite" /> Replace all files that this claim has now, and restart its pods</label>

@@ -155,7 +155,7 @@ class Actions:
 
     async def fill_disks(self):
         for agent in self._rig.live_agents.values():
-            agent.keeper.disk_is_short = True
+            agent.disk_is_short = True
 
     # --- machines
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -18,6 +19,8 @@ from kybern.client.informer import Informer
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
 from node.backup.steps import VolumeSteps
+from node.disk.owner import DiskOwner
+from node.disk.space import Space
 from node.health.copies import StrayCopyCheck
 from node.health.directories import StrayDirectoryCheck
 from node.health.trash import TrashCheck
@@ -27,6 +30,7 @@ from node.volumes.placement import Placement, read_uses
 from node.volumes.reclaimer import Reclaimer, pods_using
 from node.volumes.replicated.replica import NodeParts
 from node.volumes.replicated.replicator import Replicator
+from node.volumes.trash_gate import volumes_of
 from node.volumes.trash_keeper import TrashKeeper
 from tests.property.master.volumes.edges import FakeRestic, FakeTar, Process, blocking, names_in
 from tests.property.master.volumes.store import NodeClient
@@ -37,13 +41,6 @@ _TRASH_TTL = 30
 _MOUNT_RETRY_INTERVAL = 10.0
 # Provisioned volumes without hooks need no container runtime, no mounter and no CSI driver.
 _UNUSED: Any = None
-
-
-class Keeper(TrashKeeper):
-    disk_is_short = False
-
-    async def spare(self, path):
-        return (-(1 << 40) if self.disk_is_short else 1 << 40), 0
 
 
 class Agent(Around):
@@ -58,7 +55,9 @@ class Agent(Around):
         name, client, clock, data_dir = machine.name, self.client, rig.clock, machine.data_dir
         sources: Any = self
         settings = LiveSettings(Cluster(volumes_dir=str(machine.volumes_dir), volume_trash_ttl=_TRASH_TTL))
-        self.keeper = Keeper(data_dir, settings, {}, clock)
+        self.disk_is_short = False
+        disk = DiskOwner({}, self._space)
+        self.keeper = TrashKeeper(data_dir, settings, disk, partial(volumes_of, client, name), clock)
         self.replicator = Replicator(NodeParts(name, client, clock, machine, self, data_dir, self.keeper))
         self._placement = Placement(name, data_dir, sources, clock, blocking)
         self._volumes = PersistentVolumes(self._read, _UNUSED, blocking, _UNUSED, self._placement)
@@ -74,8 +73,11 @@ class Agent(Around):
         self._starting = {}
         events = EventRecorder(client, "kubelet", clock)
         reclaimer = Reclaimer(client, name, self._pods, events, blocking, self._placement, self.keeper)
-        for part in (self._pods, self._node, self.keeper, self.replicator, reclaimer, self):
+        for part in (self._pods, self._node, disk, self.keeper, self.replicator, reclaimer, self):
             self.process.start(part.run())
+
+    async def _space(self, path):
+        return Space(1, 0 if self.disk_is_short else 1 << 40, 1 << 40, 0, 0)
 
     async def findings(self):
         root = self._machine.volumes_dir

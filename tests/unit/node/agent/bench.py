@@ -28,6 +28,7 @@ from node.agent.eviction.manager import PodUsage, SignalObservation
 from node.agent.network_gate import NetworkGate
 from node.agent.nodestatus.claim_rules import Machine
 from node.agent.prober.worker import ProbeResult
+from node.disk.space import Space
 from node.network.interface import FakePodNetwork
 from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import Container, ContainerState
@@ -81,6 +82,9 @@ class FakeMeasure:
     async def available(self) -> Mapping[str, SignalObservation]:
         return self.left
 
+    async def space(self, _: Path) -> Space:
+        return Space(1, self.left[NODE_DISK].free, self.left[NODE_DISK].total, 0, 0)
+
     async def memory(self, pods: Sequence[Pod]) -> Sequence[PodUsage]:
         return [PodUsage(p, {"main": self.used.get(p.name, (0, {}))[0]}, {}) for p in pods]
 
@@ -127,7 +131,12 @@ class Bench:
         """Start an agent (again) on what there is."""
         informers = Informers(self.client)
         edges = AgentDependencies(
-            blocking=run_inline, mounter=self.mounter, prober=self.prober, measure=self.measure, machine=self.machine
+            blocking=run_inline,
+            mounter=self.mounter,
+            prober=self.prober,
+            measure=self.measure,
+            machine=self.machine,
+            space=self.measure.space,
         )
         self.agent = Agent(
             self.config,

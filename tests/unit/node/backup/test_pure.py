@@ -61,20 +61,15 @@ def test_the_freezer_is_the_containers_own(membership, control):
 
 def test_a_link_in_a_snapshot_does_not_make_a_host_directory_a_volume(tmp_path):
     (tmp_path / "host/data").mkdir(parents=True)
-    (directories.begin_restore(tmp_path / "new", 0) / "volumes").symlink_to(tmp_path / "host")
+    (directories.begin_restore(tmp_path / "new") / "volumes").symlink_to(tmp_path / "host")
     with pytest.raises(BackupError, match="does not hold"):
         directories.finish_restore(Trash(tmp_path, SystemClock()), tmp_path / "new", "/volumes/data", "id")
     directories.remove(Trash(tmp_path, SystemClock()), tmp_path / "new", "id", Removal.SURPLUS)
     assert [path.name for path in sorted(tmp_path.rglob("*"))] == ["host", "data"]
 
 
-def test_a_restore_that_does_not_fit_is_refused(tmp_path):
-    with pytest.raises(BackupError, match="has room for"):
-        directories.begin_restore(tmp_path / "new", 1 << 60)
-
-
 def test_a_restore_that_died_before_its_directory_had_an_identity_is_removed(tmp_path):
-    directories.begin_restore(tmp_path / "new", 0)
+    directories.begin_restore(tmp_path / "new")
     (tmp_path / "new/rows").mkdir(parents=True)
     directories.remove(Trash(tmp_path, SystemClock()), tmp_path / "new", "id", Removal.SURPLUS)
     assert list(tmp_path.iterdir()) == []

@@ -6,8 +6,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kybern.clock import SystemClock
-from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster
 from kybern.formats.trash import FOLDER, Removal, entries_in
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.evidence import Ending, ending_of, seen_in
@@ -16,7 +14,7 @@ from node.backup.steps import VolumeSteps
 from node.runtime.fake.runtime import FakeRuntime
 from node.volumes import identity
 from node.volumes.trash import Trash
-from node.volumes.trash_keeper import TrashKeeper
+from tests.unit.node.volumes.small_disk import Disk
 
 
 @pytest.mark.parametrize(("actual", "expected", "kept"), [("a", "a", False), ("a", "b", True), ("", "", True)])
@@ -57,7 +55,7 @@ async def test_overwritten_files_stay_in_the_trash_like_a_deleted_claim(tmp_path
     path, clock = tmp_path / folder / "data", SystemClock()
     identity.write(path, "a")
     (path / "rows").touch()
-    keeper = TrashKeeper(tmp_path, LiveSettings(Cluster(volume_trash_ttl=ttl)), {}, clock)
+    keeper = Disk(tmp_path).keeper(ttl)
     directory = pb.VolumeDirectory(path=str(path), identity="a")
     request = pb.VolumeRequest(
         step=pb.VolumeRequest.REMOVE, directory=directory, overwritten=pb.TrashEntry(claim=claim)
@@ -68,10 +66,10 @@ async def test_overwritten_files_stay_in_the_trash_like_a_deleted_claim(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("spare", "fails", "place"), [(1 << 30, False, "."), (1 << 30, True, "v_replicated/files"), (-1, False, "")]
+    ("free", "fails", "place"),
+    [(100, False, "."), (100, True, "v_replicated/files"), (25, False, "v_replicated/files")],
 )
-async def test_overwritten_files_of_a_replicated_volume_are_copied_out(tmp_path, monkeypatch, spare, fails, place):
-    monkeypatch.setattr("node.volumes.trash_keeper.spare_room", lambda *_: (spare, 0))
+async def test_overwritten_files_of_a_replicated_volume_are_copied_out(tmp_path, monkeypatch, free, fails, place):
     if fails:
         monkeypatch.setattr("kybern.command.run_async", AsyncMock(side_effect=OSError))
     path, clock = tmp_path / "v_replicated/files/data", SystemClock()
@@ -82,7 +80,9 @@ async def test_overwritten_files_of_a_replicated_volume_are_copied_out(tmp_path,
         directory=pb.VolumeDirectory(path=str(path), identity="a"),
         overwritten=pb.TrashEntry(claim="a/b"),
     )
-    keeper = TrashKeeper(tmp_path, LiveSettings(Cluster()), {}, clock)
+    disk = Disk(tmp_path)
+    disk.free_bytes = free
+    keeper = disk.keeper()
     await VolumeSteps(tmp_path, FakeRuntime(clock), keeper=keeper).run(request)
-    assert [file.read_text() for file in tmp_path.rglob("rows")] == ["newest"] * bool(place)
-    assert [entry.is_deleted for entry in entries_in(tmp_path / place / FOLDER)] == [not fails] * bool(place)
+    assert [file.read_text() for file in tmp_path.rglob("rows")] == ["newest"]
+    assert [entry.is_deleted for entry in entries_in(tmp_path / place / FOLDER)] == [place == "."]

@@ -26,13 +26,13 @@ from kybern.findings import Ref
 from kybern.key import Key
 from kybern.struct import replace
 from node.connection.stream import State, clock_lead
+from node.disk.space import Space, shortage_of
 from node.dns import upstream, wire
 from node.dns.records import Rcode, Type
 from node.health import certificate, claims, devices, volumes
 from node.health.masters import MasterCheck
 from node.health.packets import Reach
 from node.health.pod_network import ISOLATED, Outcome, findings_of, peers_to_try
-from node.health.space import Space, shortage_of
 from node.network.overlay.peers import peers_of
 from node.network.settings import NetworkSettings
 from node.volumes.interface import VolumeError, run_inline

@@ -15,10 +15,10 @@ import pytest
 
 from kybern.api import resources
 from node.agent.runtime_health import TRIAL
+from node.disk.space import Space
 from node.health import checks, disks, pods
 from node.health.checks import Check
 from node.health.disks import DiskCheck
-from node.health.space import Space
 from node.runtime.interface import ContainerRuntimeError, Sandbox, SandboxConfig
 from tests.unit.node.agent.bench import Bench, container, scenario
 

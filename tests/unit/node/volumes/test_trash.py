@@ -29,6 +29,7 @@ _SINGLE = {"unlink", "os.remove", "truncate", "ftruncate", "rename", "os.replace
 # By module, each use of these that is not the trash's, and what it is for. None of them may remove a volume's data.
 ALLOWED = {
     "agent/images/volumes.py": ("tree.remove", "an unpacked image"),
+    "backup/cache.py": ("tree.remove", "restic's cache"),
     "backup/directories.py": ("rename rename", "a restored or copied directory gets its place"),
     "backup/freezing.py": ("unlink", "the note of a paused container"),
     "backup/hooks.py": ("unlink", "the note of a post-hook"),
@@ -88,7 +89,7 @@ def trash(tmp_path):
 def data(tmp_path, trash):
     """A directory as a restore leaves it."""
     path = tmp_path / "disk/pvc-1_shop_data"
-    atomic_file.write(directories.begin_restore(path, 0) / "inner/rows", b"rows")
+    atomic_file.write(directories.begin_restore(path) / "inner/rows", b"rows")
     directories.finish_restore(trash, path, "inner", "one")
     return path
 

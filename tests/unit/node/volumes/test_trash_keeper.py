@@ -21,79 +21,38 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.resources import EVENTS
 from kybern.backups.errors import BackupError
 from kybern.clock import LoopClock
-from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster
-from kybern.config.rules import thresholds
+from kybern.config.retention import TRASH_TTL
 from kybern.formats.tar import PIECE_BYTES
 from kybern.formats.trash import FOLDER, RECORD, Claim, Removal, entries_in
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.struct import replace
 from node.backup.steps import VolumeSteps
 from node.backup.trash_steps import TrashSteps
-from node.health.trash import TrashCheck
+from node.disk.policy import Amount
+from node.health.trash import TrashCheck, shortages
 from node.runtime.fake.runtime import FakeRuntime
 from node.volumes.fs import tree
 from node.volumes.interface import run_inline
 from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.host import ThisHost
-from node.volumes.trash import Trash, purge
-from node.volumes.trash_keeper import HOLD_TIMEOUT, TrashKeeper
+from node.volumes.trash import purge
+from node.volumes.trash_keeper import HOLD_TIMEOUT
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.agent.bench import scenario
 from tests.unit.node.volumes.fake_drbd import FakeMachine
+from tests.unit.node.volumes.small_disk import TTL, Disk, bound, run_for
 from tests.unit.node.volumes.test_reclaimer import volume
 from tests.unit.node.volumes.test_replicated import CLAIM, Site
 from tests.virtual_time import virtual
 
-TTL = 1800
-
-
-class Disk:
-    """It has 100 bytes and 100 inodes, and each entry of its trash takes 10 of both."""
-
-    def __init__(self, root):
-        self.root, self.free_bytes, self.free_inodes = root, 100, 100
-        self.trash = Trash(root / "node", LoopClock())
-
-    def status(self, _):
-        used = 10 * len(self.names())
-        free = {"f_bavail": self.free_bytes - used, "f_favail": self.free_inodes - used}
-        return SimpleNamespace(f_frsize=1, f_blocks=100, f_files=100, **free)
-
-    def keeper(self, ttl=TTL, eviction=None):
-        settings = LiveSettings(Cluster(volumes_dir=str(self.root), volume_trash_ttl=ttl))
-        return TrashKeeper(self.root / "node", settings, thresholds.parse("", eviction or {}), LoopClock(), run_inline)
-
-    def discard(self, name, reason=Removal.DELETED, content=b"rows"):
-        (self.root / name).mkdir()
-        (self.root / name / "rows").write_bytes(content)
-        return self.trash.discard(self.root / name, reason, Claim(f"shop/{name}"))
-
-    async def fill(self):
-        self.discard("aside", Removal.UNKNOWN)
-        for name in ("old", "middle", "new"):
-            await asyncio.sleep(1)
-            self.discard(name)
-
-    def names(self):
-        return {entry.data.name for entry in entries_in(self.root / FOLDER)}
-
 
 @pytest.fixture
-def disk(tmp_path, monkeypatch):
-    disk = Disk(tmp_path)
-    monkeypatch.setattr(os, "statvfs", disk.status)
-    monkeypatch.setattr(tree, "usage", lambda _: (10, 10))
-    return disk
-
-
-async def run_for(keeper, seconds):
-    with suppress(TimeoutError):
-        await asyncio.wait_for(keeper.run(), seconds)
+def disk(tmp_path):
+    return Disk(tmp_path)
 
 
 @pytest.mark.parametrize(("ttl", "ephemeral", "kept"), [(TTL, "", 1), (0, "", 0), (TTL, "c", 0), (TTL, "earlier", 1)])
-def test_a_deleted_volume_goes_to_the_trash_without_a_finding(tmp_path, monkeypatch, ttl, ephemeral, kept):
-    monkeypatch.setattr("node.volumes.trash_keeper.spare_room", lambda *_: (1, 1))
+def test_a_deleted_volume_goes_to_the_trash_without_a_finding(tmp_path, ttl, ephemeral, kept):
     data = tmp_path / "pv_default_data"
     atomic_file.write(data / "rows", b"rows")
 
@@ -109,7 +68,7 @@ def test_a_deleted_volume_goes_to_the_trash_without_a_finding(tmp_path, monkeypa
     scenario(tmp_path / "node", steps)
     assert not data.exists()
     claims = [entry.record and entry.record.claim for entry in entries_in(tmp_path / FOLDER)]
-    assert claims == [Claim("default/data", "3Gi", directory=data.name)] * kept
+    assert claims == [Claim("default/data", "3Gi", directory=data.name, replaced=False)] * kept
 
 
 @pytest.mark.parametrize("fails_over", [False, True])
@@ -156,16 +115,16 @@ async def test_the_time_in_the_trash_outlasts_a_restart_and_ignores_the_wall_clo
 async def test_the_oldest_give_way_before_an_eviction(disk, free_bytes, free_inodes, threshold, left):
     await disk.fill()
     disk.free_bytes, disk.free_inodes = free_bytes, free_inodes
-    await disk.keeper(eviction={"nodefs.available": threshold}).give_way()
+    await disk.keeper(eviction={"nodefs.available": threshold}).disk.give_way()
     assert disk.names() == {"aside", *left.split()}
 
 
 @virtual
 async def test_older_entries_stay_if_a_large_entry_has_to_go_anyway(disk, monkeypatch):
     await disk.fill()
-    monkeypatch.setattr(tree, "usage", lambda path: (28 if path.name == "new" else 1, 1))
+    monkeypatch.setattr(disk, "usage", lambda path: ({"new": 28, "old": 1, "middle": 1}.get(path.name, 40), 1))
     disk.free_bytes = 45
-    await disk.keeper().give_way()
+    await disk.keeper().disk.give_way()
     assert disk.names() == {"aside", "old", "middle"}
 
 
@@ -173,7 +132,7 @@ async def test_older_entries_stay_if_a_large_entry_has_to_go_anyway(disk, monkey
 @virtual
 async def test_an_allocation_purges_only_if_that_makes_it_fit(disk, needed, left):
     await disk.fill()
-    await disk.keeper().make_room(disk.root, needed)
+    await disk.keeper().disk.make_room(disk.root, needed)
     assert disk.names() == {"aside", *left.split()}
 
 
@@ -200,6 +159,10 @@ async def test_an_entry_that_is_imported_stays_on_a_short_disk_even_after_a_rest
     assert not disk.names()
 
 
+def status_of(disk):
+    return SimpleNamespace(f_frsize=1, f_bavail=disk.free_bytes, f_files=100, f_favail=100)
+
+
 def refuse(*_):
     raise OSError(errno.ENOSPC, "refused")
 
@@ -219,6 +182,7 @@ async def test_an_interrupted_purge_is_not_listed_and_is_finished(disk, monkeypa
 @virtual
 async def test_deleting_a_claim_frees_a_full_disk_but_no_other_failure_erases_it(disk, monkeypatch):
     monkeypatch.setattr(atomic_file, "write", refuse)
+    monkeypatch.setattr(os, "statvfs", lambda _: status_of(disk))
     disk.free_bytes = 1 << 30
     with pytest.raises(OSError, match="refused"):
         disk.discard("kept")
@@ -241,6 +205,7 @@ async def test_only_a_deleted_copy_on_a_full_disk_is_erased_when_it_cannot_be_ke
 ):
     atomic_file.write(disk.root / "copy/data", b"blocks")
     monkeypatch.setattr(ThisHost, "write", refuse)
+    monkeypatch.setattr(os, "statvfs", lambda _: status_of(disk))
     disk.free_bytes = free_bytes
     with suppress(OSError):
         await disk.trash.discard_copy(ThisHost(), str(disk.root / "copy"), reason)
@@ -260,12 +225,12 @@ async def test_a_trash_outside_the_volumes_folder_is_private_and_expires(disk):
 async def test_an_entry_stays_if_its_import_begins_while_it_is_measured(disk, monkeypatch):
     async def usage(entry):
         await keeper.hold(entry)
-        return 10, 10
+        return Amount(10, 10)
 
     disk.discard("wanted")
     disk.free_bytes, keeper = 10, disk.keeper()
     monkeypatch.setattr(keeper, "usage", usage)
-    await keeper.give_way()
+    await keeper.disk.give_way()
     assert disk.names() == {"wanted"}
 
 
@@ -274,7 +239,7 @@ async def test_reading_holds_an_entry_and_never_ends_well_once_the_entry_is_gone
     steps = TrashSteps(keeper)
     archive = (await steps.read(pb.VolumeRequest(entry=entry.name))).archive
     disk.free_bytes = 10
-    await keeper.give_way()
+    await keeper.disk.give_way()
     assert disk.names() == {"wanted"}
     purge(entry)
     with pytest.raises(BackupError, match="has no entry"):
@@ -315,13 +280,58 @@ async def test_an_entry_is_read_in_pieces_that_can_be_repeated_until_it_is_purge
     await steps.close()
 
 
-def test_a_purge_for_a_short_disk_leaves_an_event(tmp_path, monkeypatch):
-    monkeypatch.setattr("node.volumes.trash_keeper.spare_room", lambda *_: (-1, -1))
-
+def test_a_purge_for_a_short_disk_leaves_an_event_and_a_finding_that_outlasts_a_restart(tmp_path):
     async def steps(node):
         disk = Disk(tmp_path)
         disk.discard("data")
+        disk.free_bytes = 10
         node.start(disk.keeper())
         await node.until(lambda: any("shop/data" in event["message"] for event in node.client.all(EVENTS)))
+        (finding,) = await shortages(disk.keeper(), run_inline)
+        assert (finding.reason, "shop/data" in finding.cause) == ("TrashPurgedEarly", True)
 
     scenario(tmp_path / "node", steps)
+
+
+@pytest.mark.parametrize(
+    ("directory", "replaced", "stays"),
+    [
+        ("pv_shop_db_2", None, True),
+        ("pv_shop_db_2", True, True),
+        # The snapshot is from before a transfer, after which the claim was deleted.
+        ("pv_shop_db_1", False, True),
+        # These are the files that an overwrite has replaced.
+        ("pv_shop_db_3", True, False),
+        ("pv_shop_db_3", None, False),
+    ],
+)
+@virtual
+async def test_a_short_disk_does_not_purge_a_volume_that_a_restored_store_has_again(disk, directory, replaced, stays):
+    disk.discard("pv_shop_db_2", claim=Claim("shop/db", replaced=replaced))
+    await run_for(keeper := disk.keeper(), 100)
+    disk.volumes, disk.free_bytes = [bound("pv", disk.root / directory)], 10
+    await keeper.disk.give_way()
+    assert [entry.record.reason for entry in entries_in(disk.root / FOLDER)] == [Removal.UNKNOWN] * stays
+
+
+@virtual
+async def test_a_node_that_is_cut_off_purges_nothing_and_says_so(disk):
+    disk.discard("data")
+    disk.volumes, disk.free_bytes = None, 10
+    await run_for(keeper := disk.keeper(ttl=1), 200)
+    assert disk.names()
+    assert ["no master answers" in finding.cause for finding in await shortages(keeper, run_inline)] == [True]
+    disk.volumes = []
+    await run_for(keeper, 20)
+    assert not disk.names()
+
+
+@virtual
+async def test_a_shorter_time_that_a_restored_store_has_brought_back_purges_nothing(disk):
+    disk.discard("data")
+    keeper = disk.keeper()
+    keeper.settings.set(keeper.settings.current, {TRASH_TTL: 2})
+    for stamp, left in ((1, {"data"}), (3, set())):
+        keeper.settings.set(replace(keeper.settings.current, volume_trash_ttl=0), {TRASH_TTL: stamp})
+        await run_for(keeper, 100)
+        assert disk.names() == left

@@ -20,7 +20,7 @@ def serve(monkeypatch, listing):
     monkeypatch.setattr(
         volume, "run_requests", lambda run, *_: asyncio.run(run(SimpleNamespace(api=api, namespace="shop")))
     )
-    monkeypatch.setattr(trash, "require_room", AsyncMock(side_effect=UserError("the entry was chosen")))
+    monkeypatch.setattr(trash, "source_of", AsyncMock(side_effect=UserError("the entry was chosen")))
 
 
 @pytest.mark.parametrize(("word", "outcome"), [("shop/db", "may have a newer entry"), ("a", "was chosen")])

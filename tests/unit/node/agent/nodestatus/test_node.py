@@ -19,14 +19,16 @@ from kybern.client import kinds
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer
 from kybern.clock import run_virtual
-from node.agent.images.gc import ImageGC, images_to_remove
-from node.agent.images.own_images import OwnImages
+from kybern.config.rules.thresholds import NODE_DISK
+from node.agent.eviction.manager import SignalObservation
+from node.agent.images.gc import items_of
 from node.agent.nodestatus.machine_info import Capacity, Pressure, os_image
 from node.agent.nodestatus.status import NodeHealth, conditions_of, resources_of
+from node.disk import policy
+from node.disk.policy import Amount, Levels
 from node.network.fake import UnwiredPodNetwork
 from node.network.interface import NetworkError
 from node.runtime.interface import Image
-from node.volumes.interface import run_inline
 from tests.unit.node.agent.bench import Bench, scenario
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -196,12 +198,13 @@ def image(name: str, size: int = 10) -> Image:
 
 
 def test_image_gc_removes_the_least_recently_used_first() -> None:
-    ages = {"a": 10, "b": 30, "c": 20, "used": 40, "new": 1}
+    ages = {"a": 10, "b": 30, "c": 20, "new": 1}
     seen = {name: NOW - timedelta(minutes=minutes) for name, minutes in ages.items()}
     every = [image(name) for name in ages]
 
     def chosen(to_free: int) -> list[str]:
-        return [i.id for i in images_to_remove(every, {"used"}, seen, NOW, to_free)]
+        goal = Amount(to_free)
+        return [item.key for item in policy.decide(Amount(), Levels(goal, goal, goal), items_of(every, seen, NOW))]
 
     assert chosen(0) == []
     assert chosen(10) == ["b"]
@@ -209,28 +212,18 @@ def test_image_gc_removes_the_least_recently_used_first() -> None:
     assert chosen(1000) == ["b", "c", "a"]
 
 
-def test_image_gc_runs_only_above_the_high_threshold(tmp_path: Path) -> None:
-    async def main() -> None:
-        node = Bench(tmp_path)
+def test_images_go_only_from_a_disk_that_is_short(tmp_path: Path) -> None:
+    async def steps(node: Bench) -> None:
         # The record cannot be written, as on a full disk.
-        (tmp_path / "unwritable").mkdir()
-        own = OwnImages(tmp_path / "unwritable", run_inline)
-        await own.update(add=[node.runtime.add_image("old:1", size_bytes=100).id])
-        usage = [(50, 100)]
+        (tmp_path / "own-images.json").mkdir()
+        node.runtime.add_image("pushed.kybern.invalid/docker.io/library/old:1")
+        node.start()
+        for free, images in ((17, 1), (16, 0)):
+            node.measure.left[NODE_DISK] = SignalObservation(free, 100)
+            await asyncio.sleep(150)
+            assert len(await node.runtime.images()) == images
 
-        async def measured() -> tuple[int, int]:
-            return usage[0]
-
-        garbage = ImageGC(node.runtime, node.clock, measured, own)
-        await garbage.collect()
-        await asyncio.sleep(600)
-        await garbage.collect()
-        assert len(await node.runtime.images()) == 1
-        usage[0] = (90, 100)
-        await garbage.collect()
-        assert not await node.runtime.images()
-
-    run_virtual(main())
+    scenario(tmp_path, steps)
 
 
 # --- network without wires

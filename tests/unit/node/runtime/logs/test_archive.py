@@ -39,9 +39,8 @@ def test_one_namespace_cannot_push_out_another(tmp_path: Path) -> None:
     assert kept(archive, "loud") == [f"l{number}" for number in range(39, 28, -1)]
     assert Counter(path.suffix for path in archive.folder.iterdir()) == {".log": 16, ".json": 16, "": 1}
 
-    assert archive.halve()
-    assert (len(kept(archive, "quiet")), len(kept(archive, "loud"))) == (4, 4)
-    assert [archive.halve() for _ in range(5)] == [True, True, True, True, False]
+    archive.remove(archive.of("quiet")[0].container_id)
+    assert (len(kept(archive, "quiet")), len(archive.all()), len(list(archive.folder.glob("*.log")))) == (4, 15, 15)
 
 
 def test_a_large_log_keeps_its_last_whole_lines_across_rotated_files(tmp_path: Path) -> None:

@@ -1,0 +1,122 @@
+"""The gate that every purge and expiry on a master passes: the retention of backups, and the layers of pushed images.
+
+A restored store knows neither what was made after its snapshot, nor for how long that was to be kept. So in a new
+epoch the gate stays closed until each node has compared its trash with the records, and has said which retention it
+has last been told.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+
+from kybern import reasons
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.types import Node, decode
+from kybern.backups.steps import UNKNOWN_STEP
+from kybern.client.interface import Client
+from kybern.clock import Clock
+from kybern.config import retention
+from kybern.config.live import LiveSettings
+from kybern.findings import Finding, Next, Severity
+from kybern.formatting import several
+from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.problems import problems
+from master.controllers.backups import epochs, planning
+from master.controllers.backups.agents import TOO_OLD, AskNode
+
+# A node that stays away must not fill the backups' destination.
+MAX_WAIT = 24 * 3600.0
+_ASK_TIMEOUT = 45.0
+_MAX_PARALLEL_NODES = 32
+# Nodes take a moment to reach a master that has just started.
+_FINDING_DELAY = 60.0
+_FINDING_TTL = 3600.0
+# Nodes and destinations may hold anything, and no person could overrule a stamp from the far future.
+_MAX_CLOCK_SKEW = 24 * 3600.0
+
+
+class PurgeGate:
+    """Says whether data may be purged now, and by which retention. Methods raise StatusError."""
+
+    def __init__(
+        self,
+        settings: LiveSettings,
+        clock: Clock,
+        ask: AskNode,
+        revision: Callable[[], Awaitable[int]],
+        nodes: Callable[[], Awaitable[Sequence[Node]]],
+    ) -> None:
+        """`revision` reads the store's revision, and `nodes` lists the nodes."""
+        self.retention = settings.retention
+        self._clock = clock
+        self._ask = ask
+        self._read_revision = revision
+        self._nodes = nodes
+        # A store begins at 0, so the gate starts closed unless the store is young and has never begun another epoch.
+        self._revision = 0
+        # When the gate was closed, and the nodes that have been compared since; None while it is open.
+        self._closed_at: float | None = None
+        self._compared: set[str] = set()
+        self._turn = asyncio.Lock()
+        self._limit = asyncio.Semaphore(_MAX_PARALLEL_NODES)
+
+    @classmethod
+    def through(cls, client: Client, settings: LiveSettings, clock: Clock, ask: AskNode) -> PurgeGate:
+        """A gate that reads the API."""
+
+        async def nodes() -> list[Node]:
+            return [decode(item, Node) for item in (await client.list(resources.NODES)).items]
+
+        return cls(settings, clock, ask, partial(epochs.revision_of, client), nodes)
+
+    async def is_open(self) -> bool:
+        """Whether data may go. Ask after reading the records that say what is to go, and before asking `retention`."""
+        async with self._turn:
+            before, self._revision = self._revision, await self._read_revision()
+            if epochs.are_apart(before, self._revision):
+                # The revisions of a busy store also drift apart, which must not prolong the wait for ever.
+                self._closed_at = self._clock.monotonic() if self._closed_at is None else self._closed_at
+                self._compared = set()
+            if self._closed_at is None:
+                return True
+            nodes = [node for node in await self._nodes() if not planning.is_fenced(node)]
+            await asyncio.gather(*(self._compare(node) for node in nodes if node.name not in self._compared))
+            silent = sorted({node.name for node in nodes} - self._compared)
+            if silent and self._clock.monotonic() - self._closed_at < MAX_WAIT:
+                problems().report(_waiting_for(silent), after=_FINDING_DELAY, ttl=_FINDING_TTL, again=True)
+                return False
+            self._closed_at = None
+            problems().resolve(reasons.PURGES_WAITING)
+            return True
+
+    def learn(self, noted: Iterable[str]) -> None:
+        """Take in decisions about retention that were noted outside the store, on nodes or with backups."""
+        latest_stamp = (self._clock.now().timestamp() + _MAX_CLOCK_SKEW) * 1e6
+        for text in dict.fromkeys(noted):
+            self.retention.remember(retention.decode(text, latest_stamp))
+
+    async def _compare(self, node: Node) -> None:
+        if not node.ready:
+            return
+        try:
+            async with self._limit, asyncio.timeout(_ASK_TIMEOUT):
+                self.learn([(await self._ask(node, pb.VolumeRequest(step=pb.VolumeRequest.COMPARE))).retention])
+        except TimeoutError:
+            return
+        except StatusError as error:
+            # Legacy (0.3.0): its agents compare by themselves, and remember no retention.
+            if UNKNOWN_STEP not in error.message and error.message != TOO_OLD:
+                return
+        self._compared.add(node.name)
+
+
+def _waiting_for(nodes: Sequence[str]) -> Finding:
+    cause = (
+        "No backup expires and no unused layer of a pushed image is removed, because the store may have been "
+        f"restored, and these nodes have not been compared with its records: {several(nodes)}."
+    )
+    step = Next("Bring them back, or delete those that are gone. Otherwise this ends after a day", "kubectl get nodes")
+    return Finding(reasons.PURGES_WAITING, cause, step, severity=Severity.WARNING)

@@ -1,0 +1,113 @@
+"""Room for the directories that restores, imports and moves fill: what they push out, and what they must not."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from datetime import UTC
+from pathlib import Path
+
+from kybern.backups.errors import BackupError
+from kybern.formatting import size as format_size
+from kybern.pb.v1 import node_agent_pb2 as pb
+from node.disk import policy
+from node.disk.policy import Amount, Hold, Item, Kind
+from node.volumes.trash_holds import Holds, holds_for
+from node.volumes.trash_keeper import TrashKeeper
+
+_PURGE = "an administrator can purge them: `kybern volume trash` lists them"
+
+
+class Room:
+    """Methods raise BackupError when a transfer must not go on, and OSError. Their texts are shown to tenants."""
+
+    def __init__(self, keeper: TrashKeeper) -> None:
+        self._keeper = keeper
+        self._disk = keeper.disk
+
+    async def forecast(self, path: Path, snapshot: pb.VolumeBackup, size: int | None) -> pb.VolumeResponse:
+        """Say what filling a directory with so many bytes would do to the trash. This changes nothing."""
+        spare, warnings = max(await self._disk.spare(path.parent), 0), []
+        if size is not None:
+            warnings = await self._forecast(await self._holds(path, snapshot), size)
+        elif any(entry.is_deleted for entry in (await self._keeper.entries())[0]):
+            limit = format_size(spare)
+            warnings = [f"the size of the files is not known, and more than {limit} may push entries out of the trash"]
+        return pb.VolumeResponse(warnings=warnings, spare_bytes=spare)
+
+    @contextlib.asynccontextmanager
+    async def receiving(
+        self, path: Path, snapshot: pb.VolumeBackup, size: int, *, releases: bool
+    ) -> AsyncIterator[None]:
+        """Make room for a directory that the block fills. `releases` ends the holds of the claim's older entries."""
+        holds = await self._holds(path, snapshot)
+        holds = holds if releases else replace(holds, released=frozenset())
+        if size:
+            await self._forecast(holds, size)
+        async with self._keeper.receiving(holds):
+            await self._disk.make_room(path.parent, size)
+            # The size of an import is an estimate, and so no reason not to try.
+            if snapshot.id:
+                _check_fit(path, size, (await self._disk.space(path.parent)).free_bytes, ())
+            yield
+
+    async def check(self, path: Path, snapshot: pb.VolumeBackup) -> None:
+        """Refuse a directory that has been filled, if `forecast` would have refused its real size."""
+        await self._forecast(await self._holds(path, snapshot), 0)
+
+    async def _holds(self, path: Path, snapshot: pb.VolumeBackup) -> Holds:
+        entries, _ = await self._keeper.entries()
+        since = snapshot.time.ToDatetime(UTC) if snapshot.HasField("time") else None
+        return holds_for(path, entries, Path(snapshot.path) if snapshot.path else None, since)
+
+    async def _forecast(self, holds: Holds, size: int) -> list[str]:
+        path = holds.path
+        if await self._disk.is_ample(path.parent, size):
+            return []
+        survey = await self._disk.survey(path.parent)
+        free, levels = survey.free - Amount(size), survey.levels
+        items = holds.applied_to(item for item in survey.items if item.key != str(path))
+        has_trash = any(item.kind is Kind.TRASH for item in items)
+        replaced = holds.stand_in(await self._keeper.replaced_by(path) if has_trash else Amount(), Hold.TRANSFER)
+        chosen = policy.decide(free, levels, [*items, replaced])
+        held = [item for item in items if item.hold is Hold.FIRM and item.namespace == holds.namespace]
+        if has_trash and size:
+            _check_fit(path, size, (survey.free + policy.total_of(chosen)).size, held)
+        # This is what the disk's owner would choose once the transfer has ended.
+        afterwards = policy.decide(free, levels, [*items, replace(replaced, hold=Hold.FIRM)])
+        if any(item.kind is Kind.TRASH and item not in chosen for item in afterwards):
+            raise BackupError(
+                f"the files would push the deleted claims of other namespaces out of the trash of {path.parent}, "
+                f"although namespace {holds.namespace} has more there that must stay; choose another node, or {_PURGE}"
+            )
+        warnings = []
+        if pushed := [item for item in chosen if item.kind is Kind.TRASH]:
+            warnings.append(f"this pushes out of the trash: {await self._described(pushed, holds.namespace)}")
+        if (held or replaced.amount.size) and not (left := free + policy.total_of(chosen)).covers(levels.urgent):
+            warnings.append(
+                f"this leaves {format_size(max(left.size, 0))} free in {path.parent}, because the trash keeps the "
+                f"claim's earlier files; if they are not needed, {_PURGE}"
+            )
+        return warnings
+
+    async def _described(self, items: Sequence[Item], namespace: str) -> str:
+        """Name the entries of the transfer's own namespace, and only count the others."""
+        entries, _ = await self._keeper.entries()
+        claims = {str(entry.folder): entry.record.claim.key for entry in entries if entry.record and entry.record.claim}
+        parts = [
+            f"{claims.get(item.key, namespace)} (entry {Path(item.key).name}, {format_size(item.amount.size)})"
+            for item in items
+            if item.namespace == namespace
+        ]
+        if others := [item for item in items if item.namespace != namespace]:
+            count = "1 entry" if len(others) == 1 else f"{len(others)} entries"
+            parts.append(f"{count} of other namespaces ({format_size(policy.total_of(others).size)})")
+        return ", ".join(parts)
+
+
+def _check_fit(path: Path, size: int, free: int, held: Sequence[Item]) -> None:
+    if size > free:
+        kept = f"; the trash keeps {policy.total_of(held).size >> 20} MiB of files that may be newer, and {_PURGE}"
+        room = f"the files have {size >> 20} MiB, and {path.parent} has room for {free >> 20} MiB"
+        raise BackupError(room + (kept if held else ""))

@@ -1,0 +1,201 @@
+"""Decides what gives way on a disk that is short of room. Pure.
+
+What can be fetched or made again goes first. Kept logs and the trash are last copies, so they go only if that helps,
+and the namespace with the most pays first. Pods are evicted only when all of that is not enough.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum, IntEnum, auto
+
+from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, NODE_DISK, NODE_INODES, Threshold
+from node.disk.space import WARNING_SHARE, Space
+
+# A disk is nearly full below this free share, even if no eviction threshold applies to it.
+_NEARLY_FULL_SHARE = 0.10
+# Things give way this much earlier, so that they cause neither a warning nor an eviction.
+_MARGIN_SHARE = 0.02
+# Images and caches free this much more than is missing, so that the next pull does not make the disk short again.
+_SLACK_SHARE = 0.03
+
+
+@dataclass(frozen=True, slots=True)
+class Amount:
+    """Bytes and inodes."""
+
+    size: int = 0
+    inodes: int = 0
+
+    def __add__(self, other: Amount) -> Amount:
+        return Amount(self.size + other.size, self.inodes + other.inodes)
+
+    def __sub__(self, other: Amount) -> Amount:
+        return Amount(self.size - other.size, self.inodes - other.inodes)
+
+    def covers(self, other: Amount) -> bool:
+        """Whether it has at least the bytes and the inodes of the other."""
+        return self.size >= other.size and self.inodes >= other.inodes
+
+
+@dataclass(frozen=True, slots=True)
+class Levels:
+    """How much of a disk should be free."""
+
+    # Below this, the disk is nearly full: pods are about to be evicted, or their writes to fail.
+    urgent: Amount
+    # Below this, the disk is short of room.
+    reserve: Amount
+    # What can be fetched or made again goes until this much is free.
+    ample: Amount
+
+
+class Kind(IntEnum):
+    """What can give way, in the order in which it does."""
+
+    CACHE = auto()
+    IMAGE = auto()
+    # An image that has just come or has just been used, and so may be needed in a moment.
+    RECENT_IMAGE = auto()
+    LOG = auto()
+    TRASH = auto()
+
+    @property
+    def is_cheap(self) -> bool:
+        """Whether it goes whenever its disk is short, even if that is not enough."""
+        return self <= Kind.IMAGE
+
+
+class Hold(Enum):
+    """How an entry of the trash is protected. It counts towards its namespace's share in any case."""
+
+    NONE = auto()
+    # It goes last of its namespace, and only from a disk that is nearly full.
+    SOFT = auto()
+    # It does not go.
+    FIRM = auto()
+    # It does not go, and a transfer of its namespace is under way, for which no namespace with less has to pay.
+    TRANSFER = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """Something that takes room on a disk. `key` identifies it among those of its kind."""
+
+    kind: Kind
+    key: str
+    amount: Amount
+    # The seconds since it was deleted, or last used.
+    age: float = 0.0
+    namespace: str = ""
+    hold: Hold = Hold.NONE
+
+
+def eviction_level(total_bytes: int, eviction: Mapping[str, Threshold]) -> int:
+    """The free bytes below which pods may be evicted."""
+    return _highest(total_bytes, eviction, (NODE_DISK, IMAGE_DISK))
+
+
+def levels_of(space: Space, eviction: Mapping[str, Threshold]) -> Levels:
+    """The levels of a disk, given the node's eviction thresholds."""
+
+    def level(share: float, margin: float, of_size: Sequence[str], of_inodes: Sequence[str]) -> Amount:
+        def part(total: int, signals: Sequence[str]) -> int:
+            return int(max(total * share, _highest(total, eviction, signals)) + total * margin) if total else 0
+
+        return Amount(part(space.total_bytes, of_size), part(space.total_inodes, of_inodes))
+
+    both = (NODE_DISK, IMAGE_DISK), (NODE_INODES, IMAGE_INODES)
+    return Levels(
+        urgent=level(_NEARLY_FULL_SHARE, _MARGIN_SHARE, [NODE_DISK], [NODE_INODES]),
+        reserve=level(WARNING_SHARE, _MARGIN_SHARE, *both),
+        ample=level(WARNING_SHARE, _MARGIN_SHARE + _SLACK_SHARE, *both),
+    )
+
+
+def decide(free: Amount, levels: Levels, items: Sequence[Item], *, patient: bool = False) -> list[Item]:
+    """What gives way on a disk with so much free, in order.
+
+    `patient` says that the shortage may end without a loss, so that last copies wait until the disk is nearly full.
+    """
+    if free.covers(levels.reserve):
+        return []
+    cheap = _until(levels.ample - free, _by_age(item for item in items if item.kind.is_cheap))
+    free += total_of(cheap)
+    if free.covers(levels.reserve):
+        return cheap
+    if not patient:
+        chosen = _fewest(levels.reserve - free, items, urgent=False)
+        if (free + total_of(chosen)).covers(levels.reserve):
+            return cheap + chosen
+    return cheap + _fewest(levels.urgent - free, items, urgent=True)
+
+
+def total_of(items: Iterable[Item]) -> Amount:
+    """The room that items take together."""
+    return sum((item.amount for item in items), Amount())
+
+
+def _highest(total: int, eviction: Mapping[str, Threshold], signals: Iterable[str]) -> int:
+    return max((eviction[signal].least(total) for signal in signals if signal in eviction), default=0)
+
+
+def _by_age(items: Iterable[Item]) -> list[Item]:
+    return sorted(items, key=lambda item: (item.kind, item.hold is Hold.SOFT, -item.age, item.key))
+
+
+def _until(missing: Amount, items: Iterable[Item]) -> list[Item]:
+    """The first items that together take what is missing; all of them if they do not."""
+    chosen, freed = [], Amount()
+    for item in items:
+        if freed.covers(missing):
+            break
+        chosen.append(item)
+        freed += item.amount
+    return chosen
+
+
+def _fewest(missing: Amount, items: Sequence[Item], *, urgent: bool) -> list[Item]:
+    """The dearer items that free what is missing, without those that a later and larger item makes needless."""
+    order = _by_age(item for item in items if item.kind is Kind.RECENT_IMAGE)
+    for kind in (Kind.LOG, Kind.TRASH):
+        order += _by_share([item for item in items if item.kind is kind], urgent=urgent, by_inodes=missing.size <= 0)
+    due = _until(missing, order)
+    # A recent image goes only in the place of a last copy.
+    if not order or order[-1].kind is Kind.RECENT_IMAGE:
+        return []
+    surplus, chosen = total_of(due) - missing, list[Item]()
+    for item in reversed(due):
+        # An entry that cannot be measured may be the largest. And no namespace is spared at the cost of another.
+        owes = item.kind is Kind.TRASH and (item.amount == Amount() or item.namespace != due[-1].namespace)
+        if surplus.covers(item.amount) and not owes:
+            surplus -= item.amount
+        else:
+            chosen.append(item)
+    return chosen[::-1]
+
+
+def _by_share(items: Sequence[Item], *, urgent: bool, by_inodes: bool) -> Iterator[Item]:
+    """The items that may go: always the oldest of the namespace that has the most."""
+
+    def weight(item: Item) -> int:
+        return item.amount.inodes if by_inodes else item.amount.size
+
+    shares, queues = defaultdict[str, int](int), defaultdict[str, deque[Item]](deque)
+    for item in _by_age(items):
+        shares[item.namespace] += weight(item)
+        if item.hold is Hold.NONE or (urgent and item.hold is Hold.SOFT):
+            queues[item.namespace].append(item)
+    transferring = {item.namespace for item in items if item.hold is Hold.TRANSFER}
+    largest = sorted((-share, namespace) for namespace, share in shares.items())
+    while largest:
+        negated, namespace = heapq.heappop(largest)
+        if queues[namespace]:
+            yield (item := queues[namespace].popleft())
+            heapq.heappush(largest, (negated + weight(item), namespace))
+        elif negated and (not urgent or namespace in transferring):
+            # The namespace with the most cannot pay, and the others need not pay for it yet.
+            return

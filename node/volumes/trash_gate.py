@@ -1,0 +1,58 @@
+"""The gate that every purge and expiry on a node passes: the cluster's records, read at that moment, must agree.
+
+A restore of the store can bring a deleted volume back at any time, and a node that is cut off cannot know. So no cache
+is used, and the gate is closed while no master answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from pathlib import Path
+
+from kybern.api import errors
+from kybern.api.helpers import replication
+from kybern.api.helpers.volume_binding import StorageObject, host_path_of
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.types import decode
+from kybern.client.interface import Client
+from kybern.formats.trash import Entry
+
+_TIMEOUT = 10.0
+
+# Reads the volumes that have files on this node, and raises StatusError if it cannot.
+Records = Callable[[], Awaitable[Sequence[StorageObject]]]
+
+
+async def volumes_of(client: Client, node: str) -> list[StorageObject]:
+    """The `Records` of a node: its local volumes, and the replicated volumes of which it has a copy."""
+    try:
+        async with asyncio.timeout(_TIMEOUT):
+            local = await client.list(PERSISTENT_VOLUMES, fields=f"spec.nodeName={node}")
+            copies = await client.list(PERSISTENT_VOLUMES, labels=replication.label_of(node))
+    except TimeoutError:
+        raise errors.unavailable(f"no master has answered for {_TIMEOUT:g} s") from None
+    return [decode(item, StorageObject) for item in (*local.items, *copies.items)]
+
+
+def revived(entries: Iterable[Entry], volumes: Iterable[StorageObject]) -> list[Entry]:
+    """The deleted entries whose volumes the records still have, so that the deletion was undone. Pure."""
+    living = [volume for volume in volumes if _keeps_its_data(volume)]
+    names = {volume.name for volume in living}
+    # The name alone counts, because the files that were replaced in a replicated volume are copied out of it.
+    directories = {Path(host_path_of(volume)).name for volume in living}
+    directories |= {Path(record.folder).name for volume in living if (record := replication.of_volume(volume))}
+
+    def is_revived(entry: Entry) -> bool:
+        claim = entry.record.claim if entry.record else None
+        # The volume may name an earlier directory, which a transfer has replaced since the snapshot.
+        went_with_volume = claim is not None and claim.replaced is False
+        return entry.data.name in directories or (went_with_volume and entry.data.name.partition("_")[0] in names)
+
+    return [entry for entry in entries if entry.is_deleted and is_revived(entry)]
+
+
+def _keeps_its_data(volume: StorageObject) -> bool:
+    retained = volume.spec.get("persistentVolumeReclaimPolicy") != "Delete"
+    phase = volume.status.get("phase")
+    return phase == "Bound" or (not volume.deleting and (retained or phase not in ("Released", "Failed")))

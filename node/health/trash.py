@@ -12,7 +12,7 @@ from kybern import reasons
 from kybern.api.helpers.replication import FILES
 from kybern.findings import Finding, Next
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
-from kybern.formatting import several
+from kybern.formatting import argument, several
 from kybern.struct import replace
 from node.disk.policy import Hold
 from node.findings import on_node, warning
@@ -84,7 +84,7 @@ async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
         why = "a restore or import has replaced them, or they may be newer than what it has brought"
         why = f"it cannot compare them with the cluster's records: {keeper.closed}" if keeper.closed else why
         cause = f"A disk is short of room, but the node keeps the deleted files of {several(claims)}, because {why}."
-        command = shlex.join(["kybern", "volume", "purge", kept[0].folder.name])
+        command = f"kybern volume purge {argument(kept[0].folder.name)}"
         findings.append(warning(reasons.TRASH_HELD, cause, Next("Import what you still need, then purge it", command)))
     return findings
 

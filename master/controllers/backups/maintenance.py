@@ -12,6 +12,7 @@ from typing import Literal
 
 import msgspec
 
+from kybern import struct
 from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.backup_state import REPOSITORY, REQUEST, RESULT, STATUS, Request, Result, Status, Tended
 from kybern.api.helpers.backups.volume_backups import decode, encode
@@ -109,9 +110,7 @@ class Maintenance:
     def _settings(self) -> VolumeBackup:
         """The settings, with the retention that is in force."""
         policy = self._destinations.gate.retention.backup_policy
-        return msgspec.structs.replace(
-            self._backups.settings, **{f"keep_{period}": count for period, count in policy.items()}
-        )
+        return struct.replace(self._backups.settings, **{f"keep_{period}": count for period, count in policy.items()})
 
     async def survey(self) -> float | None:
         """Check that the destination is usable and owned, record its status, and queue its repositories.

@@ -20,7 +20,7 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.resources import EVENTS
 from kybern.backups.errors import BackupError
-from kybern.clock import LoopClock
+from kybern.clock import LoopClock, SystemClock
 from kybern.config.retention import TRASH_TTL
 from kybern.formats.tar import PIECE_BYTES
 from kybern.formats.trash import FOLDER, RECORD, Claim, Removal, entries_in
@@ -35,7 +35,7 @@ from node.volumes.fs import tree
 from node.volumes.interface import run_inline
 from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.host import ThisHost
-from node.volumes.trash import purge
+from node.volumes.trash import Trash, purge
 from node.volumes.trash_keeper import HOLD_TIMEOUT
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.agent.bench import scenario
@@ -208,7 +208,7 @@ async def test_only_a_deleted_copy_on_a_full_disk_is_erased_when_it_cannot_be_ke
     monkeypatch.setattr(os, "statvfs", lambda _: status_of(disk))
     disk.free_bytes = free_bytes
     with suppress(OSError):
-        await disk.trash.discard_copy(ThisHost(), str(disk.root / "copy"), reason)
+        await Trash(disk.root, SystemClock()).discard_copy(ThisHost(), str(disk.root / "copy"), reason)
     assert (disk.root / "copy/data").exists() == stays
 
 

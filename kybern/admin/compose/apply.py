@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol
 
-from kybern.admin.compose import building, inspected
-from kybern.admin.compose.applying import container_data, copying, exposure, following, older_versions, pinning
+import msgspec
+
+from kybern.admin.compose import building
+from kybern.admin.compose.applying import (
+    claim_changes,
+    container_data,
+    copying,
+    exposure,
+    following,
+    older_versions,
+    pinning,
+    renames,
+    saved_records,
+)
+from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
 from kybern.admin.compose.applying.history import History, Revision
@@ -31,12 +44,15 @@ from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
 from kybern.admin.compose.applying.state import State, being_deleted, read_state, record_object
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
 from kybern.admin.compose.https.routes import is_restricted
-from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.mounted import COPY_PREFIX, Mounted, Record
 from kybern.admin.compose.notes import Note, Weight, require_no_blockers
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.claims import gathering
+from kybern.claims.whereabouts import Facts
 from kybern.client.interface import Propagation
 from kybern.errors import UserError
 from kybern.formatting import size
@@ -57,6 +73,10 @@ class ApplyOptions:
     wait: bool = False
     # Whether new claims get the data that this computer has for them.
     with_data: bool = True
+    # The new names of services, volumes and folders, by their old ones.
+    renames: Mapping[str, str] = field(default_factory=dict)
+    # The claims that may be left behind, get a second writer, or be filled from an old source.
+    consent: Consent = field(default_factory=Consent)
 
 
 class Output(Protocol):
@@ -90,12 +110,12 @@ class Applier:
         """Make the cluster run the project. `namespace` is as for `convert`."""
         client, options = self._client, self._options
         state, _ = await asyncio.gather(self._settled_state(project, settings), self._inspector.read_nodes())
-        settings = replace(settings, mounted=state.mounted(), images=inspected.recorded(state.workloads))
-        settings = replace(settings, https=settings.https.on_top_of(state.owned), applied=state.owned)
+        state = await saved_records.recalled(client, state)
+        settings = renames.on_top_of(settings, state, project, options.renames)
         unpinned = convert(project, settings, namespace)
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = self._protect(pinning.pinned(unpinned, digests), state)
-        plan, copies = await self._plan(converted, state)
+        plan, copies = await self._plan(converted, state, settings.mounted)
         updates, notes = await following.plan_updates(client, converted, state, with_data=options.with_data)
         self._output.notes([*plan.notes, *notes])
         if options.dry_run:
@@ -110,10 +130,10 @@ class Applier:
         final = self._protect(pinning.pinned(unpinned, digests), state)
         if (final.manifests(), final.notes) != (converted.manifests(), converted.notes) or self._inspector.is_unable:
             shown, converted = plan.notes, final
-            plan, copies = await self._plan(converted, state)
+            plan, copies = await self._plan(converted, state, settings.mounted)
             self._output.notes([note for note in plan.notes if note not in shown])
         history, revision = History(client, state), Revision.of(converted)
-        await self._copy(converted, state, copies, updates)
+        await self._copy(converted, state, settings.mounted, copies, updates)
         if not await history.begin(revision):
             self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
         try:
@@ -140,16 +160,15 @@ class Applier:
         # A rollback inspects no image, so it cannot tell whether a container's data would be lost.
         weight = Weight.DATA if nodes.weight_of_failure is Weight.DATA else Weight.BLOCKS
         converted = container_data.protect(converted, state, force=self._options.force, uninspected=weight)
-        plan, _ = await self._plan(converted, state)
-        if (current := history.current) is not None:
-            added = set(map(name_of, current.as_project(client.project, client.namespace).manifests()))
-            plan.outdated += [name for name in plan.orphans if name in added]
-            plan.orphans = [name for name in plan.orphans if name not in added]
-        self._output.notes([*converted.notes, *await pinning.moved_tags(client, converted)])
+        current = history.current
+        added = set(map(name_of, current.as_project(client.project, client.namespace).manifests() if current else ()))
+        plan, _ = await self._plan(converted, state, state.mounted(), unwanted=added)
+        about_data = [note for note in plan.notes if note.weight is Weight.DATA and note not in converted.notes]
+        self._output.notes([*converted.notes, *about_data, *await pinning.moved_tags(client, converted)])
         if self._options.dry_run:
             self._describe(converted, plan, (), ())
             return
-        await self._copy(converted, state, (), ())
+        await self._copy(converted, state, state.mounted(), (), ())
         await self._change(converted, state, plan, set(), history.before(revision))
         # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
         await history.begin(revision)
@@ -179,13 +198,24 @@ class Applier:
         weight = self._inspector.weight_of_failure
         return container_data.protect(converted, state, force=self._options.force, uninspected=weight)
 
-    async def _plan(self, converted: ConvertedProject, state: State) -> tuple[Plan, list[Copy]]:
+    async def _plan(
+        self, converted: ConvertedProject, state: State, mounted: Mounted, unwanted: Collection[ObjectName] = ()
+    ) -> tuple[Plan, list[Copy]]:
+        """`unwanted` are the objects that go without --prune if the project no longer has them."""
         options = self._options
-        plan, (copies, notes) = await asyncio.gather(
-            make_plan(self._client, converted, state, force=options.force),
+        plan, facts, (copies, notes) = await asyncio.gather(
+            make_plan(self._client, converted, state, force=options.force, renamed=mounted.renamed),
+            self._facts(converted, state),
             asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),
         )
-        plan.notes = [*notes, *converted.notes, *plan.notes]
+        plan.outdated += [name for name in plan.orphans if options.prune or name in unwanted]
+        plan.orphans = [name for name in plan.orphans if name not in plan.outdated]
+        # What keeps a source from being read also hides whether this computer has it.
+        is_hidden = any(note.weight is Weight.BLOCKS for note in notes)
+        consent = replace(options.consent, force=options.force, no_data=is_hidden or not options.with_data)
+        verdict = claim_changes.judge(converted, mounted, facts, copies, removed=plan.outdated, consent=consent)
+        plan.stop_first, plan.awaited = verdict.stop_first, verdict.awaited
+        plan.notes = [*notes, *verdict.notes, *converted.notes, *plan.notes]
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
         if self._inspector.is_unable and not options.force:
             plan.notes += older_versions.unmounted_claims(converted, state)
@@ -194,12 +224,21 @@ class Applier:
         if obstacle := self._inspector.obstacle:
             text = f"no VOLUME of a new image gets a claim until a later apply can inspect the image: {obstacle}"
             plan.notes.append(Note("", "images", text, Weight.DATA))
-        removed = [*plan.outdated, *(plan.orphans if options.prune else ())]
-        plan.notes += await exposure.conflicts(self._client, converted.shared, state, removed, force=options.force)
+        plan.notes += await exposure.conflicts(
+            self._client, converted.shared, state, plan.outdated, force=options.force
+        )
         require_no_blockers(plan.notes, strict=options.strict)
-        if options.prune:
-            plan.outdated, plan.orphans = [*plan.outdated, *plan.orphans], []
         return plan, copies
+
+    async def _facts(self, converted: ConvertedProject, state: State) -> Facts:
+        """As much as the apply has to know. Most applies create no claim and change no mount, and ask nothing."""
+        api, namespace = self._client.api, self._client.namespace
+        if any(not claim.startswith(COPY_PREFIX) for claim in copying.new_claims(converted, state.filled)):
+            return await gathering.gather(api, namespace)
+        if claim_changes.changes_mounts(converted, state.workloads):
+            return await gathering.gather_live(api, namespace)
+        claims = [msgspec.convert(claim, StorageObject) for claim in state.claims.values()]
+        return Facts(namespace, claims, workloads=state.workloads)
 
     async def _lost_parts(self, revision: Revision, state: State) -> list[Note]:
         present = {*state.owned, *((CLAIM, name) for name in state.claims)}
@@ -240,15 +279,20 @@ class Applier:
         await delete_unused_copies(self._client, state, [*revision.needs, *(previous.needs if previous else ())])
 
     async def _copy(
-        self, converted: ConvertedProject, state: State, copies: Sequence[Copy], updates: Sequence[following.Update]
+        self,
+        converted: ConvertedProject,
+        state: State,
+        mounted: Mounted,
+        copies: Sequence[Copy],
+        updates: Sequence[following.Update],
     ) -> None:
         """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted."""
-        before = state.mounted().record
-        record = before.updated(
-            Record(converted.record.entries, tuple(each.claim for each in copies if each.is_only_here))
-        )
-        if record != before:
+        before = mounted.record.updated(Record(copied=mounted.copied))
+        record = copying.record_after(before, converted, copies, done=False)
+        if record != state.record:
             await self._client.apply(record_object(converted.project, record), force=True)
+        if state.saved is not None:
+            await saved_records.forget(self._client)
         for update in updates:
             await following.carry_out(self._client, update, self._output.line)
         for copy in copies:
@@ -257,6 +301,8 @@ class Applier:
             for warning in await copying.fill(self._client, converted, copy, progress):
                 self._output.line(f"warning: {warning}")
             self._output.line(f"{format_name((CLAIM, copy.claim))} created")
+        if (final := copying.record_after(record, converted, copies)) != record:
+            await self._client.apply(record_object(converted.project, final), force=True)
 
     async def _change(
         self, converted: ConvertedProject, state: State, plan: Plan, filled: set[str], previous: Revision | None
@@ -268,7 +314,9 @@ class Applier:
         first = [name for name in plan.outdated if name[0] in (*WORKLOADS, "Service", "Ingress")]
         # A restricted Ingress goes last, or an open one for a shorter path would get its requests meanwhile.
         first = [name for name in first if not is_restricted(state.owned[name])]
-        await self._remove(first)
+        await self._remove([*first, *plan.stop_first])
+        for pod in plan.awaited:
+            await self._rollout.wait_until_gone(pod)
         for document in converted.shared:
             if document["kind"] != CLAIM or document["metadata"]["name"] not in filled:
                 await self._apply(document, plan)

@@ -16,7 +16,7 @@ from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import backup_hooks, build, container, networks, shared_network, workload
 from kybern.admin.compose.service.build import Build
 from kybern.admin.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
-from kybern.admin.compose.storage import binds, claims, grouping, volumes
+from kybern.admin.compose.storage import binds, claim_names, claims, grouping, volumes
 from kybern.admin.compose.storage.model import DataFolder, Origin, Storage
 from kybern.document import Document
 
@@ -58,6 +58,17 @@ class ConvertedProject:
     origins: Mapping[str, Origin] = field(default_factory=dict)
     # By claim, the folders whose changes may follow.
     folders: Mapping[str, DataFolder] = field(default_factory=dict)
+    # The DNS labels of all services in the file, and of those among them whose profiles are not active.
+    services: frozenset[str] = frozenset()
+    inactive: frozenset[str] = frozenset()
+    # The claims of the file's named volumes, by key.
+    volumes: Mapping[str, str] = field(default_factory=dict)
+    # As `Record.volumes`, for the volumes that services mount.
+    names: Mapping[str, str] = field(default_factory=dict)
+    # By claim, the claims that its volume would have if the file spelled its name in another way.
+    spellings: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    # The claims of volumes that are external or have a `name`, which is how projects share a volume.
+    shared_volumes: frozenset[str] = frozenset()
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
@@ -75,7 +86,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     where = namespace or project.name
     settings, collected = settings or ConvertOptions(), Notes()
     project, routes = sites.plan(project, settings, collected)
-    building = ProjectBuilder(project, where, settings, collected, labels)
+    named = claim_names.of_volumes(project, settings.mounted)
+    building = ProjectBuilder(project, where, settings, collected, labels, claims=named)
     for document in routes:
         building.keep(document)
     _add_project_notes(building)
@@ -119,6 +131,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     for document in (*shared, *(w.document for w in workloads.values())):
         _set_ownership(document, project.name, where)
     begin = [] if namespace else [_namespace(project.name)]
+    inactive = frozenset(map(naming.label, project.inactive))
     return ConvertedProject(
         project.name,
         where,
@@ -126,12 +139,18 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         list(workloads.values()),
         building.notes.entries,
         refused,
-        frozenset(volumes.external_objects(project)),
+        frozenset(volumes.external_objects(project, named)),
         _ordered(builds, order),
         left_out,
         record,
         storage.origins,
         storage.folders,
+        services=inactive.union(labels.values()),
+        inactive=inactive,
+        volumes=named,
+        names=building.volumes,
+        spellings={claim: claim_names.spellings(project, key) for key, claim in named.items()},
+        shared_volumes=frozenset(claim for key, claim in named.items() if claim_names.is_named(project, key)),
     )
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.project import did_you_mean
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
@@ -38,14 +39,20 @@ class HttpsChoices(msgspec.Struct, frozen=True):
     # Whether the cluster has a record, which must then be kept up to date.
     stored: bool = False
 
-    def on_top_of(self, owned: Mapping[tuple[str, str], Mapping[str, Any]]) -> HttpsChoices:
+    def on_top_of(
+        self, owned: Mapping[tuple[str, str], Mapping[str, Any]], renamed: Mapping[str, str] | None = None
+    ) -> HttpsChoices:
         """These flags and the earlier ones, given the project's objects. A service's flags replace its earlier ones.
+
+        `renamed` has the new names of services, by the DNS labels of their old ones.
 
         Raises:
             ComposeError: when the record cannot be read.
         """
         earlier = _recorded(owned)
-        kept = (site for site in earlier.sites if all(site.service != new.service for new in self.sites))
+        new_names = renamed or {}
+        before = (Site(new_names.get(naming.label(s.service), s.service), s.host, s.port) for s in earlier.sites)
+        kept = (site for site in before if all(site.service != new.service for new in self.sites))
         sites = sorted((site for site in (*kept, *self.sites) if site.host), key=lambda site: site.host)
         route_labels = earlier.route_labels if self.route_labels is None else self.route_labels
         return HttpsChoices(tuple(sites), route_labels, earlier.stored)

@@ -77,6 +77,14 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     entries: tuple[Entry, ...] = ()
     # The claims that had data to be copied. An apply from a computer without that data must not create them empty.
     filled: tuple[str, ...] = ()
+    # By claim, the volume that it stands for: Docker's name, or the usual name of an anonymous volume's claim.
+    volumes: dict[str, str] = {}
+    # The claims of volumes that the file declares external.
+    external: tuple[str, ...] = ()
+    # By claim, the volume of Docker whose copy has succeeded. It is empty for a folder, and if it was not recorded.
+    copied: dict[str, str] = {}
+    # The claims that `kybern delete --volumes` has deleted, and that no apply has created since.
+    deleted: tuple[str, ...] = ()
 
     def find(self, paths: tuple[str, ...]) -> Entry | None:
         """The entry that has one of these spellings, preferring the earlier ones."""
@@ -85,7 +93,15 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     def updated(self, newer: Record) -> Record:
         """Both records in one. Entries that `newer` lacks stay, because they may belong to another profile."""
         entries = {entry.paths: entry for entry in (*self.entries, *newer.entries)}
-        return Record(tuple(entries.values()), tuple(sorted({*self.filled, *newer.filled})))
+        volumes = {claim: name for claim, name in self.volumes.items() if name not in newer.volumes.values()}
+        return Record(
+            tuple(entries.values()),
+            tuple(sorted({*self.filled, *newer.filled})),
+            volumes | newer.volumes,
+            tuple(sorted({*self.external} - newer.volumes.keys() | {*newer.external})),
+            self.copied | newer.copied,
+            tuple(sorted({*self.deleted, *newer.deleted})),
+        )
 
 
 @dataclass(frozen=True)
@@ -101,6 +117,20 @@ class Mounted:
     is_unrecorded: bool = True
     # The claims that exist, and still wait for their first import.
     unfilled: frozenset[str] = frozenset()
+    # The namespace's other claims, whichever project they belong to.
+    present: frozenset[str] = frozenset()
+    # The new names of the services that this apply renames, by their old ones. Both are DNS labels.
+    renamed: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def copied(self) -> dict[str, str]:
+        """As `Record.copied`, with the copies that have succeeded although the record does not say so.
+
+        Earlier releases recorded only that a copy was to be made, and an apply can be killed right after one.
+        """
+        used = {location.claim for mounts in self.services.values() for location in mounts.values()}
+        succeeded = (self.present | used - self.unfilled).intersection(self.record.filled)
+        return dict.fromkeys(sorted(succeeded), "") | self.record.copied
 
 
 def spellings(path: Path, folder: Path) -> tuple[str, ...]:

@@ -61,8 +61,34 @@ def apply(
         bool, typer.Option("--strict", help="Change nothing unless everything can be converted.")
     ] = False,
     force_conflicts: Annotated[
-        bool, typer.Option("--force-conflicts", help="Overwrite fields that others have changed.")
+        bool,
+        typer.Option(
+            "--force-conflicts",
+            help="Overwrite fields that others have changed, and go on although a port or host is taken. It also "
+            "gives up data: a mounted folder may leave its claim or node, and a container may be replaced although "
+            "only it has the files. It lifts no other guard of a claim.",
+        ),
     ] = False,
+    rename: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--rename",
+            metavar="OLD=NEW",
+            help="A service, volume or folder has a new name. It keeps its data, and the old service stops first.",
+        ),
+    ] = None,
+    leave_behind: Annotated[
+        list[str] | None,
+        typer.Option("--leave-behind", metavar="CLAIM", help="Let services go on without this claim, which stays."),
+    ] = None,
+    share: Annotated[
+        list[str] | None,
+        typer.Option("--share", metavar="CLAIM", help="Let a service write to this claim beside one outside the file."),
+    ] = None,
+    copy_again: Annotated[
+        list[str] | None,
+        typer.Option("--copy-again", metavar="CLAIM", help="Fill this claim although its source is out of date."),
+    ] = None,
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait until every service runs and is healthy; fail with the cause if not.")
     ] = False,
@@ -123,6 +149,8 @@ def apply(
     # Imported here because it takes half a second.
     from kybern.admin.compose import building, exporting  # noqa: PLC0415
     from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415
+    from kybern.admin.compose.applying import renames  # noqa: PLC0415
+    from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
     from kybern.admin.compose.https_choices import parse_flags  # noqa: PLC0415
     from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
@@ -130,7 +158,10 @@ def apply(
 
     if diff and output != "table":
         raise UserError("--diff shows a difference and -o prints manifests, so give only one of them")
-    options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run or diff, wait, with_data=not no_data)
+    with compose_project.user_errors():
+        pairs = renames.parse_flags(rename or ())
+    consent = Consent(leave_behind or (), share or (), copy_again or ())
+    options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run or diff, wait, not no_data, pairs, consent)
     terminal = compose_project.TerminalOutput(all_notes=all_notes)
 
     def run(name: str, work: Callable[[Applier], Awaitable[None]]) -> None:
@@ -139,8 +170,10 @@ def apply(
             compose_project.run_with_client(access, name, namespace, lambda c: work(Applier(c, options, terminal)))
 
     if rollback:
-        if output != "table" or mount or skip_mount or folders_on or https or route_labels is not None:
-            raise UserError("--rollback repeats an earlier apply, so it takes no -o and no options for mounts or hosts")
+        if output != "table" or mount or skip_mount or folders_on or https or route_labels is not None or pairs:
+            raise UserError(
+                "--rollback repeats an earlier apply, so it takes no -o and no options for mounts, hosts or names"
+            )
         run(compose_project.project_name(compose, project_name, env_file), Applier.roll_back)
         return
     project = compose_project.load_project(compose, project_name, profile, env_file)
@@ -159,6 +192,8 @@ def apply(
     # Scripts pipe the manifests of --dry-run into kubectl.
     shows_difference = diff or (has_cluster and sys.stdout.isatty())
     if output != "table" or (dry_run and not shows_difference):
+        if pairs:
+            raise UserError("--rename needs what the cluster has, and manifests are printed without it", "use --diff")
         with compose_project.user_errors(all_notes=True):
             exported = exporting.export(project, settings, namespace, strict=strict, with_data=not no_data)
         typer.echo(compose_project.format_manifests(exported, "json" if output == "json" else "yaml"), nl=False)
@@ -184,13 +219,11 @@ def delete(
     kybern delete --compose compose.yaml · kybern delete --project-name shop --volumes
     """
     from kybern.admin.compose.applying.deleting import delete_project  # noqa: PLC0415
-    from kybern.admin.compose.storage.volumes import external_objects  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415 - as above
 
     project = None if project_name and not compose else compose_project.load_project(compose, project_name, ["*"], None)
     name = compose_project.project_name(None, project_name) if project is None else project.name
-    external = set() if project is None else external_objects(project)
     access = load_access(kubeconfig, context, folder)
-    remove = partial(delete_project, volumes=volumes, report=typer.echo, external=external)
+    remove = partial(delete_project, volumes=volumes, report=typer.echo, project=project)
     with compose_project.user_errors():
         compose_project.run_with_client(access, name, namespace, remove)

@@ -45,9 +45,11 @@ class Shop:
     def progress(self, title: str, done: int = 0, total: int = 0) -> None:
         pass
 
-    async def apply(self, service: str, rest: str = "", options: ApplyOptions | None = None, **settings: Any) -> None:
+    async def apply(
+        self, service: str, rest: str = "", options: ApplyOptions | None = None, name: str = "db", **settings: Any
+    ) -> None:
         file, self.said = self.folder / "compose.yaml", ""
-        file.write_text(f"services:\n  db: {{image: a, stop_grace_period: 1s, {service}}}\n{rest}")
+        file.write_text(f"services:\n  {name}: {{image: a, stop_grace_period: 1s, {service}}}\n{rest}")
         with user_errors():
             applier = Applier(self.client, options or ApplyOptions(), self)
             await applier.apply(load(LoadOptions([file], name="shop")), ConvertOptions(**settings))

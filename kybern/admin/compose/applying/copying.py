@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,6 +14,7 @@ from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, containe
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import field_manager
 from kybern.admin.compose.service import anonymous
@@ -65,12 +66,31 @@ class Copy:
         return self.is_data and not (isinstance(self.origin, Path) and local_files.is_as_checked_out(self.origin))
 
 
-def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -> tuple[list[Copy], list[Note]]:
-    """What there is to copy, and what stands in the way. Blocks."""
+def new_claims(converted: ConvertedProject, present: Collection[str]) -> set[str]:
+    """The claims that the project needs, and that are not among those `present`. Pure."""
     used = {claim for workload in converted.workloads for claim in claims_of(workload.document)}
     # The claims of a StatefulSet's template are not among its pods' volumes.
     used |= {name for kind, name in map(name_of, converted.shared) if kind == CLAIM}
-    new = used - state.filled
+    return used.difference(present)
+
+
+def record_after(before: Record, converted: ConvertedProject, copies: Sequence[Copy], *, done: bool = True) -> Record:
+    """The project's record with this apply's mounts and copies. Unless those are `done`, they may still fail. Pure."""
+    data = [copy for copy in copies if copy.is_only_here]
+    newer = Record(
+        converted.record.entries,
+        tuple(copy.claim for copy in data),
+        dict(converted.names),
+        tuple(claim for claim in converted.names if (CLAIM, claim) in converted.external),
+        {copy.claim: copy.source if isinstance(copy.origin, DockerVolume) else "" for copy in data if done},
+    )
+    created = new_claims(converted, ()) if done else set()
+    return msgspec.structs.replace(before.updated(newer), deleted=tuple(sorted(set(before.deleted) - created)))
+
+
+def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -> tuple[list[Copy], list[Note]]:
+    """What there is to copy, and what stands in the way. Blocks."""
+    new = new_claims(converted, state.filled)
     origins = {claim: origin for claim, origin in converted.origins.items() if claim in new}
     copies = [Copy(claim, origin, origin.size) for claim, origin in origins.items() if isinstance(origin, Tree)]
     # A mount of a single file cannot start without the file.
@@ -94,11 +114,6 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
             elif names := several(sorted({*volumes, *unnamed})):
                 notes.append(_docker_is_silent(names, error, state))
-    if with_data and all(note.weight is not Weight.BLOCKS for note in notes):
-        lacking = new.intersection(state.mounted().record.filled) - {copy.claim for copy in copies if copy.is_only_here}
-        for claim in sorted(lacking):
-            problem = f"the volume {claim} is missing, and this computer does not have its data"
-            notes.append(_blocker(f"{problem}. Apply where the data is, or restore it; {_NO_DATA}"))
     for claim in sorted((new & state.claims.keys()) - {copy.claim for copy in copies}):
         problem = f"the volume {claim} waits for an import, and this apply copies nothing into it"
         notes.append(_blocker(f"{problem}. Fill it with `kybern volume import`, or delete the claim"))

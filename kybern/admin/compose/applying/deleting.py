@@ -2,69 +2,157 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
-import msgspec
-
-from kybern.admin.compose.applying import following
+from kybern.admin.compose.applying import following, saved_records
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, references
-from kybern.admin.compose.applying.state import State, record_in, record_name
-from kybern.admin.compose.ownership import COPY, RECORD, foreign_content, is_applied, role_of
+from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.mounted import Mounted, Record
+from kybern.admin.compose.ownership import COPY, RECORD, Document, foreign_content, is_applied, role_of
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.storage import claim_names
+from kybern.admin.compose.storage.volumes import external_objects
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.claims_at_stake import describe_claim
-from kybern.api.helpers.volume_binding import StorageObject
+from kybern.claims import gathering
+from kybern.claims.whereabouts import Facts, locate
+from kybern.errors import UserError
+from kybern.formatting import several
+
+_LASTING = ("Deployment", "StatefulSet", "DaemonSet")
+
+
+@dataclass(frozen=True)
+class Deletion:
+    """What a delete does."""
+
+    # The objects to delete, in order.
+    doomed: Sequence[ObjectName]
+    # The record to store before that; None if it goes too, or stays as it is.
+    record: Record | None
+    # What to say before and after.
+    warnings: Sequence[str]
+    remarks: Sequence[str]
+    # Whether the next apply needs what stays, so that the namespace stays too.
+    keeps_data: bool
+    # The objects that stay because they are not the project's alone.
+    spared: Sequence[ObjectName]
+
+
+def plan_deletion(
+    name: str,
+    owned: Mapping[ObjectName, Document],
+    *,
+    volumes: bool,
+    project: Project | None = None,
+    facts: Facts | None = None,
+) -> Deletion:
+    """What goes with a project: its data only with `volumes`, and nothing that is external or that others use.
+
+    Raises:
+        UserError: when the record is damaged, and is to stay.
+    """
+    facts = facts or Facts("")
+    state = State(name, owned, {claim: document for (kind, claim), document in owned.items() if kind == CLAIM})
+    try:
+        mounted = state.mounted()
+    except UserError:
+        if not volumes:
+            raise
+        mounted = Mounted()
+    external = {(CLAIM, claim) for claim in mounted.record.external}
+    if project is not None:
+        named = claim_names.of_volumes(project, mounted)
+        external = external - {(CLAIM, claim) for claim in named.values()} | external_objects(project, named)
+    claims = [each for each in owned if each[0] == CLAIM and each not in external and role_of(owned[each]) != COPY]
+    record = mounted.record.updated(Record(copied=mounted.copied))
+    folders = [] if volumes else [str(entry.location) for entry in record.entries if entry.location.node]
+    warnings, remarks, spared = [], [], [each for each in owned if each in external]
+    for found in (locate(facts, claim) for _, claim in claims if volumes):
+        others = [user for user in found.users if user.project != name and not user.leaving]
+        if needers := sorted({str(user) for user in others if user.kind in _LASTING}):
+            spared.append((CLAIM, found.name))
+            command = f"kubectl delete pvc {found.name} -n {facts.namespace}"
+            remarks.append(
+                f"Kept: the volume {found.name}, which is used by {several(needers)}. `{command}` deletes it."
+            )
+        elif found.claim is not None:
+            also = f" It is also used by {several(sorted(set(map(str, others))))}." if others else ""
+            warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.{also}")
+    # The next apply finds the data through the record.
+    keeps_data = bool(claims or folders) and not volumes
+    kept = [*spared, *claims, *(following.record_name(name, claim) for _, claim in claims)] if keeps_data else spared
+    if not keeps_data:
+        record = _remainder(record, {claim for _, claim in set(claims) - set(spared)}, spared)
+    if keeps_data or record != Record():
+        kept = [*kept, record_name(name)]
+    if keeps_data and claims:
+        remarks.append(f"Kept, with their data: {', '.join(map(format_name, claims))}. --volumes removes them.")
+    if folders:
+        remarks.append(f"The next apply uses {', '.join(folders)} again. --volumes forgets that, and leaves the files.")
+    doomed = [each for each in owned if each not in kept]
+    is_stored = record != Record() and (record != mounted.record or not keeps_data)
+    return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
+
+
+def _remainder(record: Record, deleted: Collection[str], spared: Collection[ObjectName]) -> Record:
+    """What must outlast a project: which sources are out of date, and which volumes the remaining claims stand for."""
+    gone = {*record.deleted, *deleted}.intersection(record.copied)
+    volumes = {claim: name for claim, name in record.volumes.items() if (CLAIM, claim) in spared}
+    if not gone and not volumes:
+        return Record()
+    external = tuple(claim for claim in record.external if claim in volumes)
+    return Record(volumes=volumes, external=external, copied=record.copied, deleted=tuple(sorted(gone)))
 
 
 async def delete_project(
-    client: ProjectClient, *, volumes: bool, report: Callable[[str], object], external: Collection[ObjectName] = ()
+    client: ProjectClient, *, volumes: bool, report: Callable[[str], object], project: Project | None = None
 ) -> None:
-    """Remove a project but for what is `external`; its data only with `volumes`, its namespace only if that is all.
+    """Remove a project as `plan_deletion` says, and its namespace if that held nothing else. `project` is its file.
 
     Raises:
         StatusError: the API refuses, or cannot be reached.
     """
-    everything = await client.owned()
-    deletable = [name for name in everything if name not in external]
-    claims = [name for name in deletable if name[0] == CLAIM and role_of(everything[name]) != COPY]
-    record, folders = record_name(client.project), []
-    if volumes:
-        for name in claims:
-            claim = msgspec.convert(everything[name], StorageObject)
-            report(f"Deleting the volume {describe_claim(claim, datetime.now(UTC))}.")
-    else:
-        folders = [str(entry.location) for entry in record_in(everything.get(record)).entries if entry.location.node]
-    # The next apply finds the data through the record.
-    sent = [following.record_name(client.project, name) for _, name in claims]
-    kept = [*claims, record, *sent] if (claims or folders) and not volumes else []
-    for name in deletable:
-        if name not in kept:
-            await client.delete(name)
-            if role_of(everything[name]) != RECORD:
-                report(f"{format_name(name)} removed")
-    if kept and claims:
-        report(f"Kept, with their data: {', '.join(map(format_name, claims))}. --volumes removes them.")
-    if folders:
-        report(f"The next apply uses {', '.join(folders)} again. --volumes forgets that, and leaves the files.")
-    if not kept:
-        await _delete_namespace(client, [name for name in everything if name in external], report, bool(deletable))
+    owned = await client.owned()
+    has_data = volumes and any(kind == CLAIM for kind, _ in owned)
+    facts = await gathering.gather_live(client.api, client.namespace) if has_data else None
+    deletion = plan_deletion(client.project, owned, volumes=volumes, project=project, facts=facts)
+    for line in deletion.warnings:
+        report(line)
+    if deletion.record is not None:
+        await client.apply(record_object(client.project, deletion.record), force=True)
+    for name in deletion.doomed:
+        await client.delete(name)
+        if role_of(owned[name]) != RECORD:
+            report(f"{format_name(name)} removed")
+    for line in deletion.remarks:
+        report(line)
+    if not deletion.keeps_data:
+        await _delete_namespace(client, deletion, report)
 
 
-async def _delete_namespace(
-    client: ProjectClient, external: list[ObjectName], report: Callable[[str], object], had_objects: bool
-) -> None:
+async def _delete_namespace(client: ProjectClient, deletion: Deletion, report: Callable[[str], object]) -> None:
     name = ("Namespace", client.namespace)
     namespace = await client.find(name)
     if namespace is None or not is_applied(namespace, client.project):
-        if not had_objects:
+        if not deletion.doomed:
             report(f"There is nothing of {client.project} in the namespace {client.namespace}.")
         return
-    declared = f"it holds {format_name(external[0])}" if external else ""
+    declared = f"it holds {format_name(deletion.spared[0])}" if deletion.spared else ""
     if reason := declared or await foreign_content(client.api, client.project, client.namespace):
         report(f"Kept: {format_name(name)}, because {reason}.")
-    else:
-        await client.delete(name)
-        report(f"{format_name(name)} removed")
+        return
+    if deletion.record is not None:
+        try:
+            await saved_records.save(client, deletion.record)
+        except StatusError as error:
+            if error.reason != Reason.FORBIDDEN:
+                raise
+            report("warning: the next apply will not know that this computer's data is out of date; give it --no-data")
+    await client.delete(name)
+    report(f"{format_name(name)} removed")
 
 
 async def delete_unused_copies(client: ProjectClient, state: State, needed: Collection[ObjectName]) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, KINDS, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.applying.objects import CLAIM, KINDS, ObjectName, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
 from kybern.admin.compose.mounted import Record
@@ -46,7 +46,8 @@ class Revision(msgspec.Struct, frozen=True):
 
         shared = [moved(document) for document in self.shared if document["kind"] != "Namespace"]
         workloads = [replace(workload, document=moved(workload.document)) for workload in self.workloads]
-        return ConvertedProject(project, namespace, shared, workloads, (), record=self.record)
+        services = frozenset(each["name"] for workload in workloads for each in containers_of(workload.document))
+        return ConvertedProject(project, namespace, shared, workloads, (), record=self.record, services=services)
 
 
 class History:

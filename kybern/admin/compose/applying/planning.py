@@ -6,7 +6,7 @@ import asyncio
 import copy
 import re
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -29,7 +29,7 @@ from kybern.admin.compose.applying.objects import (
 )
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.mounted import Kind, Location, Mounted, locations_of
+from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document, is_applied, is_labelled, role_of
 from kybern.api.errors import Reason, StatusError
@@ -73,18 +73,22 @@ class Plan:
     orphans: list[ObjectName] = field(default_factory=list)
     # Legacy (0.2.0): its copies of files lack the label of a copy, and old pods may still need them.
     unlabelled: list[ObjectName] = field(default_factory=list)
+    # Workloads that hand a claim on to another. They are deleted first, and created again in their turn.
+    stop_first: Sequence[ObjectName] = ()
+    # Pods that are on their way out, and still write to a claim that another is to get.
+    awaited: Sequence[ObjectName] = ()
     notes: list[Note] = field(default_factory=list)
 
 
-async def make_plan(client: ProjectClient, converted: ConvertedProject, state: State, *, force: bool) -> Plan:
-    """Plan an apply. `force` overwrites the changes of others, and lets services leave their data.
+async def make_plan(
+    client: ProjectClient, converted: ConvertedProject, state: State, *, force: bool, renamed: Collection[str] = ()
+) -> Plan:
+    """Plan an apply. `force` overwrites the changes of others, and `renamed` is as for `removals`.
 
     Raises:
         StatusError: the API cannot be reached.
     """
-    plan = _removals(converted, state)
-    if not force:
-        plan.notes += _abandoned_data(converted, state.mounted())
+    plan = removals(converted, state, renamed)
     plan.notes += await _unknown_classes(client, converted, state)
 
     async def examine(document: Document) -> Step | str:
@@ -214,19 +218,28 @@ def _needs_replacing(kind: str, error: StatusError) -> bool:
     return all(_IMMUTABLE.search(c.message) or c.field == "spec.strategy.rollingUpdate" for c in error.causes)
 
 
-def _removals(converted: ConvertedProject, state: State) -> Plan:
-    """Sort the objects that the file no longer asks for. Pure."""
+def removals(converted: ConvertedProject, state: State, renamed: Collection[str] = ()) -> Plan:
+    """Sort the objects that the file no longer asks for. `renamed` has the old names of its services. Pure."""
     workloads = [workload.document for workload in converted.workloads]
     desired = {*map(name_of, converted.manifests()), *converted.external, *references(workloads)}
     services = {service for workload in workloads for service in locations_of(workload)}
     copies = set(_mounted_at_binds(converted, state.workloads).values())
+    replaced = [workload for workload in state.workloads if workload["metadata"]["name"] in renamed]
+    others = [workload for workload in state.workloads if workload not in replaced]
+    of_replaced = set(references(replaced)) - set(references(others))
     plan = Plan()
     for name, document in state.owned.items():
         if name in desired or name[0] == CLAIM or role_of(document):
             continue
         if name in copies:
             plan.unlabelled.append(name)
-        elif _service_of(document) in services or name[0] == "Ingress":
+        elif (
+            _service_of(document) in services
+            or name[0] == "Ingress"
+            or name in of_replaced
+            or _service_of(document) in renamed
+            or (name[0] == "Service" and name[1] in renamed)
+        ):
             plan.outdated.append(name)
         else:
             plan.orphans.append(name)
@@ -270,26 +283,3 @@ def _service_of(document: Document) -> str | None:
     elif document["kind"] == POLICY:
         labels = spec.get("podSelector", {}).get("matchLabels", {})
     return labels.get(naming.SERVICE)
-
-
-def _abandoned_data(converted: ConvertedProject, mounted: Mounted) -> list[Note]:
-    """The mounts that would start without the data that they have now. Pure."""
-    moves: dict[str, tuple[str, str, Location, Location]] = {}
-    # The record also knows the folders of services that do not run at present.
-    for entry in converted.record.entries:
-        recorded = mounted.record.find(entry.paths)
-        if recorded is not None and recorded.location.claim in ("", *mounted.claims):
-            moves[f"{recorded.location} {entry.location}"] = ("", entry.paths[0], recorded.location, entry.location)
-    for workload in converted.workloads:
-        for service, mounts in locations_of(workload.document).items():
-            for target, old in mounted.services.get(service, {}).items():
-                if target in workload.binds:
-                    new = mounts.get(target, Location(Kind.SKIPPED))
-                    moves[f"{old} {new}"] = (service, target, old, new)
-    notes = []
-    for service, where, old, new in moves.values():
-        if old.is_left_for(new):
-            keep = f"--mount PATH={old} keeps it" if old.kind is Kind.NODE else "The earlier path and options keep it"
-            text = f"{where} has its data in {old}, and would get {new}. {keep}; --force-conflicts makes the change"
-            notes.append(Note(service, "volumes", text, Weight.BLOCKS))
-    return notes

@@ -28,6 +28,8 @@ class State:
     project: str
     owned: Mapping[ObjectName, Document]
     claims: Mapping[str, Document]
+    # What `kybern delete --volumes` has saved of the record when it deleted the namespace.
+    saved: Record | None = None
 
     @property
     def workloads(self) -> list[Document]:
@@ -62,8 +64,13 @@ class State:
         }
         services = {name: mounts for workload in self.workloads for name, mounts in locations_of(workload).items()}
         is_unrecorded = all(role_of(document) != RECORD for document in self.owned.values())
-        record = record_in(self.owned.get(record_name(self.project)))
-        return Mounted(sizes, services, record, is_unrecorded, frozenset(self.claims.keys() - self.filled))
+        record, filled = self.saved or self.record, frozenset(self.filled)
+        return Mounted(sizes, services, record, is_unrecorded, frozenset(self.claims.keys() - filled), filled)
+
+    @property
+    def record(self) -> Record:
+        """What the project's ConfigMap says. Raises UserError when that is damaged."""
+        return record_in(self.owned.get(record_name(self.project)))
 
 
 async def read_state(client: ProjectClient) -> State:

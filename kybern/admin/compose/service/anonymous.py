@@ -1,7 +1,7 @@
 """Volumes without a name: the file's anonymous volumes, and the image's `VOLUME`s.
 
 Each container has a claim of its own. The claims are named as a StatefulSet names them, so the first container keeps
-its data when the number of replicas changes.
+its data when the number of replicas changes. A service that is renamed keeps the claims of its old name.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
 from kybern.api.helpers.backups.volume_transfers import new_claim
 from kybern.document import Document
 
@@ -29,9 +29,26 @@ def is_claim_of(label: str, claim: str) -> bool:
     return re.fullmatch(rf"{PREFIX}.+-[0-9a-f]{{6}}-{re.escape(label)}-0", claim) is not None
 
 
+def service_at(claim: str, target: str) -> str:
+    """The DNS label of the service for which `claim_name` gives this name at a path; empty if there is none."""
+    match = re.fullmatch(rf"{_volume_name(target)}-(.+)-0", claim)
+    return match[1] if match else ""
+
+
+def _claim_of(building: ProjectBuilder, label: str, target: str) -> str:
+    """As `claim_name`, unless a rename has given the service another claim, or has given that claim to another."""
+    name, recorded = claim_name(label, target), building.settings.mounted.record.volumes
+    services = {*building.labels.values(), *map(naming.label, building.project.inactive)}
+    is_taken = service_at(recorded.get(name, ""), target) in services
+    claim = next((claim for claim, holder in recorded.items() if holder == name), f"{name}-new" if is_taken else name)
+    if claim != name or claim in recorded:
+        building.volumes[claim] = name
+    return claim
+
+
 def mount(pod: PodBuilder, target: str, options: Document, owner: str = "") -> None:
     """Mount an anonymous volume. With `volumes_from`, `owner` is the service that has the volume."""
-    claim = claim_name(pod.building.labels[owner or pod.service], target)
+    claim = _claim_of(pod.building, pod.building.labels[owner or pod.service], target)
     pod.mount(_volume_name(target), {"persistentVolumeClaim": {"claimName": claim}}, target, **options)
     if owner:
         _keep_claim(pod, claim)
@@ -59,9 +76,10 @@ def add_claims(pod: PodBuilder, replicas: int) -> list[Document]:
     for target in pod.anonymous:
         name = _volume_name(target)
         pod.keeps = True
-        pod.remark("volumes", f"{target} is kept in the volume {claim_name(pod.label, target)}")
-        for ordinal in range(max(replicas, 1)):
-            _keep_claim(pod, f"{name}-{pod.label}-{ordinal}")
+        first = claim_name(pod.label, target) if replicas > 1 else _claim_of(pod.building, pod.label, target)
+        pod.remark("volumes", f"{target} is kept in the volume {first}")
+        for claim in (first, *(f"{name}-{pod.label}-{ordinal}" for ordinal in range(1, replicas))):
+            _keep_claim(pod, claim)
         if replicas > 1:
             _remove_volume(pod, name)
             templates.append(

@@ -59,6 +59,10 @@ class ProjectBuilder:
     labels: Mapping[str, str]
     # ConfigMaps, Secrets and claims by kind and name: several services may use one.
     objects: dict[tuple[str, str], Document] = field(default_factory=dict)
+    # The claims of the file's named volumes, by key.
+    claims: Mapping[str, str] = field(default_factory=dict)
+    # As `Record.volumes`, for the volumes that services mount.
+    volumes: dict[str, str] = field(default_factory=dict)
 
     def keep(self, document: Document) -> None:
         """Add an object, once.

@@ -4,21 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kybern.admin.compose import extension, naming
+from kybern.admin.compose import extension
 from kybern.admin.compose.fields import Fields, quantity
 from kybern.admin.compose.service.pod_builder import ConvertOptions, ProjectBuilder
+from kybern.admin.compose.storage import claim_names
 from kybern.admin.compose.storage.model import DockerVolume, Storage
 from kybern.api.helpers import volume_binding
 from kybern.api.helpers.backups.volume_transfers import new_claim
 from kybern.api.syntax import names
 from kybern.document import Document
-
-
-def declared_name(key: str, definition: object) -> str:
-    """The `name` of a volume, config or secret, or else its key in the file."""
-    fields = definition if isinstance(definition, dict) else {}
-    external = fields.get("external")
-    return str(fields.get("name") or (external.get("name") if isinstance(external, dict) else None) or key)
 
 
 def of_volume(
@@ -30,12 +24,11 @@ def of_volume(
         ComposeError: when its class or size is invalid.
     """
     project = building.project
-    declared = {each: declared_name(each, definition) for each, definition in project.volumes.items()}
-    claim = naming.labels_of(declared.values(), "the volumes")[declared[key]]
-    prefixed = f"{project.variables.get('COMPOSE_PROJECT_NAME', project.name)}_{key}"
+    claim, name = building.claims[key], claim_names.docker_name(project, key)
+    building.volumes[claim] = name
     # A volume with a type is a share or a tmpfs, and its files are not Docker's.
     if not driver.get("type"):
-        storage.origins[claim] = DockerVolume(declared_name(key if external else prefixed, project.volumes[key]))
+        storage.origins[claim] = DockerVolume(name)
     if external:
         if claim not in building.settings.mounted.claims:
             text = f"it is external: unless Docker has it here, the namespace needs a PersistentVolumeClaim {claim}"

@@ -18,7 +18,7 @@ from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object, content_of
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
 from kybern.admin.compose.storage import claims
-from kybern.admin.compose.storage.claims import declared_name
+from kybern.admin.compose.storage.claim_names import declared_name, is_external
 from kybern.admin.compose.storage.copies import key_of
 from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.document import Document
@@ -64,13 +64,14 @@ def read(pod: PodBuilder, storage: Storage) -> None:
     anonymous.mount_image_volumes(pod, mounts)
 
 
-def external_objects(project: Project) -> set[tuple[str, str]]:
+def external_objects(project: Project, claims_by_key: Mapping[str, str]) -> set[tuple[str, str]]:
     """Kind and name of the volumes, configs and secrets that the file declares external."""
     result = set()
     for part, kind in (("volumes", "PersistentVolumeClaim"), ("configs", "ConfigMap"), ("secrets", "Secret")):
         for key, definition in getattr(project, part).items():
-            if isinstance(definition, dict) and Fields(definition, f"{part}.{key}").external():
-                result.add((kind, naming.label(declared_name(key, definition))))
+            if is_external(part, key, definition):
+                name = claims_by_key[key] if part == "volumes" else naming.label(declared_name(key, definition))
+                result.add((kind, name))
     return result
 
 

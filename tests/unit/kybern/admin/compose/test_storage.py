@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from kybern.admin.compose.applying.claim_changes import Consent, judge
 from kybern.admin.compose.applying.container_data import protect
 from kybern.admin.compose.applying.copying import plan_copies, volumes_left_behind
 from kybern.admin.compose.applying.state import State, record_name, record_object
@@ -25,6 +26,7 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import local_files
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
+from kybern.claims.whereabouts import Facts
 from tests.unit.kybern.admin.compose.test_converting import converted, service
 
 COPY = "a read-only copy"
@@ -194,7 +196,8 @@ def test_data_that_is_missing_or_unreadable_blocks(tmp_path: Path, monkeypatch: 
     write(tmp_path, "data/.gitkeep")
     interrupted = State("shop", {record_name("shop"): record_object("shop", Record(filled=("folder-data",)))}, {})
     result = project(tmp_path, "./data:/a")
-    (note,) = plan_copies(result, interrupted, with_data=True)[1]
+    copies, _ = plan_copies(result, interrupted, with_data=True)
+    (note,) = judge(result, interrupted.mounted(), Facts("shop"), copies, removed=(), consent=Consent()).notes
     assert (note.weight, "does not have its data" in note.text) == (Weight.BLOCKS, True)
     # Root may read everything.
     monkeypatch.setattr(os, "access", lambda *_: False)
@@ -257,7 +260,9 @@ def test_committed_files_do_not_stand_in_for_an_interrupted_copy(
     state = State("shop", {record_name("shop"): record_object("shop", record)}, {})
     monkeypatch.setattr(local_files, "_git_files", lambda _, *options: [] if options else ["seed"])
     result = project(tmp_path, "./data:/a", mounted=state.mounted())
-    assert "does not have its data" in blockers(plan_copies(result, state, with_data=True)[1])
+    copies, _ = plan_copies(result, state, with_data=True)
+    verdict = judge(result, state.mounted(), Facts("shop"), copies, removed=(), consent=Consent())
+    assert "does not have its data" in blockers(verdict.notes)
 
 
 def test_sudo_does_not_turn_the_users_data_into_an_empty_volume(

@@ -1,0 +1,328 @@
+"""Compares each service's claims before and after an apply, and says what that does to their data. Pure.
+
+The apply stops if a service would start without its data, beside another writer, or on data that is out of date.
+Everything else that happens to a claim is only said.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.copying import Copy, new_claims
+from kybern.admin.compose.applying.objects import ObjectName
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Location, Mounted, locations_of
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.storage.model import DockerVolume
+from kybern.claims import whereabouts
+from kybern.claims.users import User, users_in
+from kybern.claims.whereabouts import Facts, Place, locate
+
+
+@dataclass(frozen=True)
+class Consent:
+    """What the user's options allow. Each set has names of claims."""
+
+    leave_behind: Collection[str] = ()
+    share: Collection[str] = ()
+    copy_again: Collection[str] = ()
+    # --force-conflicts lets a mount of a folder leave its data.
+    force: bool = False
+    no_data: bool = False
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The notes, and the writers that must be gone before the apply starts another on the same claim."""
+
+    notes: Sequence[Note]
+    # Workloads that are deleted, and created again later.
+    stop_first: Sequence[ObjectName] = ()
+    # Pods that are on their way out already.
+    awaited: Sequence[ObjectName] = ()
+
+
+@dataclass(frozen=True)
+class _Change:
+    """An apply as it concerns claims. `before` and `after` have the mounts of the project's workloads."""
+
+    converted: ConvertedProject
+    mounted: Mounted
+    facts: Facts
+    consent: Consent
+    removed: Collection[ObjectName]
+    before: Sequence[User]
+    after: Sequence[User]
+
+    def service_of(self, user: User) -> str:
+        return self.mounted.renamed.get(user.container, user.container)
+
+    def is_in_file(self, user: User) -> bool:
+        is_own = user.project == self.converted.project and user.kind != "Pod"
+        return is_own and self.service_of(user) in self.converted.services
+
+    def is_applied(self, user: User) -> bool:
+        """Whether this apply replaces the user's workload. It leaves those of other profiles alone."""
+        names = (workload.document["metadata"]["name"] for workload in self.converted.workloads)
+        return self.is_in_file(user) and (user.name in names or (user.kind, user.name) in self.removed)
+
+    def gained(self, service: str) -> list[User]:
+        had = {user.claim for user in self.before if self.service_of(user) == service}
+        return [user for user in self.after if user.container == service and user.claim not in had]
+
+
+def changes_mounts(converted: ConvertedProject, present: Sequence[Mapping[str, object]]) -> bool:
+    """Whether the mounts of claims differ from those of the `present` workloads. If not, nobody else matters."""
+
+    def mounts(users: Sequence[User]) -> set[tuple[object, ...]]:
+        return {(user.claim, user.name, user.container, user.path, user.writes, user.pods) for user in users}
+
+    return mounts(users_in(present)) != mounts(_users_after(converted))
+
+
+def judge(
+    converted: ConvertedProject,
+    mounted: Mounted,
+    facts: Facts,
+    copies: Sequence[Copy],
+    *,
+    removed: Collection[ObjectName],
+    consent: Consent,
+) -> Verdict:
+    """What an apply does to claims, if it makes these `copies` and first deletes the `removed` objects."""
+    sources = {claim: source or "this computer" for claim, source in mounted.copied.items()}
+    facts = replace(facts, sources=sources)
+    own = (user for users in facts.users.values() for user in users if user.project == converted.project)
+    before = [user for user in own if user.kind != "Pod" and not user.claim.startswith(COPY_PREFIX)]
+    after = [user for user in _users_after(converted) if not user.claim.startswith(COPY_PREFIX)]
+    change = _Change(converted, mounted, facts, consent, removed, before, after)
+    moves = list(_moved_folders(change))
+    notes = [note for _, note in moves]
+    notes += _left_behind(change, {claim for claim, _ in moves})
+    notes += [*_second_writers(change), *_stale_sources(change, copies)]
+    stop_first, awaited = set(), set()
+    for user, other in _meetings(change):
+        goes_on = any(each.is_writing and (each.claim, each.name) == (other.claim, other.name) for each in after)
+        # A StatefulSet waits by itself for the pod that has the name of its own.
+        if other.leaving and (other.container != user.container or user.kind != "StatefulSet"):
+            awaited.add((other.kind, other.name))
+        elif change.is_applied(other) and not goes_on and (other.kind, other.name) not in removed:
+            stop_first.add((other.kind, other.name))
+    return Verdict(list(dict.fromkeys(notes)), sorted(stop_first), sorted(awaited))
+
+
+def _users_after(converted: ConvertedProject) -> list[User]:
+    return users_in([workload.document for workload in converted.workloads])
+
+
+def _note(service: str, text: str, way_out: str, *, allowed: bool) -> Note:
+    if allowed:
+        return Note(service, "volumes", text, Weight.DATA)
+    return Note(service, "volumes", f"{text}. {way_out}", Weight.BLOCKS)
+
+
+# --- data that is left behind
+
+
+def _moved_folders(change: _Change) -> Iterator[tuple[str, Note]]:
+    """The mounts of files and folders that would start without the data that they have now, by its claim."""
+    converted, mounted, consent = change.converted, change.mounted, change.consent
+    moves: dict[str, tuple[str, str, Location, Location]] = {}
+    # The record also knows the folders of services that do not run at present.
+    for entry in converted.record.entries:
+        recorded = mounted.record.find(entry.paths)
+        if recorded is not None and recorded.location.claim in ("", *mounted.claims):
+            moves[f"{recorded.location} {entry.location}"] = ("", entry.paths[0], recorded.location, entry.location)
+    for workload in converted.workloads:
+        for service, mounts in locations_of(workload.document).items():
+            for target, old in mounted.services.get(service, {}).items():
+                if target in workload.binds:
+                    new = mounts.get(target, Location(Kind.SKIPPED))
+                    moves[f"{old} {new}"] = (service, target, old, new)
+    for service, where, old, new in moves.values():
+        if old.is_left_for(new):
+            text = f"{where} has its data in {old}, and would get {new}"
+            way_out = f"--mount PATH={old} keeps it; --force-conflicts makes the change"
+            if old.claim:
+                way_out = (
+                    "The earlier path and options keep it, and so does --rename OLD=NEW for a folder that has moved; "
+                    f"--leave-behind {old.claim} makes the change"
+                )
+            allowed = consent.force or old.claim in consent.leave_behind
+            yield old.claim, _note(service, text, way_out, allowed=allowed)
+
+
+def _left_behind(change: _Change, reported: Collection[str]) -> Iterator[Note]:
+    """The claims with data that the project stops using. The apply stops if another claim takes the place of one."""
+    for claim in sorted(change.mounted.claims.keys() - set(reported)):
+        if claim.startswith(COPY_PREFIX) or not (found := locate(change.facts, claim)).has_volume:
+            continue
+        had = [user for user in change.before if user.claim == claim]
+        has = [user for user in change.after if user.claim == claim]
+        losers = [user for user in had if all(each.container != change.service_of(user) for each in has)]
+        successor = next(filter(None, (_successor(change, user, has) for user in losers if user.writes)), None)
+        if not found.users and not has and found.claim is not None:
+            successor = _successor_after_delete(change, claim, found.claim.metadata.labels.get(naming.PROJECT, ""))
+        if successor is not None:
+            user, rename = successor
+            text = f"{user.path} would get the claim {user.claim}, and the data in {claim} would be left behind"
+            way_out = f"--leave-behind {claim} goes on without that data, and deletes nothing"
+            way_out = f"If this is a rename, --rename {rename} keeps the data; {way_out}" if rename else way_out
+            yield _note(user.container, text, way_out, allowed=claim in change.consent.leave_behind)
+            continue
+        for user in losers:
+            if not has and (change.is_applied(user) or (user.kind, user.name) in change.removed):
+                text = f"it no longer gets the claim {claim}, which stays with its data"
+                yield Note(user.container, "volumes", text, Weight.DATA)
+
+
+def _successor(change: _Change, old: User, remaining: Sequence[User]) -> tuple[User, str] | None:
+    """The mount that takes the place of one that has written to a claim, and the --rename that would prevent that."""
+    if change.is_in_file(old):
+        gained = [user for user in change.gained(change.service_of(old)) if user.writes]
+        candidates = [user for user in gained if user.path == old.path]
+        # A new version of a program may keep its data at another path.
+        candidates += () if any(user.writes for user in remaining) else gained
+        return next(((user, _volume_rename(change, old.claim, user)) for user in candidates), None)
+    known = {*change.mounted.services, *(user.container for user in remaining)}
+    for user in change.after:
+        is_new = user.container not in known and not locate(change.facts, user.claim).users
+        if is_new and user.path == old.path and _program(user) == _program(old):
+            volume = _volume_rename(change, old.claim, user)
+            return user, f"{old.container}={user.container}" + (f" --rename {volume}" if volume else "")
+    return None
+
+
+def _successor_after_delete(change: _Change, claim: str, owner: str) -> tuple[User, str] | None:
+    """`kybern delete` removes the workloads that say who had a claim, so any new claim may be its successor."""
+    converted, record = change.converted, change.mounted.record
+    if change.mounted.services or owner != converted.project or claim in converted.volumes.values():
+        return None
+    new = [user for user in change.after if user.writes and user.claim not in change.mounted.claims]
+    if not (name := record.volumes.get(claim, claim)).startswith(anonymous.PREFIX):
+        # The folder may be one of a profile that is not active.
+        if converted.inactive and any(entry.location.claim == claim for entry in record.entries):
+            return None
+        named = (user for user in new if not user.claim.startswith(anonymous.PREFIX))
+        return next(((user, _volume_rename(change, claim, user)) for user in named), None)
+    for user in new:
+        old = anonymous.service_at(name, user.path)
+        if old == user.container:
+            return user, _volume_rename(change, claim, user)
+        if old and old not in converted.services:
+            return user, f"{old}={user.container}"
+    return None
+
+
+def _volume_rename(change: _Change, claim: str, new: User) -> str:
+    converted = change.converted
+    names = [key for key, each in converted.volumes.items() if each == new.claim]
+    names += [folder.shown for each, folder in converted.folders.items() if each == new.claim]
+    return f"{claim}={names[0]}" if names else ""
+
+
+def _program(user: User) -> str:
+    """The image without its version. A built image is named after its service, so all of those count as one."""
+    folder, _, last = user.image.partition("@")[0].rpartition("/")
+    name = last.partition(":")[0]
+    return folder if folder.startswith("localhost/") and name == user.container else f"{folder}/{name}"
+
+
+# --- further writers
+
+
+def _meetings(change: _Change) -> Iterator[tuple[User, User]]:
+    """Each mount with which a workload begins to write to a claim, with each other writer that the claim has now."""
+    for user in (user for user in change.after if user.is_writing):
+        own = (each for each in change.before if (each.claim, each.name) == (user.claim, user.name) and each.writes)
+        # A Job that has ended is still there, and most applies leave it alone.
+        if not any(each.pods or each.kind == "Job" for each in own):
+            yield from ((user, other) for other in locate(change.facts, user.claim).writers)
+
+
+def _second_writers(change: _Change) -> Iterator[Note]:
+    """Services that the file gives one volume share it on purpose. The file says nothing of the sort about others."""
+    converted, consent = change.converted, change.consent
+    for user, other in _meetings(change):
+        claim = user.claim
+        is_own = other.project == converted.project and other.kind != "Pod"
+        if other.leaving or (is_own and (other.kind, other.name) in change.removed):
+            continue
+        text = f"it would write to the claim {claim} while {other} does"
+        share = f"--share {claim} lets both write"
+        if change.is_in_file(other):
+            if not change.is_applied(other) or any((u.claim, u.name) == (claim, other.name) for u in change.after):
+                yield Note(
+                    user.container, "volumes", f"it shares the claim {claim} with {other.container}", Weight.DATA
+                )
+        elif is_own:
+            way_out = (
+                f"If this is a rename, --rename {other.container}={user.container} stops {other.container} first, "
+                f"as --prune does; {share}"
+            )
+            text = f"{text}, which is no longer in the file"
+            yield _note(user.container, text, way_out, allowed=claim in consent.share)
+        else:
+            is_declared = claim in converted.shared_volumes or (
+                consent.no_data and claim not in converted.volumes.values()
+            )
+            is_rival = bool(other.project) or _program(user) == _program(other)
+            way_out = f"Stop that first, or use another namespace; {share}"
+            yield _note(user.container, text, way_out, allowed=is_declared or not is_rival or claim in consent.share)
+    for user in change.after:
+        had = [each for each in change.before if (each.claim, each.name) == (user.claim, user.name) and each.writes]
+        if user.writes and user.pods > 1 and had and had[0].pods == 1:
+            yield Note(user.container, "volumes", f"{user.pods} replicas write to the claim {user.claim}", Weight.DATA)
+
+
+# --- data that is out of date
+
+
+def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
+    """What each claim that the apply creates would start with, compared with the newest data that it has had."""
+    facts, record, consent = change.facts, change.mounted.record, change.consent
+    by_claim = {copy.claim: copy for copy in copies if copy.is_only_here}
+    for claim in sorted(new_claims(change.converted, change.mounted.present)):
+        if claim.startswith(COPY_PREFIX):
+            continue
+        copy = by_claim.get(claim)
+        newest = next(iter(_earlier_data(change, claim, copy)), None)
+        kept = f"its newest data is in {newest}" if newest and newest.place is not Place.SOURCE else ""
+        way_back = newest.way_back(claim, facts.namespace) if newest else ""
+        if copy is not None and newest is not None:
+            is_deleted = claim in record.deleted or newest.claim in record.deleted
+            text = f"the claim {claim} would be filled from {copy.source}, "
+            text += f"although {kept}" if kept else "which was copied before and lacks all that was written since"
+            way_out = f"--no-data starts new claims empty; --copy-again {claim} copies it all the same"
+            way_out = f"To go on with the newest data, first: {way_back}. {way_out}" if way_back else way_out
+            # `docker compose down --volumes` empties volumes, and leaves folders as they are.
+            allowed = claim in consent.copy_again or (is_deleted and not isinstance(copy.origin, DockerVolume))
+            yield _note("", text, way_out, allowed=allowed)
+        elif copy is not None and Place.TRASH in facts.unseen and change.mounted.is_unrecorded:
+            text = f"if {claim} has existed before, the trash may have newer files: {facts.unseen[Place.TRASH]}"
+            yield Note("", "volumes", text, Weight.DATA)
+        elif copy is None and claim in record.filled and not consent.no_data:
+            text = f"the volume {claim} is missing, and this computer does not have its data"
+            way_out = (
+                f"Its newest data is in {newest}: {way_back}" if way_back else "Apply where the data is, or restore it"
+            )
+            yield _note("", text, f"{way_out}; --no-data starts without it", allowed=False)
+        elif newest is not None and way_back:
+            command = newest.way_back(claim, facts.namespace, overwrite=True)
+            yield Note("", "volumes", f"the claim {claim} starts anew, and {kept}. To use that: {command}", Weight.DATA)
+
+
+def _earlier_data(change: _Change, claim: str, copy: Copy | None) -> list[whereabouts.Copy]:
+    """The data of this claim, and of the claims that the same volume of Docker has had under other names."""
+    copied, source = change.mounted.copied, copy.source if copy is not None else None
+    spellings = change.converted.spellings.get(claim, ())
+    names = {claim, *(name for name in spellings if name not in change.mounted.claims)}
+    names |= {name for name, known in copied.items() if known == source or (source and not known and name in spellings)}
+    found = (each for name in sorted(names) for each in locate(change.facts, name).copies)
+    # Another source has never been copied, whatever the claim of this name was once filled from.
+    return whereabouts.newest_first(
+        each for each in found if each.place is not Place.SOURCE or copied[each.claim] in ("", source)
+    )

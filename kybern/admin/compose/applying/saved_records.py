@@ -1,0 +1,59 @@
+"""Keeps what a project's record says of copied data while the project has no namespace.
+
+`kybern delete --volumes` may delete the namespace. The next apply must still know which sources are out of date.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kybern.admin.compose.applying.objects import ObjectName, ProjectClient
+from kybern.admin.compose.applying.state import State, record_in, record_name, record_object
+from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.ownership import ROLE
+from kybern.api.errors import Reason, StatusError
+
+_NAMESPACE = "kube-system"
+_SAVED = "saved-record"
+# A pipeline that gives each of its runs a project of its own never applies one again.
+_MAX_SAVED = 200
+
+
+async def save(client: ProjectClient, record: Record) -> None:
+    """Store a record outside the project's namespace. Raises StatusError."""
+    home = replace(client, namespace=_NAMESPACE)
+    document = {
+        **record_object(client.project, record),
+        "metadata": {"name": _name(client)[1], "labels": {ROLE: _SAVED}},
+    }
+    await home.apply(document, force=True)
+    saved = sorted(await home.all("ConfigMap", f"{ROLE}={_SAVED}"), key=lambda d: d["metadata"]["creationTimestamp"])
+    for old in saved[:-_MAX_SAVED]:
+        await home.delete(("ConfigMap", old["metadata"]["name"]))
+
+
+async def recalled(client: ProjectClient, state: State) -> State:
+    """The state with the saved record, if the project has nothing else. Raises StatusError and UserError."""
+    if state.workloads or record_name(client.project) in state.owned:
+        return state
+    try:
+        stored = await replace(client, namespace=_NAMESPACE).find(_name(client))
+    except StatusError as error:
+        # A user who may not read there may not delete a namespace either.
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return state
+    return state if stored is None else replace(state, saved=record_in(stored))
+
+
+async def forget(client: ProjectClient) -> None:
+    """Delete the saved record, once the namespace has it again. Raises StatusError."""
+    try:
+        await replace(client, namespace=_NAMESPACE).delete(_name(client))
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+
+
+def _name(client: ProjectClient) -> ObjectName:
+    return "ConfigMap", f"compose.{client.project}.deleted-from.{client.namespace}"

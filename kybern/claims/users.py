@@ -1,0 +1,110 @@
+"""The containers that mount each claim, according to workloads and pods. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.struct import Frozen, replace
+
+_Document = Mapping[str, Any]
+
+WORKLOAD_KINDS = ("Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob")
+# A tenant can ask for two billion replicas, and each would have claims of its own.
+_MAX_ORDINALS = 1000
+
+
+class User(Frozen):
+    """One mount of a claim. `kind` and `name` are those of the workload, or of a pod that has none."""
+
+    claim: str
+    kind: str
+    name: str
+    container: str
+    path: str
+    image: str
+    writes: bool
+    # How many pods have this mount, or are going to. It is 0 for a workload that is stopped or has ended.
+    pods: int
+    # Its Compose project, if any.
+    project: str = ""
+    # Whether it is a pod that is on its way out.
+    leaving: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.kind.lower()}/{self.name}"
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a pod may write to the claim at present."""
+        return self.writes and self.pods > 0
+
+
+def users_in(documents: Sequence[_Document]) -> list[User]:
+    """The mounts of claims in workloads and pods. Each document needs its `kind`.
+
+    A pod counts as its workload, so it adds something only if it has none or is left from an earlier template.
+    """
+    workloads = {(each["kind"], each["metadata"]["name"]): each for each in documents if each["kind"] != "Pod"}
+    users = {_identity(user): user for workload in workloads.values() for user in _mounts(workload)}
+    for pod in (each for each in documents if each["kind"] == "Pod"):
+        owner = _workload_of(pod)
+        for user in (user for user in _mounts(pod) if user.pods):
+            if owner is not None and owner in workloads:
+                named = replace(user, kind=owner[0], name=owner[1])
+            else:
+                named = replace(user, leaving=owner is not None or "deletionTimestamp" in pod["metadata"])
+            if (known := users.get(_identity(named))) is None or not known.pods:
+                users[_identity(named)] = named
+    return list(users.values())
+
+
+def _identity(user: User) -> tuple[str, ...]:
+    return user.claim, user.kind, user.name, user.container, user.path
+
+
+def _workload_of(pod: _Document) -> tuple[str, str] | None:
+    metadata = pod["metadata"]
+    for owner in (each for each in metadata.get("ownerReferences") or () if each.get("controller")):
+        if owner["kind"] in WORKLOAD_KINDS:
+            return owner["kind"], owner["name"]
+        if owner["kind"] == "ReplicaSet" and (digest := (metadata.get("labels") or {}).get("pod-template-hash")):
+            return "Deployment", owner["name"].removesuffix(f"-{digest}")
+    return None
+
+
+def _mounts(document: _Document) -> Iterator[User]:
+    kind, metadata, spec = document["kind"], document["metadata"], document.get("spec") or {}
+    template = document if kind == "Pod" else spec.get("jobTemplate", {}).get("spec", spec).get("template") or {}
+    pod, pods = template.get("spec") or {}, _pods_of(document)
+    # By volume, each claim behind it, the number of its pods, and whether it is read-only.
+    claims = {
+        volume["name"]: [(source["claimName"], pods, bool(source.get("readOnly")))]
+        for volume in pod.get("volumes") or ()
+        if (source := volume.get("persistentVolumeClaim"))
+    }
+    first = (spec.get("ordinals") or {}).get("start", 0)
+    for name in (each.get("metadata", {}).get("name", "") for each in spec.get("volumeClaimTemplates") or ()):
+        ordinals = range(first, first + min(max(pods, 1), _MAX_ORDINALS))
+        claims[name] = [(f"{name}-{metadata['name']}-{ordinal}", min(pods, 1), False) for ordinal in ordinals]
+    project = (metadata.get("labels") or {}).get(LABEL_COMPOSE_PROJECT, "")
+    for container in (*(pod.get("initContainers") or ()), *(pod.get("containers") or ())):
+        for mount in (*(container.get("volumeMounts") or ()), *(container.get("volumeDevices") or ())):
+            path, image = mount.get("mountPath") or mount.get("devicePath", ""), container.get("image", "")
+            for claim, number, is_read_only in claims.get(mount["name"], ()):
+                writes = not (is_read_only or mount.get("readOnly"))
+                yield User(claim, kind, metadata["name"], container["name"], path, image, writes, number, project)
+
+
+def _pods_of(document: _Document) -> int:
+    spec, status = document.get("spec") or {}, document.get("status") or {}
+    match document["kind"]:
+        case "Pod":
+            return int(status.get("phase") not in ("Succeeded", "Failed"))
+        case "Job" | "CronJob":
+            conditions = {each["type"] for each in status.get("conditions") or () if each["status"] == "True"}
+            return 0 if spec.get("suspend") or conditions & {"Complete", "Failed"} else int(spec.get("parallelism", 1))
+        case "DaemonSet":
+            return 1
+    return int(spec.get("replicas", 1))

@@ -1,0 +1,165 @@
+"""Where a claim's newest data is, and who uses the claim. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from enum import Enum, auto
+from functools import cached_property
+from typing import Any
+
+from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.backups.volume_trash import Item
+from kybern.api.helpers.volume_binding import StorageObject, claim_key
+from kybern.claims.users import User, users_in
+from kybern.formatting import argument, command_line
+
+
+class Place(Enum):
+    """Where files of a claim can be."""
+
+    # The volume that the claim is bound to.
+    VOLUME = auto()
+    # A volume that has outlived its claim, because its reclaim policy is Retain.
+    RETAINED = auto()
+    TRASH = auto()
+    BACKUP = auto()
+    # A folder or a volume of Docker from which the claim was filled. It has none of the claim's writes.
+    SOURCE = auto()
+
+
+@dataclass(frozen=True)
+class Facts:
+    """What is known of one namespace. `workloads` are documents with their `kind`, and include the pods."""
+
+    namespace: str
+    claims: Sequence[StorageObject] = ()
+    volumes: Sequence[StorageObject] = ()
+    workloads: Sequence[Mapping[str, Any]] = ()
+    trash: Sequence[Item] = ()
+    backups: Sequence[Backup] = ()
+    # By claim, the source outside the cluster that it was filled from.
+    sources: Mapping[str, str] = field(default_factory=dict)
+    # Why a place could not be searched completely. What is not found may be there.
+    unseen: Mapping[Place, str] = field(default_factory=dict)
+
+    @cached_property
+    def users(self) -> Mapping[str, Sequence[User]]:
+        """The mounts by claim."""
+        users: dict[str, list[User]] = {}
+        for user in users_in(self.workloads):
+            users.setdefault(user.claim, []).append(user)
+        return users
+
+
+@dataclass(frozen=True)
+class Copy:
+    """One state of a claim's files. `name` is that of the volume, entry, backup or source."""
+
+    place: Place
+    claim: str
+    name: str
+    # When it got its last write at the latest; None if that is unknown, or if it still gets writes.
+    time: datetime | None = None
+    # Whether it is a replicated volume's second copy, which may lack writes.
+    secondary: bool = False
+
+    def __str__(self) -> str:
+        what = {
+            Place.VOLUME: f"the claim {self.claim}",
+            Place.RETAINED: f"the retained volume {self.name}",
+            Place.TRASH: f"{'a secondary copy in ' if self.secondary else ''}the trash",
+            Place.BACKUP: f"backup {self.name[:8]}",
+            Place.SOURCE: self.name,
+        }[self.place]
+        return f"{what}, from {self.time.astimezone(UTC):%Y-%m-%d %H:%M} UTC" if self.time else what
+
+    def way_back(self, claim: str, namespace: str, *, overwrite: bool = False) -> str:
+        """What to do so that a claim gets these files; empty if they are in a claim or outside the cluster."""
+        options = ("-n", namespace, *(("--overwrite",) if overwrite else ()))
+        if self.place is Place.TRASH:
+            words = ("volume", "import", argument(claim), "--from-trash", argument(self.name))
+            return command_line("kybern", *words, *options)
+        if self.place is Place.BACKUP:
+            source = ("--from", argument(self.claim)) if claim != self.claim else ()
+            words = ("backup", "volume", "restore", argument(claim), *source, "--backup", argument(self.name[:8]))
+            return command_line("kybern", *words, *options)
+        if self.place is Place.RETAINED:
+            release = command_line("kubectl", "patch", "pv", argument(self.name), "-p", '{"spec":{"claimRef":null}}')
+            return f"create the claim {'again ' if overwrite else ''}with volumeName: {self.name}, and run {release}"
+        return ""
+
+
+@dataclass(frozen=True)
+class Whereabouts:
+    """The answer for one claim, which need not exist. `copies` has the newest first."""
+
+    name: str
+    claim: StorageObject | None
+    copies: Sequence[Copy]
+    users: Sequence[User]
+
+    @property
+    def newest(self) -> Copy | None:
+        """Where the newest data is; None if no data is known."""
+        return self.copies[0] if self.copies else None
+
+    @property
+    def has_volume(self) -> bool:
+        """Whether the claim exists and has a volume, which may have data."""
+        return self.newest is not None and self.newest.place is Place.VOLUME
+
+    @property
+    def writers(self) -> list[User]:
+        """The users that may write at present."""
+        return [user for user in self.users if user.is_writing]
+
+
+def locate(facts: Facts, name: str) -> Whereabouts:
+    """Where the data of the claim with this name is, that of earlier claims of the name included."""
+    claim = next((each for each in facts.claims if each.name == name), None)
+    return Whereabouts(name, claim, newest_first(_copies(facts, name, claim)), facts.users.get(name, ()))
+
+
+def newest_first(copies: Iterable[Copy]) -> list[Copy]:
+    """A live volume leads, and a source comes last. Files of unknown age count as newer than all that have a date."""
+
+    def age(copy: Copy) -> tuple[bool, bool, float]:
+        written = copy.time.timestamp() if copy.time else float("inf")
+        return copy.place is not Place.VOLUME, copy.place is Place.SOURCE, -written
+
+    return sorted(copies, key=age)
+
+
+def _copies(facts: Facts, name: str, claim: StorageObject | None) -> Iterator[Copy]:
+    key, bound = f"{facts.namespace}/{name}", claim.spec.get("volumeName", "") if claim is not None else ""
+    if bound:
+        yield Copy(Place.VOLUME, name, bound)
+    for volume in facts.volumes:
+        is_retained = volume.spec.get("persistentVolumeReclaimPolicy") == "Retain"
+        owner = (volume.spec.get("claimRef") or {}).get("uid")
+        # The phase may still be Bound, because the controller releases a volume only after its claim has gone.
+        if is_retained and owner and claim_key(volume) == key and (claim is None or claim.uid != owner):
+            yield Copy(Place.RETAINED, name, volume.name, _released(volume))
+    entries = [item for item in facts.trash if item.claim == key]
+    primaries = {item.path.rpartition("/")[2] for item in entries if not item.secondary}
+    for item in entries:
+        if not item.secondary or item.path.rpartition("/")[2] not in primaries:
+            yield Copy(Place.TRASH, name, item.name, item.time, item.secondary)
+    backups = [Copy(Place.BACKUP, name, each.id, each.time) for each in facts.backups if each.claim == name]
+    yield from backups
+    last = volume_backups.last_backup(claim.metadata.annotations) if claim is not None else None
+    if not backups and last is not None and last.succeeded is not None:
+        yield Copy(Place.BACKUP, name, last.id, last.succeeded)
+    if name in facts.sources:
+        yield Copy(Place.SOURCE, name, facts.sources[name])
+
+
+def _released(volume: StorageObject) -> datetime | None:
+    with suppress(ValueError):
+        if volume.status.get("phase") == "Released":
+            return datetime.fromisoformat(volume.status.get("lastPhaseTransitionTime") or "")
+    return None

@@ -1,0 +1,379 @@
+"""What an edit of a project does to its claims. The real code decides, and a dictionary carries that out."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import yaml
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying import renames
+from kybern.admin.compose.applying.claim_changes import Consent, Verdict, judge
+from kybern.admin.compose.applying.copying import Copy, record_after
+from kybern.admin.compose.applying.deleting import Deletion, plan_deletion
+from kybern.admin.compose.applying.objects import CLAIM, ObjectName, name_of
+from kybern.admin.compose.applying.planning import removals
+from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.project import LoadOptions, Project, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage import local_files
+from kybern.api.helpers.backups.volume_trash import Item
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.claims.users import WORKLOAD_KINDS, users_in
+from kybern.claims.whereabouts import Facts
+from kybern.document import Document
+
+NOW = datetime(2030, 1, 2, tzinfo=UTC)
+
+
+class StoppedError(Exception):
+    pass
+
+
+@dataclass
+class Cluster:
+    """A namespace. `docker` has the volumes of this computer, and `copied` each copy that was made."""
+
+    folder: Path
+    docker: set[str] = field(default_factory=set)
+    owned: dict[ObjectName, Any] = field(default_factory=dict)
+    foreign: list[Document] = field(default_factory=list)
+    trash: list[Item] = field(default_factory=list)
+    copied: list[str] = field(default_factory=list)
+
+    def load(self, services: Mapping[str, str], volumes: str) -> Project:
+        """Each service is given as its mounts, which `;` and further fields may follow."""
+        parts = {name: text.partition(";") for name, text in services.items()}
+        documents = {
+            name: {
+                "image": "postgres:17",
+                "restart": "always",
+                "volumes": mounts.split(),
+                **yaml.safe_load(f"{{{more}}}"),
+            }
+            for name, (mounts, _, more) in parts.items()
+        }
+        file = self.folder / "compose.yaml"
+        file.write_text(json.dumps({"services": documents, "volumes": yaml.safe_load(f"{{{volumes}}}")}))
+        return load(LoadOptions([file], name="shop"))
+
+    def facts(self) -> Facts:
+        claims = [msgspec.convert(each, StorageObject) for (kind, _), each in self.owned.items() if kind == CLAIM]
+        workloads = [each for (kind, _), each in self.owned.items() if kind in WORKLOAD_KINDS]
+        return Facts("shop", claims, workloads=[*workloads, *self.foreign], trash=self.trash)
+
+    def apply(
+        self, services: Mapping[str, str], volumes: str = "", rename: str = "", *, prune: bool = False, **consent: Any
+    ) -> Verdict:
+        project = self.load(services, volumes)
+        state = State("shop", self.owned, {name: each for (kind, name), each in self.owned.items() if kind == CLAIM})
+        settings = renames.on_top_of(ConvertOptions(), state, project, renames.parse_flags(rename.split()))
+        converted, mounted = convert(project, settings, "shop"), settings.mounted
+        copies = [
+            Copy(claim, origin, 0)
+            for claim, origin in converted.origins.items()
+            if claim not in state.filled and (isinstance(origin, Path) or getattr(origin, "name", "") in self.docker)
+            if not consent.get("no_data")
+        ]
+        plan = removals(converted, state, mounted.renamed)
+        removed = [*plan.outdated, *(plan.orphans if prune else ())]
+        verdict = judge(converted, mounted, self.facts(), copies, removed=removed, consent=Consent(**consent))
+        if blockers := [note.text for note in verdict.notes if note.weight is Weight.BLOCKS]:
+            raise StoppedError("\n".join(blockers))
+        self.store(record_after(mounted.record, converted, copies))
+        self.copied += [copy.claim for copy in copies]
+        for name in removed:
+            del self.owned[name]
+        for document in converted.manifests():
+            bound = {"spec": {**document["spec"], "volumeName": "v"}} if document["kind"] == CLAIM else {}
+            self.owned[name_of(document)] = {**document, **bound}
+        return verdict
+
+    def delete(self, *, volumes: bool, project: Project | None = None) -> Deletion:
+        deletion = plan_deletion("shop", self.owned, volumes=volumes, project=project, facts=self.facts())
+        if deletion.record is not None:
+            self.store(deletion.record)
+        for name in deletion.doomed:
+            del self.owned[name]
+        return deletion
+
+    def store(self, record: Record) -> None:
+        self.owned[record_name("shop")] = record_object("shop", record)
+
+    def as_released(self) -> None:
+        """Leave in the record only what earlier releases wrote."""
+        record = State("shop", self.owned, {}).record
+        del self.owned[record_name("shop")]
+        if record.entries or record.filled:
+            self.store(Record(record.entries, record.filled))
+
+    def mounts(self) -> dict[str, str]:
+        return {f"{user.container}:{user.path}": user.claim for user in users_in(self.facts().workloads)}
+
+    def lose_namespace(self) -> None:
+        self.trash += [
+            Item(f"e-{name}", "n1", "/t", time=NOW, claim=f"shop/{name}") for k, name in self.owned if k == CLAIM
+        ]
+        self.owned.clear()
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    monkeypatch.setattr(local_files, "_git_files", lambda *_: None)
+    for name in ("data", "moved"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "rows").write_text("moving day")
+    return Cluster(tmp_path, docker={"shop_db"})
+
+
+def said(verdict: Verdict) -> str:
+    return "\n".join(note.text for note in verdict.notes)
+
+
+def other(kind: str, claim: str, image: str = "other", **metadata: Any) -> Document:
+    pod = {
+        "containers": [{"name": "db", "image": image, "volumeMounts": [{"name": "v", "mountPath": "/d"}]}],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": claim}}],
+    }
+    spec = pod if kind == "Pod" else {"template": {"spec": pod}}
+    return {"kind": kind, "metadata": {"name": "other", **metadata}, "spec": spec}
+
+
+DB = {"db": "db:/d"}
+SPELLINGS = (
+    ("db", "db: "),
+    ("db", "db: {name: shop_db}"),
+    ("pg", "pg: {name: shop_db}"),
+    ("pg", "pg: {name: shop_db, external: true}"),
+    ("shop_db", "shop_db: {external: true}"),
+)
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("first", range(2))
+def test_a_volume_keeps_its_claim_however_its_name_is_spelled(cluster: Cluster, first: int, is_released: bool) -> None:
+    cluster.apply(DB, SPELLINGS[first][1])
+    before = cluster.mounts()
+    for key, volumes in (*SPELLINGS[1:], SPELLINGS[0]):
+        if is_released:
+            cluster.as_released()
+        assert not cluster.apply({"db": f"{key}:/d"}, volumes).notes
+        assert cluster.mounts() == before
+    assert len(cluster.copied) == 1
+
+
+@pytest.mark.parametrize("with_file", [False, True])
+def test_a_volume_that_has_become_external_is_not_deleted(cluster: Cluster, with_file: bool) -> None:
+    cluster.apply(DB, "db: ")
+    external = "db: {name: shop_db, external: true}"
+    cluster.apply(DB, external)
+    cluster.delete(volumes=True, project=cluster.load(DB, external) if with_file else None)
+    cluster.apply(DB, external)
+    assert (cluster.mounts(), cluster.copied) == ({"db:/d": "db"}, ["db"])
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize(
+    ("before", "after", "rename"),
+    [
+        ("db:/d", "new:/d", "db=new"),
+        ("db:/d", "new:/elsewhere", "db=new"),
+        ("./data:/d", "new:/d", "./data=new"),
+        ("./data:/d", "./moved:/d", "./data=./moved"),
+        ("db:/d", "./moved:/d", "db=./moved"),
+        ("/d", "new:/d", "CLAIM=new"),
+    ],
+)
+def test_another_volume_stops_the_apply_unless_it_is_a_rename(
+    cluster: Cluster, before: str, after: str, rename: str, is_down: bool
+) -> None:
+    cluster.apply({"db": before}, "db: ")
+    (claim,), copied = cluster.mounts().values(), [*cluster.copied]
+    cluster.as_released()
+    if is_down:
+        cluster.delete(volumes=False)
+    with pytest.raises(StoppedError, match=f"--leave-behind {claim} "):
+        cluster.apply({"db": after}, "new: ", leave_behind=["another"], no_data=True)
+    for option in (rename.replace("CLAIM", claim),) * 2 + ("",):
+        cluster.apply({"db": after}, "new: ", option)
+        assert (list(cluster.mounts().values()), cluster.copied) == ([claim], copied)
+
+
+def test_only_the_option_with_the_claims_name_leaves_a_volume_behind(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    with pytest.raises(StoppedError, match="--rename db=new keeps the data"):
+        cluster.apply({"db": "new:/d"}, "new: ", force=True, prune=True)
+    assert "db would be left behind" in said(cluster.apply({"db": "new:/d"}, "new: ", leave_behind=["db"]))
+    assert not cluster.apply({"db": "new:/d"}, "new: ").notes
+    with pytest.raises(StoppedError, match="the data in new would be left behind"):
+        cluster.apply(DB, "db: ")
+
+
+def test_force_conflicts_still_lets_a_folder_leave_its_claim(cluster: Cluster) -> None:
+    cluster.apply({"db": "./data:/d"})
+    assert "has its data in the volume folder-data" in said(cluster.apply({"db": "./moved:/d"}, force=True))
+
+
+def test_a_volume_that_is_only_dropped_is_named(cluster: Cluster) -> None:
+    cluster.apply({"db": "db:/d cache:/c", "web": "w:/w"}, "db: , cache: , w: ")
+    verdict = cluster.apply(DB, "db: ", prune=True)
+    assert [note.service for note in verdict.notes] == ["db", "web"]
+
+
+def test_the_old_name_of_a_renamed_volume_is_free_and_its_source_is_not_copied_again(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.apply({"db": "new:/d"}, "new: ", "db=new")
+    both = ({"db": "new:/d", "web": "db:/w"}, "new: , db: ")
+    with pytest.raises(StoppedError, match="its newest data is in the claim db"):
+        cluster.apply(*both)
+    for _ in range(2):
+        cluster.apply(*both, no_data=True)
+        assert cluster.mounts()["db:/d"] == "db" != cluster.mounts()["web:/w"]
+
+
+@pytest.mark.parametrize("mount", ["db:/d", "./data:/d", "/d"])
+def test_a_renamed_service_gets_its_data_and_runs_once(cluster: Cluster, mount: str) -> None:
+    cluster.apply({"db": f"{mount}; ports: ['81:80'], environment: [PASSWORD=a]"}, "db: ")
+    (claim,) = cluster.mounts().values()
+    cluster.as_released()
+    with pytest.raises(StoppedError, match="--rename db=database"):
+        cluster.apply({"database": mount}, "db: ", force=True)
+    for option in ("db=database", "db=database", ""):
+        assert not cluster.apply({"database": mount}, "db: ", option).notes
+        assert cluster.mounts() == {"database:/d": claim}
+    assert not [name for kind, name in cluster.owned if kind != CLAIM and name.startswith("db")]
+
+
+def test_a_new_service_with_a_renamed_services_name_gets_a_claim_of_its_own(cluster: Cluster) -> None:
+    cluster.apply({"db": "/d"})
+    (claim,) = cluster.mounts().values()
+    cluster.apply({"database": "/d"}, rename="db=database")
+    for _ in range(2):
+        cluster.apply({"database": "/d", "db": "/d"})
+        assert cluster.mounts()["database:/d"] == claim != cluster.mounts()["db:/d"]
+
+
+def test_a_service_and_its_volume_are_renamed_at_once(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    with pytest.raises(StoppedError, match="--rename db=pg"):
+        cluster.apply({"pg": "pg:/d"}, "pg: ", prune=True)
+    cluster.apply({"pg": "pg:/d"}, "pg: ", "db=pg")
+    assert cluster.mounts() == {"pg:/d": "db"}
+
+
+def test_another_program_at_the_same_path_is_no_rename(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.apply({"cache": "cache:/d; image: redis"}, "cache: ", prune=True)
+
+
+@pytest.mark.parametrize(
+    ("rename", "problem"),
+    [
+        ("db", "must be OLD=NEW"),
+        ("db=a db=b", "another --rename"),
+        ("db=absent", "no service or volume absent"),
+        ("db=web", "still has the service db"),
+        ("typo=web", "runs no service typo"),
+        ("typo=new", "no volume or claim typo"),
+        ("db=new", "still that of the volume db"),
+    ],
+)
+def test_a_rename_that_does_not_fit_is_refused(cluster: Cluster, rename: str, problem: str) -> None:
+    cluster.apply(DB, "db: ")
+    with pytest.raises(ComposeError, match=problem):
+        cluster.apply({**DB, "web": "new:/w"}, "db: , new: ", rename)
+
+
+def test_services_share_a_volume_if_the_file_says_so(cluster: Cluster) -> None:
+    assert not cluster.apply({**DB, "web": "db:/w"}, "db: ").notes
+    assert "shares the claim db with web" in said(cluster.apply({**DB, "web": "db:/w", "cron": "db:/c"}, "db: "))
+    # The service of a profile that is not active goes on running.
+    cluster.apply({**DB, "web": "db:/w; profiles: [a]", "cron": "db:/c", "more": "db:/m"}, "db: ")
+    assert "2 replicas write" in said(cluster.apply({"db": "db:/d; scale: 2"}, "db: ", prune=True))
+
+
+@pytest.mark.parametrize("option", [{"prune": True}, {"share": ["db"]}])
+def test_a_service_that_has_left_the_file_gets_company_only_on_request(
+    cluster: Cluster, option: dict[str, Any]
+) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.apply({"reader": "db:/d:ro"}, "db: ")
+    cluster.apply({"database": "db:/d"}, "db: ", **option)
+    assert ("db:/d" in cluster.mounts()) == ("share" in option)
+
+
+def test_a_writer_of_another_project_stops_the_apply_unless_the_volume_is_meant_for_both(cluster: Cluster) -> None:
+    cluster.foreign = [other("StatefulSet", "db", labels={naming.PROJECT: "old"})]
+    with pytest.raises(StoppedError, match=r"while statefulset/other does.*--share db"):
+        cluster.apply(DB, "db: ")
+    assert "while statefulset/other does" in said(cluster.apply(DB, "db: {name: db}"))
+    assert "used by statefulset/other" in cluster.delete(volumes=True).remarks[0]
+    assert (CLAIM, "db") in cluster.owned
+    cluster.foreign = [other("Pod", "db")]
+    assert "while pod/other does" in said(cluster.apply(DB, "db: "))
+    assert "also used by pod/other" in cluster.delete(volumes=True).warnings[0]
+
+
+def test_the_previous_writer_is_gone_before_the_next_starts(cluster: Cluster) -> None:
+    cluster.apply({**DB, "web": ""}, "db: ")
+    assert cluster.apply({"db": "c:/c", "web": "db:/d"}, "db: , c: ").stop_first == [("StatefulSet", "db")]
+    cluster.delete(volumes=False)
+    cluster.foreign = [other("Pod", "db", ownerReferences=[{"kind": "StatefulSet", "name": "db", "controller": True}])]
+    assert cluster.apply({"database": "db:/d"}, "db: , c: ").awaited == [("Pod", "other")]
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@pytest.mark.parametrize("volumes", ["db: ", "db: {name: shop_db}"])
+def test_a_deleted_volume_does_not_come_back_from_docker(cluster: Cluster, volumes: str, is_released: bool) -> None:
+    cluster.apply(DB, "db: ")
+    if is_released:
+        cluster.as_released()
+    for option in ({"no_data": True}, {"copy_again": ["db", "shop-db"]}):
+        cluster.delete(volumes=True)
+        with pytest.raises(StoppedError, match="which was copied before"):
+            cluster.apply(DB, volumes, force=True)
+        cluster.apply(DB, volumes, **option)
+    assert len(cluster.copied) == 2
+
+
+def test_a_project_that_has_copied_nothing_leaves_nothing(cluster: Cluster) -> None:
+    cluster.apply({"db": "new:/d"}, "new: ")
+    cluster.delete(volumes=True)
+    assert not cluster.owned
+
+
+def test_a_folder_is_copied_again_only_if_its_claim_was_deleted_with_the_project(cluster: Cluster) -> None:
+    service = {"db": "./data:/d"}
+    cluster.apply(service)
+    cluster.delete(volumes=True)
+    assert "was copied before" in said(cluster.apply(service))
+    del cluster.owned[CLAIM, "folder-data"]
+    with pytest.raises(StoppedError, match="--copy-again folder-data"):
+        cluster.apply(service)
+
+
+def test_a_copy_that_has_failed_is_made_again(cluster: Cluster) -> None:
+    cluster.store(Record(filled=("db",)))
+    assert not cluster.apply(DB, "db: ").notes
+
+
+def test_newer_files_in_the_trash_stop_a_copy_and_are_named_for_an_empty_claim(cluster: Cluster) -> None:
+    cluster.apply({"db": "db:/d ./data:/f new:/n"}, "db: , new: ")
+    cluster.lose_namespace()
+    with pytest.raises(StoppedError, match="kybern volume import folder-data --from-trash e-folder-data -n shop"):
+        cluster.apply({"db": "./data:/f"})
+    with pytest.raises(StoppedError, match="kybern volume import shop-db --from-trash e-db -n shop"):
+        cluster.apply(DB, "db: {name: shop_db}")
+    assert "--from-trash e-new -n shop --overwrite" in said(cluster.apply({"db": "new:/n"}, "new: "))
+    assert not replace(cluster, owned={}, trash=[]).apply(DB, "db: ").notes

@@ -25,6 +25,8 @@ class Place(Enum):
     VOLUME = auto()
     # A volume that has outlived its claim, because its reclaim policy is Retain.
     RETAINED = auto()
+    # A volume whose claim is deleted, and that its node has not put into the trash yet.
+    RELEASED = auto()
     TRASH = auto()
     BACKUP = auto()
     # A folder or a volume of Docker from which the claim was filled. It has none of the claim's writes.
@@ -71,6 +73,7 @@ class Copy:
         what = {
             Place.VOLUME: f"the claim {self.claim}",
             Place.RETAINED: f"the retained volume {self.name}",
+            Place.RELEASED: f"the volume {self.name}, which is about to be deleted",
             Place.TRASH: f"{'a secondary copy in ' if self.secondary else ''}the trash",
             Place.BACKUP: f"backup {self.name[:8]}",
             Place.SOURCE: self.name,
@@ -90,6 +93,8 @@ class Copy:
         if self.place is Place.RETAINED:
             release = command_line("kubectl", "patch", "pv", argument(self.name), "-p", '{"spec":{"claimRef":null}}')
             return f"create the claim {'again ' if overwrite else ''}with volumeName: {self.name}, and run {release}"
+        if self.place is Place.RELEASED:
+            return f"import it once `kybern volume trash -n {namespace}` lists it"
         return ""
 
 
@@ -142,8 +147,8 @@ def _copies(facts: Facts, name: str, claim: StorageObject | None) -> Iterator[Co
         is_retained = volume.spec.get("persistentVolumeReclaimPolicy") == "Retain"
         owner = (volume.spec.get("claimRef") or {}).get("uid")
         # The phase may still be Bound, because the controller releases a volume only after its claim has gone.
-        if is_retained and owner and claim_key(volume) == key and (claim is None or claim.uid != owner):
-            yield Copy(Place.RETAINED, name, volume.name, _released(volume))
+        if owner and claim_key(volume) == key and (claim is None or claim.uid != owner):
+            yield Copy(Place.RETAINED if is_retained else Place.RELEASED, name, volume.name, _released(volume))
     entries = [item for item in facts.trash if item.claim == key]
     primaries = {item.path.rpartition("/")[2] for item in entries if not item.secondary}
     for item in entries:

@@ -301,7 +301,7 @@ SETTINGS_UNUSABLE = _reason("SettingsUnusable", FOUND_AT_START)
 RETENTION_UNCONFIRMED = _reason("RetentionUnconfirmed")
 # Backups do not expire and unused layers of pushed images stay, until each node has been compared with a store that
 # may have been restored.
-PURGES_WAITING = _reason("PurgesWaiting", SYMPTOM_OF_NODE_DOWN, EXCUSED_BY_MAINTENANCE)
+PURGES_WAITING = _reason("PurgesWaiting", EXCUSED_BY_MAINTENANCE)
 # A part of a daemon keeps crashing.
 PART_CRASHING = _reason("PartCrashing")
 POD_WORKER_CRASHING = _reason("PodWorkerCrashing")

@@ -92,7 +92,7 @@ def stamped(stored: Mapping[str, int], sent: Mapping[str, int], before: Cluster,
 
 def confirming(annotations: Mapping[str, str], names: Collection[str]) -> dict[str, str]:
     """The annotations with which a write confirms those of the named settings that are about retention."""
-    stamps = {name: stamp + (name in names) for name, stamp in stamps_of(annotations).items()}
+    stamps = {name: stamp + 1 if name in names else stamp for name, stamp in stamps_of(annotations).items()}
     return {**annotations, DECIDED: _annotation(stamps)} if any(stamps.values()) else dict(annotations)
 
 

@@ -60,7 +60,8 @@ class Claim(msgspec.Struct, frozen=True):
     directory: str = ""
     # Whether the data is a replicated copy that is not known to have been the last primary.
     secondary: bool = False
-    # Whether a restore or import has replaced the files, and the claim has lived on. Older agents do not say.
+    # Whether a restore or import has replaced the files, and the claim has lived on.
+    # Legacy (0.3.0): its agents do not say.
     replaced: bool | None = None
 
 

@@ -101,6 +101,9 @@ def folded(
     skews = causes.with_reason({reasons.CLOCK_SKEW})
     for skew in [finding for finding in skews if _is_about_kind(finding, MASTER)][:1]:
         causes.absorb(skew, [finding for finding in skews if _is_about_kind(finding, "Node")])
+    # Every daemon that remembers the longer retention says so, and one command answers them all.
+    if unconfirmed := causes.with_reason({reasons.RETENTION_UNCONFIRMED}):
+        causes.absorb(unconfirmed[0], [one for one in unconfirmed[1:] if one.cause == unconfirmed[0].cause])
     by_key = causes.by_key
     lost = {facts.address: Ref("Node", facts.name) for facts in nodes if facts.lost}
     for name, host in hosts.items():

@@ -139,12 +139,14 @@ class ImageStore:
         images, unreadable = await self.catalog.all()
         used = {blob: image.name for image in images for blob in manifests.blobs_of(image.variants)}
         leftovers = [f"the entry of {name} cannot be read" for name in unreadable]
-        may_purge = await self._may_purge()
+        garbage = {} if unreadable else placement.garbage(survey, used)
+        # A closed gate is a finding, so it is asked only if something may have to go.
+        may_purge = (bool(garbage) or any("@" in image.name for image in images)) and await self._may_purge()
         try:
             await self._pinned.release(images if may_purge else ())
         except StatusError as error:
             leftovers.append(f"images without a tag stay: {error.message}")
-        for agent, copies in ({} if unreadable or not may_purge else placement.garbage(survey, used)).items():
+        for agent, copies in garbage.items() if may_purge else ():
             try:
                 for stored in copies:
                     await self.replicas.client.delete(agent.target, stored)

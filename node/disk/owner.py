@@ -128,11 +128,12 @@ class DiskOwner:
         """Reserve room for files that are gone when the block ends. Yields False if anything would have to give way."""
         space = await self.space(path)
         granted = size <= self._spare_of(space)
-        self._scratch[space.device] += size * granted
+        reserved = size if granted else 0
+        self._scratch[space.device] += reserved
         try:
             yield granted
         finally:
-            self._scratch[space.device] -= size * granted
+            self._scratch[space.device] -= reserved
 
     async def survey(self, path: Path) -> Survey:
         """Ask the holders what they have on the disk of a path."""

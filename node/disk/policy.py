@@ -16,7 +16,7 @@ from kybern.config.rules.thresholds import IMAGE_DISK, IMAGE_INODES, NODE_DISK, 
 from node.disk.space import WARNING_SHARE, Space
 
 # A disk is nearly full below this free share, even if no eviction threshold applies to it.
-_NEARLY_FULL_SHARE = 0.10
+NEARLY_FULL_SHARE = 0.10
 # Things give way this much earlier, so that they cause neither a warning nor an eviction.
 _MARGIN_SHARE = 0.02
 # Images and caches free this much more than is missing, so that the next pull does not make the disk short again.
@@ -110,7 +110,7 @@ def levels_of(space: Space, eviction: Mapping[str, Threshold]) -> Levels:
 
     both = (NODE_DISK, IMAGE_DISK), (NODE_INODES, IMAGE_INODES)
     return Levels(
-        urgent=level(_NEARLY_FULL_SHARE, _MARGIN_SHARE, [NODE_DISK], [NODE_INODES]),
+        urgent=level(NEARLY_FULL_SHARE, _MARGIN_SHARE, [NODE_DISK], [NODE_INODES]),
         reserve=level(WARNING_SHARE, _MARGIN_SHARE, *both),
         ample=level(WARNING_SHARE, _MARGIN_SHARE + _SLACK_SHARE, *both),
     )

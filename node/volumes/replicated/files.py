@@ -10,10 +10,9 @@ from pathlib import Path
 import msgspec
 
 from kybern.api.helpers.replication import FILES
+from node.disk.policy import NEARLY_FULL_SHARE
 from node.volumes.interface import Host, MakeRoom
 
-# Of a disk, this share stays free. A node evicts pods below it.
-_RESERVE = 0.1
 _MIB = 1 << 20
 
 
@@ -149,7 +148,7 @@ class CopyFiles:
         """The disk's free bytes, and how many of them must stay free."""
         said = await self._host.run("stat", "--file-system", "--format=%S %b %a", self.folder)
         unit, total, free = map(int, said.stdout.split())
-        return unit * free, int(unit * total * _RESERVE)
+        return unit * free, int(unit * total * NEARLY_FULL_SHARE)
 
     async def loops_of(self, file: str) -> list[str]:
         """The loop devices of a file."""

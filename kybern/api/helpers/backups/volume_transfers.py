@@ -29,7 +29,8 @@ MAX_GROUP = 64
 REQUEST = "backup.kybern.io/request"
 # The store's revision when a request with `overwrite` was made. The API server writes it.
 REQUEST_REVISION = "backup.kybern.io/request-revision"
-# The `Hints` of the request. They are apart from it, because older masters refuse a request with unknown fields.
+# The `Hints` of the request.
+# Legacy (0.3.0): its masters refuse a request with unknown fields, so the hints have an annotation of their own.
 REQUEST_HINTS = "backup.kybern.io/request-hints"
 RESULT = "backup.kybern.io/result"
 # The claim was created for a restore or import, with a hold, and goes again if that fails.

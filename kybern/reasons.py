@@ -558,6 +558,10 @@ VOLUME_LEFTOVER = _reason("VolumeLeftover")
 # A claim's last backup failed; or it has not finished in time, or keeps starting over.
 BACKUP_FAILED = _reason("BackupFailed")
 BACKUP_OVERDUE = _reason("BackupOverdue")
+# Files changed while a claim's last backup read them, so it is [not consistent](backups.md#consistency).
+BACKUP_NOT_CONSISTENT = _reason("BackupNotConsistent")
+# The cluster makes backups, but `volume_backup_pause` keeps it from pausing the pods that write meanwhile.
+BACKUP_PAUSE_OFF = _reason("BackupPauseOff")
 # A backup's post-hook has failed, so the database may still be locked.
 POST_HOOK_FAILED = _reason("PostHookFailed")
 # An annotation that asks for a backup or a restore is invalid.

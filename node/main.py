@@ -29,7 +29,7 @@ from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
 from kybern.config.models import NodeConfig
 from kybern.config.rules import thresholds
-from kybern.config.settings import KEY, NODE_RESTART, configz
+from kybern.config.settings import KEY, MASTERS_ONLY, NODE_RESTART, configz
 from kybern.daemon import StartupError
 from kybern.key import Key
 from kybern.rpc.revocations import RevokedCertificates
@@ -160,7 +160,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
         config = replace(config, cluster=settings.current)
 
         async def settings_page() -> Page:
-            return Page("application/json", configz(base, settings.current))
+            return Page("application/json", configz(base, settings.current, without=MASTERS_ONLY))
 
         revoked = RevokedCertificates()
         revocations = RevocationFollower(client, revoked, config.data_dir / REVOCATIONS_FILE)

@@ -30,12 +30,16 @@ _MAX_DIGITS = 19
 
 
 class Notes(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The extra metadata that is stored with a backup: its warnings, and the claim's labels and annotations."""
+    """The extra metadata that is stored with a backup: how it was read, and the claim's labels and annotations."""
 
     warnings: tuple[str, ...] = ()
     # The labels and annotations of the claim.
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
+    # These are as in `Backup`.
+    consistent: bool | None = None
+    together: tuple[str, ...] = ()
+    moment: str = ""
 
     def packed(self) -> str:
         """Encode the notes as the value of a restic tag, which must not contain a comma."""
@@ -141,4 +145,7 @@ def _backup(snapshot: pb.VolumeBackup, mark: pb.VolumeBackup | None, cluster: st
         labels=notes.labels,
         annotations=notes.annotations,
         tags=tags | {key: value for key, value in identity.items() if key == RETENTION},
+        consistent=notes.consistent,
+        together=notes.together,
+        moment=notes.moment,
     )

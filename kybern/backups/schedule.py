@@ -25,6 +25,11 @@ def _schedule_of(claim: Object, default: str) -> str:
     return claim.metadata.annotations.get(volume_backups.SCHEDULE, NEVER if ephemeral else default)
 
 
+def is_left_out(claim: Object) -> bool:
+    """Whether a claim gets no backups unless one is requested for it, whatever the cluster's schedule is."""
+    return _schedule_of(claim, "") == NEVER
+
+
 def next_time(schedule: str, since: datetime) -> datetime | None:
     """The first time of a valid schedule after `since`; None for never."""
     return None if schedule == NEVER else next(schedules.due(schedule, None, since), None)

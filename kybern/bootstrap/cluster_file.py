@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from kybern.api.syntax import ip
-from kybern.config import changes, paths, validation, yaml_file
+from kybern.config import changes, paths, settings, validation, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import (
     OMIT_DEFAULT,
@@ -161,7 +161,7 @@ def node_config(file: ClusterFile, name: str, address: str, layout: Layout, opti
         masters=[f"{a}:{file.ports.grpc}" for a in file.members.values()],
         tls=layout.tls("node", "ca"),
         data_dir=layout.data / "node",
-        cluster=file.cluster,
+        cluster=settings.for_nodes(file.cluster),
     )
     return with_options(config, options)
 
@@ -278,8 +278,9 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
     Raises:
         UserError: for an unknown field or a value that breaks its rule.
     """
-    # A file without this field is an older cluster's, which trusts every network.
-    values: dict[str, Any] = {"trusted_networks": []} if base is None else to_builtins(base)
+    # A file without these fields is an older cluster's, which trusts every network and pauses no pod for a backup.
+    new = {"trusted_networks": [], "volume_backup_pause": "auto"}
+    values: dict[str, Any] = new if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}
     for pair in pairs:
         field, sign, value = pair.partition("=")

@@ -265,6 +265,9 @@ class Cluster(_Config):
     acme: Annotated[Acme, OMIT_DEFAULT] = msgspec.field(default_factory=Acme)
     # Where and when volumes are backed up.
     volume_backup: Annotated[VolumeBackup, OMIT_DEFAULT] = msgspec.field(default_factory=VolumeBackup)
+    # With `auto`, a pod that writes during a backup is paused for at most 10 s, so that the backup is consistent.
+    # `kybern init` gives a new cluster `auto`.
+    volume_backup_pause: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "never"
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)
     # The time window for automatic reboots.

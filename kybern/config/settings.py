@@ -5,7 +5,7 @@ The ConfigMap holds only what was set. Each daemon lays it over the `cluster` se
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
@@ -40,6 +40,8 @@ NODE_RESTART = (
     "node_port_first", "node_port_last", "cloud_provider", "pod_transport", "vxlan_port", "wireguard_port",
     "node_lease_interval", "node_grace_period", "reserved_ports",
 )  # fmt: skip
+# Settings that a new cluster has and only masters use. Nodes' files lack them, so released agents can read those files.
+MASTERS_ONLY = ("volume_backup_pause",)
 
 
 def parse(text: str) -> Document:
@@ -119,6 +121,15 @@ def differences(one: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
     return [name for name, value in one.items() if name in other and other[name] != value]
 
 
-def configz(base: Cluster, current: Cluster) -> bytes:
+def for_nodes(cluster: Cluster) -> Cluster:
+    """The settings for a node's file."""
+    return msgspec.structs.replace(cluster, **{name: getattr(Cluster(), name) for name in MASTERS_ONLY})
+
+
+def configz(base: Cluster, current: Cluster, *, without: Collection[str] = ()) -> bytes:
     """The page /configz of a daemon: the `cluster` section of its file, and the settings in force."""
-    return msgspec.json.encode({"file": base, "cluster": current})
+
+    def shown(cluster: Cluster) -> Document:
+        return {name: value for name, value in msgspec.structs.asdict(cluster).items() if name not in without}
+
+    return msgspec.json.encode({"file": shown(base), "cluster": shown(current)})

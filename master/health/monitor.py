@@ -273,7 +273,8 @@ class HealthMonitor:
         entry = server.lookup.cached(resources.CONFIG_MAPS, "kube-system", backup_state.NAME)
         state = decode(entry.raw, ConfigMap).data if entry is not None else {}
         claims, all_volumes = list(self._claims.kept.values()), list(self._volumes.kept.values())
-        work = partial(backups.findings, state, claims, all_volumes, configured, self._clock.now())
+        pause = server.settings.current.volume_backup_pause
+        work = partial(backups.findings, state, claims, all_volumes, configured, self._clock.now(), pause)
         return await offload.run(work, objects=len(claims) + len(all_volumes))
 
 

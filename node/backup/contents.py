@@ -13,7 +13,7 @@ import math
 import os
 import stat
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,6 +27,9 @@ from node.volumes.interface import run_in_thread
 
 T = TypeVar("T")
 Tick = Callable[[], None]
+
+# File times lag behind the clock a little.
+CLOCK_LAG_NS = 1_000_000_000
 
 _BLOCK = 1 << 20
 # restic's smallest chunk. A restore writes up to so many zeros after each run of data in a sparse file.
@@ -77,17 +80,21 @@ async def watched(work: Callable[[Tick], T], timeout: float = PROBE_TIMEOUT) -> 
 class Contents:
     """The result of scanning a directory tree: its size, a fingerprint, and what a backup would miss."""
 
-    # The fingerprint changes with any change in the tree, except for writes through mmap.
+    # The fingerprint changes with any change in the tree. It covers the contents of the files that a running process
+    # has mapped, because a write through mmap need not change a file's times.
     fingerprint: int
+    # The number of all entries and of the regular files, and the time of the latest change.
+    entries: int = 0
+    files: int = 0
+    newest_ns: int = 0
     # The bytes of the files, with and without the holes of sparse files.
     size: int = 0
     room: int = 0
     # The number and bytes of the regular files that are unchanged since a given time. Each hard link counts.
     settled_files: int = 0
     settled_size: int = 0
-    # Whether any file is mapped for writing, and the name of a file that an unfrozen process has mapped.
-    mapped: bool = False
-    unwatched: str = ""
+    # The inodes of the files that are mapped for writing.
+    mapped: set[int] = field(default_factory=set)
     # What a restore would not give back, in words.
     losses: list[str] = field(default_factory=list)
 
@@ -108,16 +115,20 @@ def measure(
     examples, growth = dict[str, str](), 0
     for entry, status in _entries(root, tick):
         contents.fingerprint += hash((status.st_ino, status.st_ctime_ns, status.st_size))
+        contents.entries += 1
+        contents.newest_ns = max(contents.newest_ns, status.st_ctime_ns)
         if audit:
             with suppress(FileNotFoundError):
                 examples = dict.fromkeys(_losses(entry, status), entry.name) | examples
         if not stat.S_ISREG(status.st_mode):
             continue
+        contents.files += 1
         if status.st_ctime_ns < since_ns:
             contents.settled_files += 1
             contents.settled_size += status.st_size
         if mapped and (runs := mapped.get((status.st_ino, entry.name))) is not None:
-            contents.mapped, contents.unwatched = True, entry.name if runs else contents.unwatched
+            contents.mapped.add(status.st_ino)
+            contents.fingerprint += _mapped_content(entry, status, tick) if runs else 0
         if status.st_ino not in linked:
             holes = max(0, status.st_size - status.st_blocks * 512)
             contents.size += status.st_size
@@ -132,6 +143,29 @@ def measure(
             f"small holes in sparse files are filled: a restore may need {growth >> 20} MiB more room"
         )
     return contents
+
+
+def _mapped_content(entry: tree.Entry, status: os.stat_result, tick: Tick) -> int:
+    """Return a hash of a file's content. A file that has just been replaced shows in its directory's times instead."""
+    try:
+        return _hash(status.st_ino, _content(entry, status, tick))
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ELOOP, errno.EISDIR, errno.ESPIPE, errno.ENXIO):
+            raise
+        return 0
+
+
+def touch(root: Path, tick: Tick, *, since_ns: int, inodes: Container[int]) -> None:
+    """Raise the ctime of the regular files that have these inodes or have changed since a time, and nothing else.
+
+    restic then reads these files again. No process that writes to them may run, or its modification time would be lost.
+    """
+    for entry, status in _entries(root, tick):
+        if stat.S_ISREG(status.st_mode) and (status.st_ctime_ns >= since_ns or status.st_ino in inodes):
+            times = status.st_atime_ns, status.st_mtime_ns
+            # Nobody can have written to an immutable file.
+            with suppress(FileNotFoundError, PermissionError):
+                os.utime(entry.name, ns=times, dir_fd=entry.parent, follow_symlinks=False)
 
 
 def _entries(root: Path | int, tick: Tick) -> Iterator[tuple[tree.Entry, os.stat_result]]:
@@ -156,7 +190,7 @@ def _losses(entry: tree.Entry, status: os.stat_result) -> Iterator[str]:
     elif status.st_nlink > 1 and not stat.S_ISREG(status.st_mode):
         yield _LINKED
     # Python gives each byte that is not UTF-8 as a surrogate.
-    if any("\udc80" <= character <= "\udcff" for name in _attribute_names(_path(entry)) for character in name):
+    if any("\udc80" <= character <= "\udcff" for name in attribute_names(_path(entry)) for character in name):
         yield _ATTRIBUTE
 
 
@@ -175,7 +209,7 @@ def _path_length(entry: tree.Entry) -> float:
         return math.inf
 
 
-def _attribute_names(path: str) -> list[str]:
+def attribute_names(path: str) -> list[str]:
     """Return the names of a file's extended attributes, except for those that describe the host or file system."""
     try:
         return [name for name in os.listxattr(path, follow_symlinks=False) if not name.startswith(_LOCAL_ATTRIBUTES)]
@@ -195,7 +229,7 @@ def _opened(entry: tree.Entry) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _next_data(descriptor: int, offset: int) -> int | None:
+def next_data(descriptor: int, offset: int) -> int | None:
     """Return the offset of the next data in a sparse file, or None if no data follows."""
     try:
         return os.lseek(descriptor, offset, os.SEEK_DATA)
@@ -210,11 +244,11 @@ def _growth(entry: tree.Entry, holes: int, tick: Tick) -> int:
     filled = 0
     # A file that has just been replaced is left to the next backup.
     with suppress(OSError), _opened(entry) as descriptor:
-        start = _next_data(descriptor, 0)
+        start = next_data(descriptor, 0)
         while start is not None:
             tick()
             end = os.lseek(descriptor, start, os.SEEK_HOLE)
-            start = _next_data(descriptor, end)
+            start = next_data(descriptor, end)
             filled += _CHUNK if start is None else min(_CHUNK, start - end)
     return min(filled, holes)
 
@@ -246,7 +280,7 @@ def _hash(*parts: object) -> int:
 
 def _metadata(path: str, status: os.stat_result) -> tuple[object, ...]:
     """Return the metadata that the digest covers: mode, owner, modification time and extended attributes."""
-    attributes = sorted((os.fsencode(n), os.getxattr(path, n, follow_symlinks=False)) for n in _attribute_names(path))
+    attributes = sorted((os.fsencode(n), os.getxattr(path, n, follow_symlinks=False)) for n in attribute_names(path))
     return status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns, attributes
 
 
@@ -259,7 +293,7 @@ def _content(entry: tree.Entry, status: os.stat_result, tick: Tick) -> object:
     # Blocks of zeros are skipped, so that a hole and its zeros are the same.
     hasher, offset = hashlib.sha256(), 0
     with _opened(entry) as descriptor:
-        while (start := _next_data(descriptor, offset)) is not None:
+        while (start := next_data(descriptor, offset)) is not None:
             tick()
             start -= start % _BLOCK
             block, offset = os.pread(descriptor, _BLOCK, start), start + _BLOCK

@@ -11,6 +11,7 @@ import contextlib
 import logging
 import secrets
 from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kybern import atomic_file
@@ -19,7 +20,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import processes
 from node.backup.hooks import name_of, running_id
-from node.runtime.interface import Runtime
+from node.runtime.interface import ContainerRuntimeError, Runtime
 from node.volumes.interface import run_in_thread
 
 log = logging.getLogger(__name__)
@@ -27,8 +28,36 @@ log = logging.getLogger(__name__)
 _FREEZE_INTERVAL = 0.02
 # Seconds that a runtime may take to notice that a container has ended.
 _EXIT_DELAY = 1.0
+# A pause ends this share of its timeout early, but at most a second, which leaves the time to thaw.
+_THAW_SHARE = 0.1
+_MAX_THAW_TIME = 1.0
 # This script freezes a cgroup, and thaws it when the script's input is closed or the timeout expires.
 _FREEZE_SCRIPT = 'trap "" INT TERM HUP; echo "$2" >"$1" || exit; timeout "$4" cat; echo "$3" >"$1"'
+
+
+class PauseError(BackupError):
+    """A container cannot be frozen, or a pause has reached its timeout."""
+
+
+@dataclass(slots=True)
+class Pause:
+    """The state of one pause: the ids of the containers that are frozen, and the longest time that any was."""
+
+    frozen: set[str] = field(default_factory=set)
+    seconds: float = 0.0
+
+
+def strictest_of(hooks: Sequence[pb.BackupHook]) -> pb.BackupHook:
+    """Return the hook whose timeout limits a pause."""
+    return min(hooks, key=lambda hook: hook.timeout)
+
+
+def too_long(hook: pb.BackupHook, how_long: str) -> PauseError:
+    """Return the error for changes that cannot be read within a hook's timeout."""
+    return PauseError(
+        f"pod {hook.container.pod} may be paused for {hook.timeout:g} s, and reading its changes {how_long}; "
+        "raise its annotation backup.kybern.io/timeout"
+    )
 
 
 class Freezing:
@@ -45,59 +74,76 @@ class Freezing:
             await _thaw(record)
 
     @contextlib.asynccontextmanager
-    async def paused(self, hooks: Sequence[pb.BackupHook]) -> AsyncIterator[set[str]]:
-        """Keep the hooks' running containers frozen for the duration of the block, and yield the set of their ids.
+    async def paused(self, hooks: Sequence[pb.BackupHook], pause: Pause) -> AsyncIterator[None]:
+        """Keep the hooks' running containers frozen for the duration of the block, and keep `pause` up to date.
 
-        A container that is thawed early, in order to be stopped, is removed from the set.
+        A container may be thawed early, in order to be stopped.
 
         Raises:
-            BackupError: when a container cannot be frozen, or the block outlasts a hook's timeout.
+            PauseError: when a container cannot be frozen, or the block outlasts a hook's timeout.
         """
-        frozen: set[str] = set()
-        strictest = min(hooks, key=lambda hook: hook.timeout, default=None)
+        strictest, now = strictest_of(hooks), asyncio.get_running_loop().time
+        deadline = now() + strictest.timeout - min(strictest.timeout * _THAW_SHARE, _MAX_THAW_TIME)
         try:
-            async with asyncio.timeout(strictest and strictest.timeout) as limit, contextlib.AsyncExitStack() as stack:
+            async with contextlib.AsyncExitStack() as stack, asyncio.timeout_at(deadline):
                 for hook in hooks:
-                    await stack.enter_async_context(self._paused(hook, frozen))
-                yield frozen
+                    await stack.enter_async_context(self._paused(hook, pause, deadline))
+                yield
+                # An agent that was held up may get here before its timeout fires, but after the thaw.
+                if now() < deadline:
+                    return
         except TimeoutError:
-            if strictest is None or not limit.expired():
+            if now() < deadline:
                 raise
-            raise BackupError(
-                f"pod {strictest.container.pod} may be paused for {strictest.timeout:g} s, and reading its changes "
-                "took longer; raise its annotation backup.kybern.io/timeout"
-            ) from None
+        raise too_long(strictest, "took longer")
 
     @contextlib.asynccontextmanager
-    async def _paused(self, hook: pb.BackupHook, frozen: set[str]) -> AsyncIterator[None]:
+    async def _paused(self, hook: pb.BackupHook, pause: Pause, deadline: float) -> AsyncIterator[None]:
         """Keep one hook's container frozen during the block, unless the container is not running."""
-        ref = hook.container
         async with contextlib.AsyncExitStack() as stack:
-            if container_id := await running_id(self._runtime, ref.pod_uid, ref.container):
-                try:
-                    await stack.enter_async_context(self._frozen(hook, container_id, frozen))
-                except BackupError as error:
-                    await asyncio.sleep(_EXIT_DELAY)
-                    # A container that has just exited cannot write either, so that is not an error.
-                    if await running_id(self._runtime, ref.pod_uid, ref.container) == container_id:
-                        raise BackupError(f"{name_of(ref.container, ref.pod)} cannot be paused: {error}") from error
+            try:
+                await self._freeze(hook, pause, deadline, stack)
+            except (BackupError, ContainerRuntimeError, OSError) as error:
+                name = name_of(hook.container.container, hook.container.pod)
+                raise PauseError(f"{name} cannot be paused: {error}") from error
             yield
 
+    async def _freeze(
+        self, hook: pb.BackupHook, pause: Pause, deadline: float, stack: contextlib.AsyncExitStack
+    ) -> None:
+        """Freeze a hook's container if it is running, until `stack` is closed."""
+        ref = hook.container
+        if container_id := await running_id(self._runtime, ref.pod_uid, ref.container):
+            try:
+                await stack.enter_async_context(self._frozen(hook, container_id, pause, deadline))
+            except BackupError:
+                await asyncio.sleep(_EXIT_DELAY)
+                # A container that has just exited cannot write either, so that is not an error.
+                if await running_id(self._runtime, ref.pod_uid, ref.container) == container_id:
+                    raise
+
     @contextlib.asynccontextmanager
-    async def _frozen(self, hook: pb.BackupHook, container_id: str, frozen: set[str]) -> AsyncIterator[None]:
+    async def _frozen(
+        self, hook: pb.BackupHook, container_id: str, pause: Pause, deadline: float
+    ) -> AsyncIterator[None]:
         """Freeze a container through a separate process, wait until it is frozen, and thaw it after the block."""
         freezer = next(iter((await run_in_thread(lambda: processes.of_container(container_id))).values()), None)
         if freezer is None:
             raise BackupError("its cgroup was not found")
         record = self._folder / f"{secrets.token_hex(8)}.frozen"
         await run_in_thread(lambda: atomic_file.write(record, f"{freezer.thaw} {freezer.control}".encode()))
-        arguments = (str(freezer.control), freezer.freeze, freezer.thaw, f"{hook.timeout:g}")
+        frozen, now = pause.frozen, asyncio.get_running_loop().time
+        began = now()
+        # A timeout of 0 would mean none.
+        arguments = (str(freezer.control), freezer.freeze, freezer.thaw, f"{max(deadline - began, 0.01):.3f}")
         keeper = await asyncio.create_subprocess_exec(
             "sh", "-c", _FREEZE_SCRIPT, "sh", *arguments, stdin=asyncio.subprocess.PIPE, start_new_session=True
         )
 
         def thaw() -> None:
             """Thaw the container by closing the input of the process that keeps it frozen."""
+            if container_id in frozen:
+                pause.seconds = max(pause.seconds, min(now(), deadline) - began)
             frozen.discard(container_id)
             if keeper.stdin is not None:
                 keeper.stdin.close()

@@ -1,11 +1,21 @@
-"""Backs up a volume that pods may be writing to, and detects whether the snapshot is consistent."""
+"""Backs up volumes that pods may be writing to, so that the snapshots hold the files as they were at one moment.
+
+Volumes are read while their pods run. If nothing has changed meanwhile, that is the backup. Otherwise the pods are
+paused, and each volume's changes go either into a local copy, which restic reads after the pause, or straight to
+restic. A scan before and after decides whether the result is consistent, whatever was done to make it so.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import hashlib
+import logging
+import math
 import os
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kybern import atomic_file
@@ -16,97 +26,382 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from node.agent.prober.pauses import Pauses
 from node.backup import contents, processes
 from node.backup.contents import Contents
-from node.backup.freezing import Freezing
+from node.backup.freezing import Freezing, Pause, PauseError, strictest_of, too_long
 from node.backup.hooks import Hooks
+from node.backup.scratch import Copy, Disks, NoCopyError, Scratch
 from node.runtime.interface import Runtime
-from node.volumes.fs.confinement import Confinement
+from node.volumes.fs.confinement import Confinement, confined
 from node.volumes.fs.mounts import mount_points
-from node.volumes.interface import run_in_thread
+from node.volumes.interface import VolumeError, run_in_thread
+
+log = logging.getLogger(__name__)
 
 # Tags with the bytes of a snapshot's files, with and without holes.
 SIZE = "bytes="
 ROOM = "room="
 
+# A volume is cheap to copy if it has at most these bytes, or at most this multiple of the bytes in its changed files.
+_MAX_SMALL_BYTES = 4 << 30
+_MAX_COPY_FACTOR = 4
+# Volumes that were written to this recently are watched for this long, to see whether the writing goes on.
+_RECENT_NS = 3_000_000_000
+_WATCH_TIME = 1.0
+# After a pass of a copy that took longer than this, a further pass keeps the work for the pause small.
+_QUICK_PASS_TIME = 2.0
+_MAX_PASSES = 3
+# No pod is paused if even the quickest pass has taken this multiple of the timeout.
+_HOPELESS_FACTOR = 2
+_OTHER_WRITER = "something that was not paused wrote to the volume, such as another pod or a container that started"
+
+
+def is_cheap_to_copy(scan: Contents) -> bool:
+    """Whether a volume is copied for the first pause, rather than only after reading it has taken too long. Pure.
+
+    restic reads all of a copy, but only the changed files of the volume itself.
+    """
+    return scan.room <= max(_MAX_SMALL_BYTES, _MAX_COPY_FACTOR * (scan.size - scan.settled_size))
+
+
+@dataclass(frozen=True, slots=True)
+class _Snapshot:
+    """A snapshot of a volume, with the scan that came just before it, and the time before which that scan began."""
+
+    saved: Saved
+    tags: list[str]
+    scan: Contents
+    since_ns: int
+
+
+@dataclass(eq=False, slots=True)
+class Volume:
+    """A volume that is being backed up. `response` gets the outcome."""
+
+    request: pb.VolumeRequest
+    files: Confinement
+    response: pb.VolumeResponse = field(default_factory=pb.VolumeResponse)
+
+
+class _VolumeFailedError(Exception):
+    """One of the volumes cannot be read."""
+
+    def __init__(self, volume: Volume, cause: Exception) -> None:
+        super().__init__(str(cause))
+        self.volume = volume
+        self.cause = cause
+
 
 class Reader:
     """Takes restic snapshots of this node's volumes, with the hooks and pauses of their pods.
 
-    `folder` holds the records that must survive a restart of the agent: pending post-hooks, paused containers, and the
-    volumes with memory-mapped files.
+    `folder` holds the records that must survive a restart of the agent: pending post-hooks, paused containers,
+    temporary copies, and the volumes with memory-mapped files.
     """
 
-    def __init__(self, folder: Path, runtime: Runtime, pauses: Pauses) -> None:
+    def __init__(self, folder: Path, runtime: Runtime, pauses: Pauses, disks: Disks | None = None) -> None:
         self._folder = folder
         self._hooks = Hooks(folder, runtime)
         self._freezing = Freezing(folder, runtime, pauses)
+        self._scratch = Scratch(folder, disks)
 
     async def recover(self) -> None:
-        """Thaw the containers that a previous run of the agent left frozen, and start its pending post-hooks."""
+        """Thaw the containers that a previous run of the agent left frozen, and finish its other work."""
         await self._freezing.recover()
         await self._hooks.recover()
+        await self._scratch.recover()
 
     async def close(self) -> None:
         """Wait briefly for running hooks and then cancel them, because the agent is stopping."""
         await self._hooks.close()
 
-    async def read(self, request: pb.VolumeRequest, restic: Restic, volume: Confinement) -> pb.VolumeResponse:
-        """Back up a volume. The response has the snapshot, whether files changed meanwhile, and any warnings."""
-        warnings: list[str] = []
+    async def read(self, restic: Restic, volumes: Sequence[Volume]) -> None:
+        """Back volumes up at one moment, and fill in their responses.
+
+        The first volume's request has the hooks, and its response says whether the snapshots are consistent. Another
+        volume that cannot be read is left out, with the reason in its response.
+        """
+        first, left, warnings = volumes[0], list(volumes), list[str]()
+        async with self._hooks.around(first.request.hooks, warnings):
+            while True:
+                try:
+                    async with contextlib.AsyncExitStack() as stack:
+                        parts = [_Part(volume, first.request.read_all, restic, self._folder) for volume in left]
+                        snapshots = await _Reading(parts, self._freezing, self._scratch, stack).run()
+                    break
+                except _VolumeFailedError as error:
+                    if error.volume is first:
+                        raise error.cause from error.cause.__cause__
+                    error.volume.response.missing = str(error)
+                    left.remove(error.volume)
+        for part, snapshot in zip(parts, snapshots, strict=True):
+            await part.finish(snapshot, warnings)
+
+
+class _Part:
+    """The work on one volume: its scans, its copy and its latest snapshot."""
+
+    def __init__(self, volume: Volume, read_all: bool, restic: Restic, folder: Path) -> None:
+        self.volume = volume
+        self._read_all = read_all
+        self._restic = restic
         # restic skips files whose times are as in the last backup, and a mapping may have changed them since.
-        mark = self._folder / f"{hashlib.sha256(os.fsencode(volume.path)).hexdigest()}.mapped"
-        pausing = [hook for hook in request.hooks if hook.pause]
+        self._mark = folder / f"{hashlib.sha256(os.fsencode(volume.files.path)).hexdigest()}.mapped"
+        self._was_mapped = False
+        self._losses: list[str] = []
+        # The latest scan counts the files as settled that have not changed since this time.
+        self._since_ns = 0
+        self.latest = Contents(0)
+        self.has_changed = False
+        self.snapshot: _Snapshot | None = None
+        self.copy: Copy | None = None
+        # Why the volume has no copy although one was tried.
+        self.no_copy = ""
 
-        async def measure(frozen: Collection[str] = (), *, since_ns: int = 0, audit: bool = False) -> Contents:
-            """Scan the volume's files, and note on the node's disk if any of them is mapped for writing."""
+    @contextlib.contextmanager
+    def _blamed(self) -> Iterator[None]:
+        """Attribute the block's failure to this volume, unless its kind shows that it is about something else."""
+        try:
+            yield
+        except (BackupError, VolumeError, OSError) as error:
+            if isinstance(error, BackupError) and type(error) is not BackupError:
+                raise
+            raise _VolumeFailedError(self.volume, error) from error
+
+    async def begin(self) -> None:
+        """Scan the volume for the first time, and note what a restore would not give back."""
+        self._since_ns = time.time_ns() - contents.CLOCK_LAG_NS
+        self.latest = await self._scan((), audit=True)
+        self._losses = self.latest.losses
+
+    async def rescan(self, frozen: Collection[str] = ()) -> bool:
+        """Scan the volume again, and return whether it has changed since the latest scan."""
+        before, self.latest = self.latest, await self._scan(frozen)
+        return self.latest.fingerprint != before.fingerprint
+
+    async def _scan(self, frozen: Collection[str], *, audit: bool = False) -> Contents:
+        """Scan the volume's files, and note on the node's disk if any of them is mapped for writing."""
+        root, since = self.volume.files.directory, self._since_ns
+        with self._blamed():
             mapped = await contents.watched(lambda _: processes.mapped_files(tuple(frozen)))
-            since = since_ns or time.time_ns()
-            found = await contents.watched(
-                lambda tick: contents.measure(volume.directory, tick, since_ns=since, mapped=mapped, audit=audit)
+            scan = await contents.watched(
+                lambda tick: contents.measure(root, tick, since_ns=since, mapped=mapped, audit=audit)
             )
-            if found.mapped and not await run_in_thread(mark.exists):
-                await run_in_thread(lambda: atomic_file.write(mark, b""))
-            return found
+            if scan.mapped and not self._was_mapped:
+                self._was_mapped = True
+                if not await run_in_thread(self._mark.exists):
+                    await run_in_thread(lambda: atomic_file.write(self._mark, b""))
+        return scan
 
-        async with self._hooks.around(request.hooks, warnings):
-            # File times lag behind the clock a little.
-            began = time.time_ns() - 1_000_000_000
-            before = first = await measure(audit=True)
-            if pausing:
-                # This first pass never becomes a backup. It uploads most of the data, so that the pause is short.
-                await restic.backup(volume, request.claim, [PARTIAL])
-            async with self._freezing.paused(pausing) as frozen:
-                if pausing:
-                    began = time.time_ns() - 1_000_000_000
-                    before = await measure(frozen)
-                tags = [*request.tags, PARTIAL, f"{SIZE}{before.size}", f"{ROOM}{before.room}"]
-                read_all = request.read_all or await run_in_thread(mark.exists)
-                saved = await restic.backup(volume, request.claim, tags, read_all=read_all)
-                if saved.unreadable:
-                    raise BackupError(saved.unreadable)
-                after = await measure(frozen, since_ns=began)
-        changed = after.fingerprint != before.fingerprint
-        _check_complete(saved, after if changed else before)
-        if not before.mapped and not after.mapped:
-            await run_in_thread(lambda: mark.unlink(missing_ok=True))
-        if not changed and (name := before.unwatched or after.unwatched):
-            warnings.append(
-                f"files may have changed while they were read: a running process writes to {name!r} through mmap, "
-                "which file times do not show; the annotation backup.kybern.io/pause makes the backup consistent"
-            )
-        warnings += first.losses
-        if mounted := await run_in_thread(lambda: _mounted_in(volume.path)):
-            warnings.append(f"what is mounted in the volume is left out (such as {mounted!r})")
-        backup = pb.VolumeBackup(id=saved.id, claim=request.claim, tags=tags, path=str(volume.path))
-        return pb.VolumeResponse(backups=[backup], changed=changed, warnings=warnings)
+    async def save_running(self) -> None:
+        """Have restic read the volume while its pods run."""
+        with self._blamed():
+            await self._save(self.volume.files, read_all=self._read_all or await run_in_thread(self._mark.exists))
+
+    async def prepare_paused(self, frozen: Collection[str]) -> None:
+        """Scan the volume at the start of a pause, and make sure that restic will notice all changes."""
+        await self.rescan(frozen)
+        if self.copy is not None or (earlier := self.snapshot) is None or self._is_saved():
+            return
+        # A file may have been mapped, written and unmapped between two scans. Its first write has changed its time.
+        path, mapped = self.volume.files.path, earlier.scan.mapped | self.latest.mapped
+        with self._blamed():
+            await contents.watched(lambda tick: contents.touch(path, tick, since_ns=earlier.since_ns, inodes=mapped))
+        await self.rescan(frozen)
+
+    def _is_saved(self) -> bool:
+        """Whether the snapshot has the files as the latest scan has found them."""
+        scan = self.snapshot.scan if self.snapshot is not None else None
+        return scan is not None and scan.fingerprint == self.latest.fingerprint and not scan.mapped | self.latest.mapped
+
+    async def save_paused(self) -> None:
+        """Bring the copy or else the snapshot up to date, while the pods are paused."""
+        if self.copy is not None:
+            await self.update_copy()
+        elif not self._is_saved():
+            self.has_changed = True
+            with self._blamed():
+                await self._save(self.volume.files)
+
+    async def update_copy(self) -> None:
+        """Bring the copy up to date. Raises NoCopyError, after which the volume has no copy."""
+        with self._blamed(), self._giving_up_copy():
+            if self.copy is not None:
+                await self.copy.update(self.volume.files.directory)
+
+    async def save_copy(self) -> None:
+        """Have restic read the copy, if there is one, at the volume's path. Raises NoCopyError as `update_copy`."""
+        with self._blamed(), self._giving_up_copy():
+            if self.copy is not None:
+                async with self.copy.in_use(), confined(self.volume.files.path, source=self.copy.path) as files:
+                    await self._save(files, read_all=True)
+
+    @contextlib.contextmanager
+    def _giving_up_copy(self) -> Iterator[None]:
+        """Forget the copy if the block fails because of it."""
+        try:
+            yield
+        except NoCopyError as error:
+            self.copy, self.no_copy = None, str(error)
+            raise
+
+    async def _save(self, files: Confinement, *, read_all: bool = False) -> None:
+        """Take a snapshot of the files that the latest scan has found."""
+        request, scan = self.volume.request, self.latest
+        tags = [*request.tags, PARTIAL, f"{SIZE}{scan.size}", f"{ROOM}{scan.room}"]
+        saved = await self._restic.backup(files, request.claim, tags, read_all=read_all)
+        if saved.unreadable:
+            raise BackupError(saved.unreadable)
+        self.snapshot = _Snapshot(saved, tags, scan, self._since_ns)
+
+    def check_complete(self, *, is_exact: bool) -> _Snapshot:
+        """Return the snapshot, unless it has fewer files or bytes than stayed unchanged, whatever restic reported."""
+        scan = self.latest
+        files, size = (scan.files, scan.size) if is_exact else (scan.settled_files, scan.settled_size)
+        with self._blamed():
+            if (snapshot := self.snapshot) is None:
+                raise BackupError("restic has not read the volume")
+            if snapshot.saved.files < files or snapshot.saved.size < size:
+                raise BackupError(
+                    f"restic saved {snapshot.saved.files} files with {snapshot.saved.size} bytes, but the volume has "
+                    f"at least {files} with {size}"
+                )
+        return snapshot
+
+    async def finish(self, snapshot: _Snapshot, warnings: Sequence[str]) -> None:
+        """Put a snapshot and the warnings into the volume's response."""
+        path, response = self.volume.files.path, self.volume.response
+        if not self._was_mapped:
+            await run_in_thread(lambda: self._mark.unlink(missing_ok=True))
+        response.backups.add(id=snapshot.saved.id, claim=self.volume.request.claim, tags=snapshot.tags, path=str(path))
+        response.warnings.extend([*warnings, *self._losses])
+        if mounted := await run_in_thread(lambda: _mounted_in(path)):
+            response.warnings.append(f"what is mounted in the volume is left out (such as {mounted!r})")
 
 
-def _check_complete(saved: Saved, found: Contents) -> None:
-    """Raise BackupError if a snapshot has fewer files or bytes than stayed unchanged, whatever restic reported."""
-    if saved.files < found.settled_files or saved.size < found.settled_size:
-        raise BackupError(
-            f"restic saved {saved.files} files with {saved.size} bytes, but the volume has at least "
-            f"{found.settled_files} with {found.settled_size}"
-        )
+class _Reading:
+    """One attempt to read volumes at one moment. `stack` removes their copies."""
+
+    def __init__(
+        self, parts: Sequence[_Part], freezing: Freezing, scratch: Scratch, stack: contextlib.AsyncExitStack
+    ) -> None:
+        self._parts = parts
+        self._freezing = freezing
+        self._scratch = scratch
+        self._stack = stack
+        self._response = parts[0].volume.response
+        self._pausing = [hook for hook in parts[0].volume.request.hooks if hook.pause or hook.may_pause]
+
+    async def run(self) -> list[_Snapshot]:
+        """Return a snapshot of each volume, and note in the first volume's response how they were read."""
+        self._response.ClearField("pause_failure")
+        for part in self._parts:
+            await part.begin()
+        if self._pausing and any(_is_recent(part.latest) for part in self._parts):
+            # Reading a busy volume now would only upload files that are about to be replaced.
+            await asyncio.sleep(_WATCH_TIME)
+            await self._rescan()
+            await self._copy(only_cheap=True)
+        await self._save_running()
+        is_exact = not await self._rescan() and all(part.copy is None for part in self._parts)
+        if self._pausing and not is_exact:
+            is_exact = await self._read_paused()
+        self._response.consistent, self._response.changed = is_exact, not is_exact
+        return [part.check_complete(is_exact=is_exact) for part in self._parts]
+
+    async def _rescan(self) -> bool:
+        """Scan all volumes again, and return whether any has changed since its latest scan."""
+        changed = [part for part in self._parts if await part.rescan()]
+        for part in changed:
+            part.has_changed = True
+        return bool(changed)
+
+    async def _save_running(self) -> None:
+        """Have restic read the volumes that have neither a copy nor a snapshot."""
+        for part in self._parts:
+            if part.copy is None and part.snapshot is None:
+                await part.save_running()
+
+    async def _copy(self, *, only_cheap: bool) -> bool:
+        """Copy the volumes that have changed, where that is possible. Return whether there is a new copy."""
+        due = [part for part in self._parts if part.has_changed and part.copy is None and not part.no_copy]
+        for part in due:
+            if not only_cheap or is_cheap_to_copy(part.latest):
+                try:
+                    copying = self._scratch.copy_of(part.volume.files.path, part.latest)
+                    part.copy = await self._stack.enter_async_context(copying)
+                    await part.update_copy()
+                except NoCopyError as error:
+                    part.no_copy = str(error)
+        return any(part.copy is not None for part in due)
+
+    async def _read_paused(self) -> bool:
+        """Pause the pods, at most twice, and return whether the snapshots are consistent.
+
+        Raises:
+            PauseError: if the pause fails and the pods' annotations demand it.
+        """
+        await self._copy(only_cheap=True)
+        for is_last in (False, True):
+            try:
+                return await self._pause_once()
+            except (PauseError, NoCopyError) as error:
+                failure = error
+            # A second pause is worth its cost only if it reads the volumes in another way.
+            if is_last or not (await self._copy(only_cheap=False) or isinstance(failure, NoCopyError)):
+                break
+        reasons = [f"claim {part.volume.request.claim}: {part.no_copy}" for part in self._parts if part.no_copy]
+        text = "; ".join([*([str(failure)] if isinstance(failure, PauseError) else []), *reasons])
+        if all(hook.pause for hook in self._pausing):
+            raise PauseError(text) from failure
+        self._response.pause_failure = text
+        for part in self._parts:
+            part.copy = None
+        await self._stack.aclose()
+        await self._save_running()
+        await self._rescan()
+        return False
+
+    async def _pause_once(self) -> bool:
+        """Read the volumes' last changes during one pause, and return whether nothing wrote meanwhile."""
+        await self._catch_up()
+        await self._save_running()
+        pause = Pause()
+        try:
+            async with self._freezing.paused(self._pausing, pause):
+                for part in self._parts:
+                    await part.prepare_paused(pause.frozen)
+                for part in self._parts:
+                    await part.save_paused()
+                is_exact = not [part for part in self._parts if await part.rescan(pause.frozen)]
+        finally:
+            self._response.paused = max(self._response.paused, pause.seconds)
+            claims = ", ".join(part.volume.request.claim for part in self._parts)
+            log.info("the pods that write to %s were paused for %.1f s", claims, pause.seconds)
+        for part in self._parts:
+            await part.save_copy()
+        self._response.pause_failure = "" if is_exact else _OTHER_WRITER
+        return is_exact
+
+    async def _catch_up(self) -> None:
+        """Update the copies until a pass is quick, so that little is left for the pause, and that is in the cache.
+
+        Raises:
+            PauseError: if the passes show that a pause would be in vain.
+        """
+        now, quickest = asyncio.get_running_loop().time, math.inf
+        for _ in range(_MAX_PASSES):
+            began = now()
+            for part in self._parts:
+                with contextlib.suppress(NoCopyError):
+                    await part.update_copy()
+            if (quickest := min(quickest, now() - began)) <= _QUICK_PASS_TIME:
+                return
+        if quickest > _HOPELESS_FACTOR * (strictest := strictest_of(self._pausing)).timeout:
+            raise too_long(strictest, f"would take about {quickest:.0f} s")
+
+
+def _is_recent(scan: Contents) -> bool:
+    """Whether a volume may be being written to."""
+    return bool(scan.mapped) or time.time_ns() - scan.newest_ns < _RECENT_NS
 
 
 def _mounted_in(path: Path) -> str:

@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -29,8 +29,8 @@ from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, cache, contents, directories, single_files
 from node.backup.imports import Imports
-from node.backup.reading import ROOM, SIZE, Reader
 from node.backup.room import Room
+from node.backup.reading import ROOM, SIZE, Reader, Volume
 from node.backup.trash_steps import TrashSteps
 from node.disk.policy import Hold
 from node.runtime.interface import ContainerRuntimeError, Runtime
@@ -64,7 +64,7 @@ class VolumeSteps:
     ) -> None:
         self._keeper = keeper
         self._data_dir = data_dir
-        self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses())
+        self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses(), keeper.disk if keeper else None)
         self._imports = Imports()
         self._room = Room(keeper) if keeper else None
         # By the identity of its directory, where a running import waits for an entry of the trash to take instead.
@@ -143,20 +143,31 @@ class VolumeSteps:
             raise BackupError(f"the volume's data is missing: {request.directory.path} {reason}")
 
     async def _back_up(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Take a snapshot of a volume. A snapshot without a mark is not a backup, so a failure needs no clean-up."""
-        await self._check_present(request)
-        restic, path = self._restic(request), _path(request)
-        async with _confined(path) as volume:
-            response = await self.reader.read(request, restic, volume)
-        # The disk may have gone meanwhile, and restic would have read nothing.
-        await self._check_present(request)
-        if is_directory(location := request.repository.location):
-            response.same_disk = await self._prober.run(
-                Path(location), lambda: _device(Path(location)) == _device(path)
-            )
+        """Take snapshots of volumes. A snapshot without a mark is not a backup, so a failure needs no clean-up."""
+        restic, volumes = self._restic(request), []
+        parts = [(part, pb.VolumeResponse()) for part in (request, *request.others)]
+        async with contextlib.AsyncExitStack() as stack:
+            for part, response in parts:
+                with _noting_failure(response, is_fatal=part is request):
+                    await self._check_present(part)
+                    volumes.append(Volume(part, await stack.enter_async_context(_confined(_path(part))), response))
+            await self.reader.read(restic, volumes)
+        for part, response in parts:
+            with _noting_failure(response, is_fatal=part is request):
+                # The disk may have gone meanwhile, and restic would have read nothing.
+                await self._check_present(part)
+                response.same_disk = await self._is_on_same_disk(request.repository.location, _path(part))
+        first, *others = (response for _, response in parts)
+        first.others.extend(others)
         if PARTIAL not in request.tags:
-            await legacy.mark(restic, response.backups[0].id)
-        return response
+            await legacy.mark(restic, first.backups[0].id)
+        return first
+
+    async def _is_on_same_disk(self, location: str, path: Path) -> bool:
+        """Whether a repository is in a directory on the file system of a path."""
+        if not is_directory(location):
+            return False
+        return await self._prober.run(Path(location), lambda: _device(Path(location)) == _device(path))
 
     async def _digest(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Hash a volume's contents and metadata, and list what a backup would not preserve."""
@@ -354,6 +365,17 @@ async def _confined(path: Path, *, writable: bool = False) -> AsyncIterator[Conf
         except TimeoutError:
             raise BackupError(f"the file system of {path} has not answered for {PROBE_TIMEOUT:g} s") from None
         yield confinement
+
+
+@contextlib.contextmanager
+def _noting_failure(response: pb.VolumeResponse, *, is_fatal: bool) -> Iterator[None]:
+    """Put the block's failure into a volume's response as the reason why it is missing, unless it is fatal."""
+    try:
+        yield
+    except (BackupError, VolumeError, OSError) as error:
+        if is_fatal:
+            raise
+        response.missing = response.missing or str(error)
 
 
 def _number(tags: Sequence[str], prefix: str) -> int:

@@ -41,7 +41,7 @@ async def back_up_everything(
             raise UserError(drills.withheld("makes no backups"))
         listed = (await api.list(PERSISTENT_VOLUMES)).items
         volumes = {volume.name: volume for volume in (decode(item, StorageObject) for item in listed)}
-        failed = []
+        failed, moments = [], set[str]()
         for claim in (decode(item, StorageObject) for item in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items):
             listed = (await api.list(resources.PODS, claim.namespace)).items if claim.deleting else []
             pods = [decode(item, Pod) for item in listed]
@@ -50,7 +50,7 @@ async def back_up_everything(
                 warn(f"{claim.key}: warning: {warning}")
             if reason := omission(claim, volumes.get(claim.spec.get("volumeName", "")), pods):
                 report(f"{claim.key}: left out, because {reason}")
-            elif reason is None and not await _back_up_claim(api, claim, report, warn):
+            elif reason is None and not await _back_up_claim(api, claim, moments, report, warn):
                 failed.append(str(claim.key))
         # Last, so that the state names these backups of the claims.
         status = await back_up_cluster(api, report)
@@ -64,12 +64,16 @@ async def back_up_everything(
 
 
 async def _back_up_claim(
-    api: ObjectsClient, claim: StorageObject, report: Callable[[str], None], warn: Callable[[str], None]
+    api: ObjectsClient,
+    claim: StorageObject,
+    moments: set[str],
+    report: Callable[[str], None],
+    warn: Callable[[str], None],
 ) -> bool:
     """Request a backup of one claim, report its outcome, and return whether it has succeeded."""
     requests = VolumeRequests(api, claim.namespace, lambda line: report(f"{claim.namespace}/{line}"))
     try:
-        result = await requests.run(claim.name, action="backup")
+        result = await requests.back_up(claim.name, moments)
     except UserError as error:
         warn(f"{claim.key}: {error}")
         return False

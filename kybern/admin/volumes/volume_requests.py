@@ -158,6 +158,23 @@ class VolumeRequests:
         """Make a request and wait for its result. Cancelling this cancels the request."""
         return (await self.run_together({name: fields}))[name]
 
+    async def back_up(self, name: str, moments: set[str], *, init: bool = False) -> Result:
+        """Back a claim up, unless that has happened together with an earlier claim of the same command.
+
+        `moments` collects the moments of the command's backups.
+        """
+        if moments and (last := await self._last_backup(name)) is not None and last.moment in moments:
+            return Result("", "Succeeded", last.summary, last.warnings)
+        result = await self.run(name, action="backup", init=init)
+        if result.phase == "Succeeded" and (last := await self._last_backup(name)) is not None and last.moment:
+            moments.add(last.moment)
+        return result
+
+    async def _last_backup(self, name: str) -> volume_backups.LastBackup | None:
+        """Return the record of a claim's last backup, if the claim exists and has one."""
+        claim = await self.find(name)
+        return volume_backups.last_backup(claim.metadata.annotations) if claim is not None else None
+
     async def run_together(
         self,
         wanted: Mapping[str, Mapping[str, Any]],

@@ -30,6 +30,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.syntax import names
 from kybern.api.types import Object, Secret, decode
 from kybern.backups import keys
+from kybern.backups.consistency import NOT_CONSISTENT
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
 from kybern.backups.errors import BackupError
 from kybern.cli.util.confirmation import YesOption, confirm
@@ -275,6 +276,11 @@ def _what(repository: str, claim: str) -> tuple[str, str]:
     return ("-", f"({_TITLES[repository]})") if repository in _TITLES else (repository, claim)
 
 
+def _unknown(repository: str, backup: Backup) -> list[str]:
+    """Return the note for a claim's backup of which no node has said whether it is consistent, or nothing."""
+    return ["consistency unknown"] if backup.consistent is None and repository not in _TITLES else []
+
+
 def _each_backup(
     listed: Mapping[str, Sequence[Backup]], tended: Mapping[str, Tended], now: datetime
 ) -> Iterator[Sequence[str]]:
@@ -283,7 +289,11 @@ def _each_backup(
         for b in sorted(backups, key=lambda backup: backup.claim):
             facts = b.short_id, f"{b.time:%Y-%m-%d %H:%M:%S}", _age(b.time, now), format_size(b.size), b.origin
             broken = name in tended and b.short_id in tended[name].broken
-            yield *_what(name, b.claim), *facts, "; ".join(("it lacks data",) if broken else b.warnings)
+            yield (
+                *_what(name, b.claim),
+                *facts,
+                "; ".join(("it lacks data",) if broken else (*_unknown(name, b), *b.warnings)),
+            )
 
 
 def _each_claim(
@@ -309,7 +319,8 @@ def _each_claim(
             *(["some lack data"] if record is not None and claim in record.broken.values() else []),
             *([] if uid in uids or name in _TITLES else ["the claim is gone"]),
             *([] if newest.own else [f"from {newest.origin}"]),
-            *(["has warnings"] if newest.warnings else []),
+            *_unknown(name, newest),
+            *([NOT_CONSISTENT] if newest.consistent is False else ["has warnings"] if newest.warnings else []),
         ]
         facts = str(len(backups)), newest.short_id, _age(newest.time, now), format_size(newest.size), checked
         yield *_what(name, claim), *facts, "; ".join(notes)

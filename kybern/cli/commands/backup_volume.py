@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Annotated
 
@@ -14,6 +14,7 @@ from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.backups import consistency
 from kybern.cli.util.claims import (
     ClaimsArgument,
     claim_name,
@@ -46,12 +47,15 @@ def run_backup(
 ) -> None:
     """Back claims up now, with the hooks of the pods that use them.
 
+    The other claims that such a pod writes to are backed up at the same moment.
+
     The destination is a setting: kybern config set volume_backup.destination=/mnt/backup
     """
 
     async def run(requests: VolumeRequests) -> None:
+        moments: set[str] = set()
         for name in await existing_claims(requests, claims):
-            print_results("backup", {name: await requests.run(name, action="backup", init=init)})
+            print_results("backup", {name: await requests.back_up(name, moments, init=init)})
         tell(volume_backups.KEEP_PASSWORD)
 
     run_requests(run, namespace, kubeconfig, context, folder)
@@ -86,7 +90,12 @@ def list_backups(
 def restore(
     claims: ClaimsArgument,
     backup_id: Annotated[
-        str, typer.Option("--backup", metavar="ID", help="The backup to restore. Default: the newest.")
+        str,
+        typer.Option(
+            "--backup",
+            metavar="ID",
+            help="The backup to restore; other claims get those made with it. Default: the newest.",
+        ),
     ] = "",
     source: Annotated[str, typer.Option("--from", metavar="CLAIM", help="Take another claim's backup.")] = "",
     to: Annotated[
@@ -109,19 +118,18 @@ def restore(
 
     async def run(requests: VolumeRequests) -> None:
         wanted, origin = claim_names(claims), claim_name(source) if source else ""
-        if len(wanted) > 1 and (backup_id or source):
-            raise UserError("--backup and --from are for one claim at a time")
+        if len(wanted) > 1 and source:
+            raise UserError("--from is for one claim at a time")
         backups = await requests.backups()
         uids = {claim.name: claim.uid for claim in await requests.claims()}
         try:
-            chosen = {
-                name: volume_backups.choose(backups, origin or name, backup_id, uids.get(origin or name, ""))
-                for name in wanted
-            }
+            chosen = _choose(backups, {name: origin or name for name in wanted}, backup_id, uids)
         except LookupError as error:
             raise UserError(
                 str(error), f"`kybern backup volume list -n {requests.namespace}` shows the backups"
             ) from error
+        for warning in consistency.restore_warnings(list(chosen.values()), backups):
+            tell(f"warning: {warning}")
         if to:
             await requests.check_node(node_name("--to", to))
         if overwrite:
@@ -136,14 +144,26 @@ def restore(
     run_requests(run, namespace, kubeconfig, context, folder)
 
 
+def _choose(
+    backups: Sequence[Backup], origins: Mapping[str, str], prefix: str, uids: Mapping[str, str]
+) -> dict[str, Backup]:
+    """Return the backup for each claim. `origins` says whose backups each claim takes. Raises LookupError."""
+    if not prefix or len(origins) == 1:
+        return {name: volume_backups.choose(backups, one, prefix, uids.get(one, "")) for name, one in origins.items()}
+    named = [backup for backup in backups if backup.claim in origins and backup.id.startswith(prefix)]
+    if len(named) != 1:
+        raise LookupError(f"the ids of {len(named)} backups of these claims begin with {prefix}")
+    return {name: consistency.of_moment(backups, named[0], name) for name in origins}
+
+
 def _table(backups: Sequence[Backup]) -> str:
     now = datetime.now(UTC)
     rows = [
         (printable(b.claim), b.short_id, f"{b.time:%Y-%m-%d %H:%M:%S}",
-         format_age(max((now - b.time).total_seconds(), 0)), format_size(b.size))
+         format_age(max((now - b.time).total_seconds(), 0)), format_size(b.size), consistency.word(b.consistent))
         for b in sorted(backups, key=lambda b: (b.claim, b.time))
     ]  # fmt: skip
-    return render([("CLAIM", "BACKUP", "TIME (UTC)", "AGE", "SIZE"), *rows])
+    return render([("CLAIM", "BACKUP", "TIME (UTC)", "AGE", "SIZE", "CONSISTENT"), *rows])
 
 
 def _notes(claims: Sequence[StorageObject], backups: Sequence[Backup]) -> Iterator[str]:

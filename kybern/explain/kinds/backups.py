@@ -15,7 +15,7 @@ from kybern.api.helpers.backups.volume_backups import LastBackup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUME_IDENTITY
 from kybern.api.resources import CONFIG_MAPS, NODES, PODS
 from kybern.api.types import ConfigMap, Node, Object, Pod
-from kybern.backups import schedule
+from kybern.backups import consistency, schedule
 from kybern.config.models import VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
@@ -121,6 +121,11 @@ def failed_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
     return _failed(claim, world.now)
 
 
+def inconsistent_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
+    """That the claim's last backup is not consistent."""
+    return _inconsistent(claim, world.now)
+
+
 def late_backup(world: ClusterState, claim: AnyObject) -> Finding | None:
     """That the claim's backup is overdue, for users who may read the state of backups."""
     keys = (volume_backups.LAST_BACKUP, volume_backups.SCHEDULE, volume_backups.UNFINISHED)
@@ -150,8 +155,12 @@ def findings(
     volumes: Iterable[AnyObject],
     settings: VolumeBackup,
     now: datetime,
+    pause: str = "",
 ) -> list[Finding]:
-    """All that is wrong with backups. `state` is the data of their ConfigMap. Pure."""
+    """All that is wrong with backups. Pure.
+
+    `state` is the data of their ConfigMap. `pause` is the setting `volume_backup_pause`, if that is to be judged too.
+    """
     if not settings.destination:
         return []
     status = backup_state.status_of(state)
@@ -171,7 +180,37 @@ def findings(
         return [_unusable(status, tuple(f.object for f in of_claims if f.object is not None))]
     tended = backup_state.records(state, backup_state.REPOSITORY, Tended)
     here = {name: record for name, record in sorted(tended.items()) if record.destination == settings.destination}
-    return [*of_claims, *(_incomplete(status) if status else ()), *_of_damage(here, claims, now), *_of_upkeep(here)]
+    is_on = pause == "auto"
+    return [
+        *([_pause_off()] if with_data and pause == "never" else ()),
+        *filter(None, (_inconsistent(c, now, is_on=is_on) for c in claims if not volume_backups.is_going(c))),
+        *of_claims,
+        *(_incomplete(status) if status else ()),
+        *_of_damage(here, claims, now),
+        *_of_upkeep(here),
+    ]
+
+
+def _pause_off() -> Finding:
+    """That the cluster's setting keeps backups from pausing pods."""
+    cause = "Backups do not pause the pods that write, so the backup of a busy database may be damaged."
+    step = Next("Let backups pause such pods, for at most 10 s", consistency.SWITCH_ON)
+    return Finding(reasons.BACKUP_PAUSE_OFF, cause, step, CLUSTER, severity=Severity.WARNING)
+
+
+def _inconsistent(claim: AnyObject, now: datetime, *, is_on: bool = False) -> Finding | None:
+    """That a claim's last backup is not consistent. `is_on` means that backups are known to pause pods by now."""
+    last = volume_backups.last_backup(claim.metadata.annotations)
+    if last is None or last.succeeded is None or last.consistent is not False:
+        return None
+    said = next((text for text in last.warnings if text.startswith(consistency.NOT_CONSISTENT)), "")
+    age = ago(last.succeeded, now)
+    cause = f"The claim's last backup, {age} old, is {sentence(said or consistency.NOT_CONSISTENT, 600)}."
+    step = Next("Remove the cause, and back the claim up again", _command(claim.namespace, "run", claim.name))
+    if last.pause_was_off and not is_on:
+        step = Next("Let backups pause the pods that write, for at most 10 s", consistency.SWITCH_ON)
+    about = ref(claim, "PersistentVolumeClaim")
+    return Finding(reasons.BACKUP_NOT_CONSISTENT, cause, step, about, severity=Severity.WARNING)
 
 
 def _has_data(volume: AnyObject) -> bool:

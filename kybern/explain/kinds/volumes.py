@@ -163,6 +163,8 @@ def explain_claim(world: ClusterState, claim: AnyObject) -> Diagnosis:
         return broken(about, f"{verdict.says}, but its backups are damaged", finding)
     if finding := backups.late_backup(world, claim):
         return broken(about, f"{verdict.says}, but its backup is overdue", finding)
+    if finding := backups.inconsistent_backup(world, claim):
+        return broken(about, f"{verdict.says}, but its last backup is not consistent", finding)
     return also(verdict, _deleted_volume(world, claim))
 
 

@@ -1,12 +1,17 @@
-"""Backs up one claim, and checks that the backup would outlive its node. Writes the claim's annotations."""
+"""Backs up the claims that a pod writes to, and checks that the backups would outlive their node.
+
+Writes the claims' annotations.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import logging
-from collections.abc import Collection, Mapping, Sequence
+import secrets
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 import msgspec
@@ -14,12 +19,12 @@ import msgspec
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, LastBackup, Unfinished
-from kybern.api.helpers.backups.volume_transfers import Directory, kept_annotations
+from kybern.api.helpers.backups.volume_transfers import MAX_GROUP, Directory, kept_annotations
 from kybern.api.helpers.replication import Replication, of_volume
 from kybern.api.helpers.volume_binding import class_of
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.api.types import Node
-from kybern.backups import retention
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.types import Node, Pod
+from kybern.backups import retention, schedule
 from kybern.backups.destination import OWNER, Destination
 from kybern.backups.errors import (
     BackupError,
@@ -41,7 +46,7 @@ from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import planning
 from master.controllers.backups.agents import AskNode, ask_node
-from master.controllers.backups.hooks import hooks_of, warnings_of
+from master.controllers.backups.hooks import hooks_of, warnings_of, would_pause, written_together
 from master.controllers.backups.repository import Destinations, OwnDestination
 from master.controllers.backups.state import ClusterCaches
 from master.controllers.backups.turns import NodeTurns
@@ -99,6 +104,20 @@ class VolumeRepository:
             await ask_node(self.nodes, node, request)
 
 
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    """What a node has read at one moment: its response for each claim, and what those backups have in common."""
+
+    node: Node
+    began: datetime
+    responses: Sequence[tuple[Item, pb.VolumeResponse]]
+    consistent: bool | None
+    warnings: Sequence[str]
+    moment: str
+    pause_was_off: bool
+    paused: float
+
+
 class Backups:
     """Backs up the volumes of claims, and records each outcome on the claim.
 
@@ -116,6 +135,11 @@ class Backups:
     def settings(self) -> VolumeBackup:
         """The cluster's current `volume_backup` settings."""
         return self.controller.context.settings.current.volume_backup
+
+    @property
+    def _may_pause(self) -> bool:
+        """Whether the cluster's setting allows pausing pods that have not asked for it."""
+        return self.controller.context.settings.current.volume_backup_pause == "auto"
 
     async def repository(
         self, namespace: str, destination: str = "", secret: Mapping[str, bytes] | None = None
@@ -159,7 +183,9 @@ class Backups:
         return directory, node
 
     async def run(self, claim: Item, *, init: bool = False, stopped: bool = False) -> LastBackup:
-        """Back a claim up, and record the outcome on the claim.
+        """Back a claim up, together with the other claims that its pods write to, and record the outcome on each.
+
+        Only a failure of the claim itself is raised.
 
         `stopped` means that the claim's pods are stopped for a move, so the backup must be exact.
         """
@@ -173,9 +199,15 @@ class Backups:
             if isinstance(error, NotOwnerError | WrongPasswordError):
                 self.controller.queue.add(Key("", OWNER))
             raise
-        await self._record(claim, outcome)
-        self.controller.events.record(claim, "BackupSucceeded", f"Backup {outcome.id[:8]} is in {outcome.destination}")
+        await self._record_success(claim, outcome)
         return outcome
+
+    async def _record_success(self, claim: Item, outcome: LastBackup) -> None:
+        """Record a completed backup in the claim's annotation and in an event."""
+        await self._record(claim, outcome)
+        pause = f"; its pods were paused for {outcome.paused:.1f} s" if outcome.paused else ""
+        message = f"Backup {outcome.id[:8]} is in {outcome.destination}{pause}"
+        self.controller.events.record(claim, "BackupSucceeded", message)
 
     async def record_start(self, claim: Item, request: str = "") -> None:
         """Count on the claim that a backup starts, for the id of a request or for the schedule.
@@ -217,23 +249,108 @@ class Backups:
             last = volume_backups.last_backup(claim.metadata.annotations)
             if last is not None and last.id in removed:
                 left = next((b for b in reversed(before) if b.claim_uid == claim.uid and b.id not in removed), None)
-                time, name, warnings = (left.time, left.id, left.warnings) if left else (None, "", ())
-                await self._record(claim, msgspec.structs.replace(last, succeeded=time, id=name, warnings=warnings))
+                outcome = _outcome_of(left, last.destination) if left else LastBackup(last.attempted)
+                kept = {"attempted": last.attempted, "error": last.error, "destination": last.destination}
+                await self._record(claim, msgspec.structs.replace(outcome, **kept))
 
     async def _back_up(self, claim: Item, *, init: bool, stopped: bool) -> LastBackup:
-        """Have the claim's node take a snapshot, check and commit it as a backup, and apply retention."""
+        """Have the claim's node take snapshots, check and commit them as backups, and apply retention."""
         began, settings, uids = self.controller.clock.now(), self.settings, self.uids_in(claim.namespace)
         destination = await self.destinations.open()
         repository = destination.repository(claim.namespace)
-        directory, node = self.source(claim)
+        _, node = self.source(claim)
         # A wrong annotation is refused before anything is written.
-        self._hooks(claim, node, stopped=stopped)
+        self._hooks([] if stopped else self._pods([claim], node), [claim])
         listing = await self._prepare(destination, repository, claim, node, init=init)
         # Retention also runs before the backup, because a backup to a full destination would fail first.
         with contextlib.suppress(BackupError):
             if retention.expired(listing.backups, retention.policy_of(settings), uids):
                 listing = await destination.tidy(repository, listing, settings, uids)
-        hooks = self._hooks(claim, node, stopped=stopped)
+        try:
+            reading = await self._read(destination, repository, claim, began, stopped=stopped)
+        except NoSpaceError as error:
+            # The failed backup's data is pruned, or it would leave no room for the other namespaces either.
+            with contextlib.suppress(BackupError):
+                await destination.check_owner()
+                await repository.remove(listing.leftovers)
+            raise NoSpaceError(f"{error}; keep fewer backups, or make room with `kybern backup remove`") from error
+        (outcome, *others), listing = await self._commit(destination, repository, listing, reading)
+        for (other, _), done in zip(reading.responses[1:], others, strict=True):
+            with _unless_refused(other):
+                await self._record_success(other, done)
+        try:
+            await destination.tidy(repository, listing, settings, uids)
+        except BackupError as error:
+            warnings = (*outcome.warnings, f"old backups were not removed: {error}")
+            return msgspec.structs.replace(outcome, warnings=warnings)
+        return outcome
+
+    async def _read(
+        self, destination: OwnDestination, repository: Repository, claim: Item, began: datetime, *, stopped: bool
+    ) -> _Reading:
+        """Have a node take snapshots of a claim and of the claims that go with it. Records the others' failures."""
+        _, node = self.source(claim)
+        others, failures = ([], []) if stopped else self._others(claim, node)
+        pods = [] if stopped else self._pods([claim, *others], node)
+        hooks, first = self._hooks(pods, [claim, *others]), self._request(claim)
+        response = await VolumeRepository(destination, repository, self.ask).ask(
+            node, Step.BACK_UP, directory=first.directory, claim=first.claim, tags=first.tags, hooks=hooks,
+            others=[self._request(other) for other in others],
+            read_all=stopped or not destination.tended(repository).sound,
+        )  # fmt: skip
+        if response.changed and stopped:
+            raise BackupError("files in the volume still change although no pod has its claim")
+        responses = [(claim, response)]
+        # Legacy (0.3.0): its agents read only the first claim, so the others get their own turns.
+        for other, answer in zip(others, response.others, strict=False):
+            if answer.missing:
+                failures.append((other, f"on node {node.name}: {answer.missing}"))
+            else:
+                responses.append((other, answer))
+        consistent = response.consistent if response.HasField("consistent") else None
+        names = [member.name for member, _ in responses]
+        is_off = consistent is False and not self._may_pause and would_pause(pods, names)
+        warnings = warnings_of(response, hooks, pause_is_off=is_off)
+        for other, failure in failures:
+            warnings.append(f"claim {other.name}, which its pod also writes to, was not backed up with it")
+            with _unless_refused(other):
+                await self.record_failure(other, BackupError(failure))
+        moment = secrets.token_hex(8) if len(responses) > 1 else ""
+        return _Reading(node, began, responses, consistent, warnings, moment, is_off, round(response.paused, 2))
+
+    async def _commit(
+        self, destination: OwnDestination, repository: Repository, listing: Listing, reading: _Reading
+    ) -> tuple[list[LastBackup], Listing]:
+        """Turn the snapshots into backups. Return the outcome for each claim, and the updated listing."""
+        outcomes, node = [], reading.node
+        # All snapshots are checked first, so that a failure is unlikely to leave only some of them marked.
+        shared = [await self._is_shared(repository, node, answer.backups[0].id) for _, answer in reading.responses]
+        for claim, response in reading.responses:
+            snapshot, warnings = response.backups[0], [*reading.warnings, *response.warnings]
+            if response.same_disk:
+                warnings.append(
+                    f"the backup is on the same disk as the volume on node {node.name}, and is lost with it"
+                )
+            elif not all(shared):
+                warnings.append(f"no other node is ready to confirm that the backup outlives node {node.name}")
+            together = tuple(other.name for other, _ in reading.responses if other is not claim)
+            notes = msgspec.structs.replace(
+                _notes(claim, warnings), consistent=reading.consistent, together=together, moment=reading.moment
+            )
+            backup, listing = await destination.commit(
+                repository, listing, snapshot.id, reading.began, tags=snapshot.tags, host=claim.name,
+                path=snapshot.path, warnings=warnings, notes=notes,
+            )  # fmt: skip
+            # A mark's time has whole seconds only.
+            outcome = msgspec.structs.replace(
+                _outcome_of(backup, destination.location), attempted=reading.began, succeeded=reading.began,
+                pause_was_off=reading.pause_was_off, paused=reading.paused,
+            )  # fmt: skip
+            outcomes.append(outcome)
+        return outcomes, listing
+
+    def _request(self, claim: Item) -> pb.VolumeRequest:
+        """Return the fields of the step BACK_UP that describe one claim."""
         tags = [
             f"uid={claim.uid}",
             f"storage={((claim.spec.get('resources') or {}).get('requests') or {}).get('storage', '')}",
@@ -241,49 +358,45 @@ class Backups:
             f"modes={'+'.join(claim.spec.get('accessModes') or ())}",
             PARTIAL,
         ]
-        try:
-            response = await VolumeRepository(destination, repository, self.ask).ask(
-                node, Step.BACK_UP, directory=message_of(directory), claim=claim.name, tags=tags, hooks=hooks,
-                read_all=stopped or not destination.tended(repository).sound,
-            )  # fmt: skip
-        except NoSpaceError as error:
-            # The failed backup's data is pruned, or it would leave no room for the other namespaces either.
-            with contextlib.suppress(BackupError):
-                await destination.check_owner()
-                await repository.remove(listing.leftovers)
-            raise NoSpaceError(f"{error}; keep fewer backups, or make room with `kybern backup remove`") from error
-        if response.changed and stopped:
-            raise BackupError("files in the volume still change although no pod has its claim")
-        snapshot = response.backups[0]
-        warnings = warnings_of(response, hooks)
-        shared = await self._is_shared(repository, node, snapshot.id)
-        if response.same_disk:
-            warnings.append(f"the backup is on the same disk as the volume on node {node.name}, and is lost with it")
-        elif not shared:
-            warnings.append(f"no other node is ready to confirm that the backup outlives node {node.name}")
-        notes = _notes(claim, warnings)
-        backup, listing = await destination.commit(
-            repository,
-            listing,
-            snapshot.id,
-            began,
-            tags=snapshot.tags,
-            host=claim.name,
-            path=snapshot.path,
-            warnings=warnings,
-            notes=notes,
-        )
-        warnings = list(backup.warnings)
-        try:
-            await destination.tidy(repository, listing, settings, uids)
-        except BackupError as error:
-            warnings.append(f"old backups were not removed: {error}")
-        return LastBackup(began, "", began, snapshot.id, settings.destination, tuple(warnings))
+        return pb.VolumeRequest(directory=message_of(self.directory(claim)), claim=claim.name, tags=tags)
 
-    def _hooks(self, claim: Item, node: Node, *, stopped: bool) -> list[pb.BackupHook]:
-        """Return the backup hooks and pauses of the claim's pods on a node; none if the pods are `stopped`."""
-        pods = [] if stopped else [pod for pod in self.caches.pods_of(claim.key) if pod.spec.node_name == node.name]
-        return [hook for pod in pods for hook in hooks_of(pod, claim.name)]
+    def _others(self, claim: Item, node: Node) -> tuple[list[Item], list[tuple[Item, str]]]:
+        """Return the claims that are read at one moment with a claim, and those that should be, each with its error."""
+        here = {
+            other.name: other
+            for other in self.caches.claims_in(claim.namespace)
+            if not schedule.is_left_out(other) and self._has_data_on(other, node)
+        }
+        names = written_together(claim.name, self._pods([claim, *here.values()], node), here.__contains__)
+        others: list[Item] = []
+        failures: list[tuple[Item, str]] = []
+        for other in (here[name] for name in names[: MAX_GROUP - 1]):
+            try:
+                # The wrong annotation of another claim's pod must not keep this claim from being backed up.
+                self._hooks(self._pods([other], node), [other])
+            except BackupError as error:
+                failures.append((other, str(error)))
+            else:
+                others.append(other)
+        return others, failures
+
+    def _has_data_on(self, claim: Item, node: Node) -> bool:
+        """Whether a claim has a directory on a node that a backup may read."""
+        volume = self.caches.volume_of(claim)
+        if volume is None or VOLUME_HOLD in volume.metadata.annotations:
+            return False
+        directory = planning.directory_of(volume)
+        return directory is not None and directory.node == node.name and bool(directory.identity)
+
+    def _pods(self, claims: Sequence[Item], node: Node) -> list[Pod]:
+        """Return the pods on a node that use any of these claims."""
+        pods = (pod for claim in claims for pod in self.caches.pods_of(claim.key) if pod.spec.node_name == node.name)
+        return list({pod.uid: pod for pod in pods}.values())
+
+    def _hooks(self, pods: Sequence[Pod], claims: Sequence[Item]) -> list[pb.BackupHook]:
+        """Return the pods' hooks and pauses for a backup of these claims."""
+        names, automatic = [claim.name for claim in claims], self._may_pause
+        return [hook for pod in pods for hook in hooks_of(pod, *names, automatic=automatic)]
 
     async def prepare(self, claim: Item, node: Node) -> None:
         """Get a claim's repository ready, and check in advance that the claim can be backed up on this node."""
@@ -330,6 +443,24 @@ class Backups:
             f"what node {writer.name} writes to {repository.location} is not there on {', '.join(denying)}, so it "
             "would be lost with the node; mount the same share there on every machine, or use a bucket"
         )
+
+
+@contextlib.contextmanager
+def _unless_refused(claim: Item) -> Iterator[None]:
+    """Let a write to a claim fail if the API refuses it, because that must not cost another claim its backup."""
+    try:
+        yield
+    except StatusError as error:
+        if isinstance(error, LeadershipLostError) or error.code >= 500:
+            raise
+        log.info("%s: the outcome of its backup cannot be recorded: %s", claim.key, error)
+
+
+def _outcome_of(backup: Backup, destination: str) -> LastBackup:
+    """Return the record of a claim whose last attempt has made this backup."""
+    return LastBackup(
+        backup.time, "", backup.time, backup.id, destination, backup.warnings, backup.consistent, backup.moment
+    )
 
 
 def _notes(claim: Item, warnings: list[str]) -> Notes:

@@ -1,24 +1,60 @@
-"""Decides which hooks and pauses go with a backup, and what its user is warned of. Pure."""
+"""Decides which claims, hooks and pauses go with a backup, and what its user is warned of. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.types import Container, Pod
+from kybern.backups.consistency import NOT_CONSISTENT, SWITCH_ON
 from kybern.backups.errors import BackupError
 from kybern.duration import parse_duration
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 DEFAULT_HOOK_TIMEOUT = 60.0
 MAX_HOOK_TIMEOUT = 3600.0
+# The longest pause of a pod that has not asked for one, in seconds.
+MAX_AUTOMATIC_PAUSE = 10.0
 _HOOK_KEYS = (volume_transfers.PRE_HOOK, volume_transfers.POST_HOOK, volume_transfers.PAUSE)
 
 
-def hooks_of(pod: Pod, claim: str) -> Iterator[pb.BackupHook]:
-    """Yield the hooks and pauses that a pod's annotations request for a backup of one of the pod's claims.
+def written_together(claim: str, pods: Sequence[Pod], is_eligible: Callable[[str], bool]) -> list[str]:
+    """Return the other eligible claims that are read at one moment with a claim, because a pod may write to both.
+
+    The relation is transitive, since two pods that share a claim must both be paused for it.
+    """
+    of_pods = [{name for name, writers in _writers(pod).items() if writers} for pod in pods]
+    group, unvisited = {claim}, [claim]
+    while unvisited:
+        visited = unvisited.pop()
+        added = set(filter(is_eligible, {name for names in of_pods if visited in names for name in names} - group))
+        group |= added
+        unvisited += added
+    return sorted(group - {claim})
+
+
+def _writers(pod: Pod) -> dict[str, set[str]]:
+    """Return the names of the containers that may write to each of a pod's claims, by the claim's name."""
+    by_volume: dict[str, set[str]] = {}
+    for container in (*_lasting_containers(pod), *_transient_containers(pod)):
+        for mount in container.volume_mounts:
+            if not mount.read_only:
+                by_volume.setdefault(mount.name, set()).add(container.name)
+    writers: dict[str, set[str]] = {}
+    for volume in pod.spec.volumes:
+        source = volume.persistent_volume_claim
+        if source is not None or volume.ephemeral is not None:
+            names = writers.setdefault(source.claim_name if source else f"{pod.name}-{volume.name}", set())
+            names.update(() if source and source.read_only else by_volume.get(volume.name, ()))
+    return writers
+
+
+def hooks_of(pod: Pod, *claims: str, automatic: bool = False) -> Iterator[pb.BackupHook]:
+    """Yield a pod's hooks and pauses for a backup of some claims.
+
+    With `automatic`, the pod may be paused unless its annotations decide otherwise, or give it a pre-hook.
 
     Raises:
         BackupError: naming the annotation that is wrong.
@@ -30,37 +66,51 @@ def hooks_of(pod: Pod, claim: str) -> Iterator[pb.BackupHook]:
         # A misspelt annotation is an error, because backups would otherwise silently run without the hook.
         if key.startswith("backup.kybern.io/") and key not in known:
             raise BackupError(f"the annotation {key} {where} is unknown; there are {', '.join(known)}")
-    if not any(key in values for key in _HOOK_KEYS):
+    automatic = automatic and volume_transfers.PAUSE not in values and not _command(values, _HOOK_KEYS[0], where)
+    if not automatic and not any(key in values for key in _HOOK_KEYS):
         return
     if values.get(volume_transfers.PAUSE, "false") not in ("true", "false"):
         raise BackupError(f'the annotation {volume_transfers.PAUSE} {where} must be "true" or "false"')
+    timeout = _timeout(values, where)
+    of_claims, containers = _writers(pod), _lasting_containers(pod)
+    writing = {name for claim in claims for name in of_claims.get(claim, ())}
+    writers = [c.name for c in (*containers, *_transient_containers(pod)) if c.name in writing]
+    users = [c.name for c in containers if c.name in writing]
+    chosen = values.get(volume_transfers.HOOK_CONTAINER) or next(iter(users), containers[0].name)
+    if all(container.name != chosen for container in containers):
+        raise BackupError(f"the annotation {volume_transfers.HOOK_CONTAINER} {where} names no container of it")
+    required = values.get(volume_transfers.PAUSE) == "true"
+    # A pause would use up the grace period of a pod that is shutting down.
+    paused = writers if (required or automatic) and not pod.deleting else []
+    refs = {
+        name: pb.ContainerRef(namespace=pod.namespace, pod=pod.name, pod_uid=pod.uid, container=name)
+        for name in (chosen, *paused)
+    }
+    for name, ref in refs.items():
+        pre, post = (_command(values, key, where) if name == chosen else [] for key in _HOOK_KEYS[:2])
+        if pre or post or not automatic:
+            pause = required and name in paused
+            yield pb.BackupHook(container=ref, pre=pre, post=post, timeout=timeout or DEFAULT_HOOK_TIMEOUT, pause=pause)
+        if automatic and name in paused:
+            yield pb.BackupHook(container=ref, timeout=timeout or MAX_AUTOMATIC_PAUSE, may_pause=True)
+
+
+def _timeout(values: Mapping[str, str], where: str) -> float | None:
+    """Return the seconds that a pod's annotation allows for each hook and for the pause, or None without it."""
+    if (text := values.get(volume_transfers.HOOK_TIMEOUT)) is None:
+        return None
     try:
-        timeout = parse_duration(values.get(volume_transfers.HOOK_TIMEOUT, f"{DEFAULT_HOOK_TIMEOUT:g}s"))
+        timeout = parse_duration(text)
     except ValueError:
         timeout = 0
     if not 1 <= timeout <= MAX_HOOK_TIMEOUT:
         raise BackupError(f"the annotation {volume_transfers.HOOK_TIMEOUT} {where} must be a duration from 1s to 1h")
-    volumes = {
-        v.name
-        for v in pod.spec.volumes
-        if claim == (v.persistent_volume_claim.claim_name if v.persistent_volume_claim else f"{pod.name}-{v.name}")
-    }
-    containers = [*pod.spec.containers, *(c for c in pod.spec.init_containers if c.restart_policy == "Always")]
-    writers = [
-        c.name
-        for c in (*containers, *_transient_containers(pod))
-        if any(m.name in volumes and not m.read_only for m in c.volume_mounts)
-    ]
-    users = [c.name for c in containers if c.name in writers]
-    chosen = values.get(volume_transfers.HOOK_CONTAINER) or next(iter(users), containers[0].name)
-    if all(container.name != chosen for container in containers):
-        raise BackupError(f"the annotation {volume_transfers.HOOK_CONTAINER} {where} names no container of it")
-    # A pause would use up the grace period of a pod that is shutting down.
-    paused = writers if values.get(volume_transfers.PAUSE) == "true" and not pod.deleting else []
-    for name in dict.fromkeys((chosen, *paused)):
-        ref = pb.ContainerRef(namespace=pod.namespace, pod=pod.name, pod_uid=pod.uid, container=name)
-        pre, post = (_command(values, key, where) if name == chosen else [] for key in _HOOK_KEYS[:2])
-        yield pb.BackupHook(container=ref, pre=pre, post=post, timeout=timeout, pause=name in paused)
+    return timeout
+
+
+def _lasting_containers(pod: Pod) -> list[Container]:
+    """The containers and sidecars."""
+    return [*pod.spec.containers, *(c for c in pod.spec.init_containers if c.restart_policy == "Always")]
 
 
 def _transient_containers(pod: Pod) -> list[Container]:
@@ -72,17 +122,30 @@ def _transient_containers(pod: Pod) -> list[Container]:
     return [*init, *(c for c in pod.spec.ephemeral_containers if c.name not in ended)]
 
 
-def warnings_of(response: pb.VolumeResponse, hooks: Sequence[pb.BackupHook]) -> list[str]:
-    """Return the warnings for a finished backup, with advice on hooks if files changed while they were read."""
+def would_pause(pods: Sequence[Pod], claims: Collection[str]) -> bool:
+    """Whether the setting `volume_backup_pause` decides about the pause of any pod that writes to these claims."""
+    return any(hook.may_pause for pod in pods for hook in hooks_of(pod, *claims, automatic=True))
+
+
+def warnings_of(response: pb.VolumeResponse, hooks: Sequence[pb.BackupHook], *, pause_is_off: bool) -> list[str]:
+    """Return the warning that files changed while they were read, with its cause; or nothing if they did not.
+
+    `pause_is_off` means that only the cluster's setting has kept a pod from being paused.
+    """
     if not response.changed:
-        return list(response.warnings)
-    if any(hook.pause for hook in hooks):
-        reason = "something that was not paused wrote to the volume, such as another pod or a container that started"
+        return []
+    if not response.HasField("consistent"):
+        # Legacy (0.3.0): its agents pause only for the annotation, and do not say whether a backup is consistent.
+        return ["files changed while they were read; upgrade the node, whose agent cannot make backups consistent"]
+    if pause_is_off:
+        reason = f"`{SWITCH_ON}` lets backups pause the pods that write"
+    elif response.pause_failure:
+        reason = response.pause_failure
     elif any(hook.pre for hook in hooks):
-        reason = f"the pre-hook does not stop the writing; {volume_transfers.PAUSE} does, unless the pod is terminating"
+        reason = f'the pre-hook does not stop the writing; the annotation {volume_transfers.PAUSE}: "true" does'
     else:
-        reason = f"a database needs the annotation {volume_transfers.PAUSE} or a backup hook to be consistent"
-    return [f"files changed while they were read; {reason}", *response.warnings]
+        reason = f'the writer was not paused: it is terminating, has {volume_transfers.PAUSE}: "false", or is no pod'
+    return [f"{NOT_CONSISTENT}: files changed while they were read; {reason}"]
 
 
 def _command(values: Mapping[str, str], key: str, where: str) -> list[str]:

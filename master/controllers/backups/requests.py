@@ -211,7 +211,7 @@ class Requests:
         if request.action == "backup":
             await self._backups.record_start(first, request.id)
             last = await self._backups.run(first, init=request.init)
-            return [Outcome(f"backup {last.id[:8]} is in {last.destination}", last.warnings)]
+            return [Outcome(last.summary, last.warnings)]
         transfers = self._transfers
         acts = {
             "restore": transfers.restore,

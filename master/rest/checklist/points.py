@@ -13,6 +13,7 @@ from kybern.api.helpers.checklist import Checklist, Point, PointState
 from kybern.api.helpers.pods import pod_security
 from kybern.api.types import Deployment, Node, Object, Pod
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
+from kybern.backups import consistency
 from kybern.config.rules.volume_backup import NEVER
 from kybern.explain import compose, helm
 from kybern.explain.control_plane import MasterReport
@@ -236,20 +237,24 @@ def _backup_password(_: Facts) -> _Verdict:
 
 
 def _databases(facts: Facts) -> _Verdict:
+    is_on = _known(facts.settings).volume_backup_pause == "auto"
     unprepared = [
         pod
         for pod in _live_pods(facts)
         if any(volume.persistent_volume_claim for volume in pod.spec.volumes)
         and not pod.metadata.annotations.get(volume_transfers.PRE_HOOK)
-        and pod.metadata.annotations.get(volume_transfers.PAUSE) != "true"
+        and pod.metadata.annotations.get(volume_transfers.PAUSE, "true" if is_on else "false") != "true"
     ]
     if not unprepared:
         return _Verdict("done", "No pod uses a claim without a backup hook or a pause.")
+    if any(volume_transfers.PAUSE not in pod.metadata.annotations for pod in unprepared):
+        detail = f"Backups do not pause these pods while they write to their claims: {_names(unprepared)}."
+        return _Verdict("open", detail, consistency.SWITCH_ON)
     databases = [pod for pod in unprepared if any(name in c.image for c in pod.spec.containers for name in _DATABASES)]
     first = (databases or unprepared)[0]
     command = _change(_deployment_or_itself(facts, first), "edit", argument(_workload(first)))
     if databases:
-        detail = f"These databases have neither {volume_transfers.PAUSE} nor a hook: {_names(databases)}."
+        detail = f"These databases refuse a pause with {volume_transfers.PAUSE}, and have no hook: {_names(databases)}."
         return _Verdict("open", detail, command)
     detail = f"The cluster cannot tell whether these pods keep a database in their claims: {_names(unprepared)}."
     return _Verdict("unchecked", detail, command)
@@ -334,7 +339,7 @@ _CHECKS = {
     "So that it survives the loss of all machines": (
         _Check("backups", "Switch backups on", _backups),
         _Check("backup-password", "Keep the backups and their password outside the cluster", _backup_password),
-        _Check("databases", "Give databases their backup annotations", _databases),
+        _Check("databases", "Make the backups of databases consistent", _databases),
         _Check("drill", "Do a drill on a spare machine", _drill),
     ),
     "So that you hear of trouble": (_Check("alerts", "Switch alerts on, with a heartbeat", _alerts),),

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 
+from kybern import reasons
 from kybern.api import wellknown
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import volume_backups, volume_transfers
@@ -34,6 +35,7 @@ class Safety(StrEnum):
     FAILED = "Failed"
     MISSING = "Missing"
     OVERDUE = "Overdue"
+    NOT_CONSISTENT = "NotConsistent"
     SAVED = "Saved"
     EMPTY = "Empty"
 
@@ -164,6 +166,8 @@ def _protection(
     annotations = {key: value for key, value in claim.metadata.annotations.items() if key != volume_backups.SCHEDULE}
     requested = replace(kept, metadata=replace(kept.metadata, annotations=annotations, owner_references=()))
     possible = not omission(requested, volume, ())
+    if finding is not None and finding.reason == reasons.BACKUP_NOT_CONSISTENT:
+        return Protection(Safety.NOT_CONSISTENT if last else Safety.MISSING, finding.cause, last, possible)
     if finding is not None:
         state = Safety.FAILED if finding.severity is Severity.CRITICAL else Safety.OVERDUE if last else Safety.MISSING
         return Protection(state, finding.cause, last, possible)

@@ -67,8 +67,10 @@ class Confinement:
 
 
 @asynccontextmanager
-async def confined(path: Path, *, writable: bool = False) -> AsyncIterator[Confinement]:
+async def confined(path: Path, *, writable: bool = False, source: Path | None = None) -> AsyncIterator[Confinement]:
     """Confine to a directory. The links in its own path are the administrator's, and are followed.
+
+    With `source`, the namespace has that directory at the path.
 
     Raises:
         VolumeError: when the kernel cannot do it, or does not allow it.
@@ -77,7 +79,7 @@ async def confined(path: Path, *, writable: bool = False) -> AsyncIterator[Confi
     def create() -> Confinement:
         # unshare(2) moves only the calling thread, so this one must do nothing else afterwards.
         with ThreadPoolExecutor(1, thread_name_prefix="confine") as thread:
-            return thread.submit(_create, path.resolve(), writable).result()
+            return thread.submit(_create, path.resolve(), writable, source).result()
 
     try:
         confinement = await run_in_thread(create)
@@ -87,20 +89,20 @@ async def confined(path: Path, *, writable: bool = False) -> AsyncIterator[Confi
         yield confinement
 
 
-def _create(path: Path, writable: bool) -> Confinement:
+def _create(path: Path, writable: bool, source: Path | None) -> Confinement:
     libc, name = ctypes.CDLL(None, use_errno=True), os.fsencode(path)
 
     def check(result: int) -> None:
         if result != 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
-    def mount(source: bytes | None, target: bytes, flags: int) -> None:
-        check(libc.mount(source, target, None, ctypes.c_ulong(flags), None))
+    def mount(origin: bytes | None, target: bytes, flags: int) -> None:
+        check(libc.mount(origin, target, None, ctypes.c_ulong(flags), None))
 
     check(libc.unshare(_CLONE_NEWNS))
     # Not private: the copies of other pods' mounts must go when the host unmounts them.
     mount(None, b"/", _MS_REC | _MS_SLAVE)
-    mount(name, name, _MS_BIND)
+    mount(name if source is None else os.fsencode(source), name, _MS_BIND)
     mount(None, name, _MS_PRIVATE)
     limits = _MS_NOSYMFOLLOW | _MS_NODEV | _MS_NOSUID | _MS_NOEXEC | (0 if writable else _MS_RDONLY)
     mount(None, name, _MS_REMOUNT | _MS_BIND | limits)

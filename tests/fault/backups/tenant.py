@@ -11,7 +11,7 @@ from tests.lab.cluster.clusters import Cluster
 
 CLAIMS = ("one-db-0", "two-db-0")
 _PREFIX = "backup.kybern.io/"
-# Each namespace is consistent in another way; `plain` is not, and must be told so.
+# Each namespace is consistent in another way; `refusing` is not, and must be told so.
 ANNOTATIONS = {
     "paused": {f"{_PREFIX}pause": "true"},
     "locked": {
@@ -19,6 +19,7 @@ ANNOTATIONS = {
         f"{_PREFIX}post-hook": "rm -f /lock",
     },
     "plain": {},
+    "refusing": {f"{_PREFIX}pause": "false"},
 }
 # It records what it finds at its start, and evens out the counters that its predecessor has left.
 _SCRIPT = f"""

@@ -28,8 +28,6 @@ _RESTORE_STORE = "restore store"
 # The second hits the recovery from the first.
 _FAULTS_IN_A_ROUND = 2
 _TIMEOUT = 300.0
-# A warning about the destination's disk excuses nothing.
-_INCONSISTENT = "changed"
 _SETTINGS = ("schedule=never", "keep_last=2", "keep_daily=0", "keep_weekly=0", "keep_monthly=0")
 
 
@@ -143,6 +141,8 @@ class Trial:
             return all(now not in (then, -1) for now, then in zip(tenant.counters(), before, strict=True))
 
         eventually(writes, f"the pod of {tenant.name} writes again", timeout=_TIMEOUT)
+        copies = "volumes/*/.*.reading"
+        eventually(lambda: not list(self._cluster.lab.folder.glob(copies)), "no copy is left", timeout=_TIMEOUT)
         nodes = set(self._cluster.lab.file.nodes)
         eventually(lambda: set(self._cluster.ready_nodes()) == nodes, timeout=_TIMEOUT, interval=0.5, retry_on=retry_on)
 
@@ -172,7 +172,7 @@ class Trial:
                 assert done.returncode == 0, f"backup {backup['id']} cannot be restored"
                 folder = next(Path(target).rglob(contents.BLOB), Path(target, contents.BLOB)).parent
                 assert contents.blob_of(folder) in tenant.blobs[backup["claim"]], f"backup {backup['id']} is damaged"
-                warned = any(_INCONSISTENT in warning for warning in backup.get("warnings", ()))
+                warned = backup.get("consistent") is False
                 assert warned or contents.is_one_moment(folder), f"backup {backup['id']} is torn, without a warning"
             if backup["id"] not in self._verified:
                 self.counts.update(["backups verified", *["backups with a warning"] * warned])

@@ -11,7 +11,7 @@ from pathlib import Path
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.backups import cluster_state, saved_claims
+from kybern.backups import cluster_state, consistency, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored
 from kybern.backups.destination import CLUSTER, Destination, access_to
 from kybern.backups.errors import BackupError, NoRepositoryError, WrongPasswordError
@@ -92,11 +92,15 @@ class Source:
                     Key(namespace, claim.name): _last_known(claim) for claim in own if claim.spec.get("volumeName")
                 }
                 continue
+            chosen = []
             for claim in own:
                 if (backup := saved_claims.backup_for(claim, backups, state)) is not None:
+                    chosen.append(backup)
                     awaited[Key(namespace, claim.name)] = Awaited(backup.id, backup.claim)
                 if warning := saved_claims.warning_for(claim, backup, backups, state):
                     tell(f"warning: {warning}")
+            for warning in consistency.restore_warnings(chosen, backups):
+                tell(f"warning: in namespace {namespace}, {warning}")
         return awaited
 
 

@@ -25,8 +25,9 @@ def read(pod: PodBuilder) -> None:
         is_list = isinstance(backup.left().get(key), list)
         if words := backup.texts(key):
             annotations[annotation] = json.dumps(words) if is_list else words[0]
-    if backup.flag("pause"):
-        annotations[volume_transfers.PAUSE] = "true"
+    is_given = backup.left().get("pause") is not None
+    if (pause := backup.flag("pause")) or is_given:
+        annotations[volume_transfers.PAUSE] = "true" if pause else "false"
     if (timeout := backup.duration("timeout")) is not None:
         if not 1 <= timeout <= _MAX_TIMEOUT:
             raise backup.wrong("timeout", f"{timeout:g}s", "a duration from 1s to 1h")

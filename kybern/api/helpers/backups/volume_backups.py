@@ -49,6 +49,18 @@ class LastBackup(Record, frozen=True):
     destination: str = ""
     # Why that backup may be less safe than it seems.
     warnings: tuple[str, ...] = ()
+    # These are as in `Backup`.
+    consistent: bool | None = None
+    moment: str = ""
+    # That backup is not consistent only because the setting `volume_backup_pause` forbade a pause.
+    pause_was_off: bool = False
+    # For how many seconds pods were paused for it.
+    paused: float = 0.0
+
+    @property
+    def summary(self) -> str:
+        """Where the backup is, in words for the user."""
+        return f"backup {self.id[:8]} is in {self.destination}"
 
 
 class Unfinished(Record, frozen=True):
@@ -84,6 +96,12 @@ class Backup(Record, frozen=True):
     annotations: dict[str, str] = {}
     # The snapshot's tags of the form `key=value`.
     tags: dict[str, str] = {}
+    # Whether it holds the files as they were at one moment. None means unknown.
+    # Legacy (0.3.0): its agents do not say whether a backup is consistent.
+    consistent: bool | None = None
+    # The other claims that were backed up together with it, and a random id that all those backups share.
+    together: tuple[str, ...] = ()
+    moment: str = ""
 
     @property
     def order(self) -> tuple[int, datetime, str]:

@@ -73,8 +73,9 @@ function Copies({ of }) {
   return of.length > 0 && html`<span class="why">${plural(of.length, "copy", "copies")}, on ${nodes}</span>`;
 }
 
-function describe({ id, time, size = 0, own }) {
-  return `${moment(time)} (${age(time)} ago), ${bytes(size)}, ${id.slice(0, 8)}${own ? "" : ", not from this cluster"}`;
+function describe({ id, time, size = 0, own, consistent }) {
+  const mark = consistent ? "" : consistent === false ? ", not consistent" : ", consistency unknown";
+  return `${moment(time)} (${age(time)} ago), ${bytes(size)}, ${id.slice(0, 8)}${mark}${own ? "" : ", not from this cluster"}`;
 }
 
 /** A dot for each backup, from the oldest until now. */

@@ -22,6 +22,7 @@ export function BackupBadge({ of: { state, last, detail } }) {
     Failed: ["bad", "Backup failed"],
     Missing: ["exposed", "In no backup"],
     Overdue: ["busy", `Overdue, ${age(last)} old`],
+    NotConsistent: ["busy", `Not consistent, ${age(last)} old`],
     Saved: ["good", `Backed up ${age(last)} ago`],
     Empty: ["idle", "No data to keep"],
   }[state];

@@ -3,9 +3,10 @@
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from msgspec.structs import replace
 
 from kybern.api.helpers.backups.volume_backups import Backup, choose
-from kybern.backups import keys, marks, retention
+from kybern.backups import consistency, keys, marks, retention
 from kybern.backups.marks import PARTIAL, Notes
 from kybern.config.models import VolumeBackup
 from kybern.pb.v1 import node_agent_pb2 as pb
@@ -97,3 +98,39 @@ def test_removing_a_backup_takes_its_own_marks_along():
 def test_a_nodes_key_is_of_one_repository_and_never_changes():
     assert keys.derive("secret", "shop") != keys.derive("secret", "blog")
     assert keys.derive("secret", "shop")[:16] == "310dc2397b02e284"
+
+
+@pytest.mark.parametrize(
+    ("states", "kept"),
+    [
+        ([True, True, False, False], [2, 4]),
+        ([True, None, False, False], [1, 4]),
+        ([None, None, False, False], [2, 4]),
+        ([False, None, False, True], [4]),
+    ],
+)
+def test_retention_keeps_the_newest_consistent_backup_or_else_the_newest_that_may_be(states, kept):
+    backups = [replace(backup(number), consistent=state) for number, state in enumerate(states, 1)]
+    expired = retention.expired(backups, {"last": 1})
+    assert [one.sequence for one in backups if one not in expired] == kept
+
+
+def test_a_mark_without_a_verdict_is_of_unknown_consistency():
+    snapshots = [snapshot(name, PARTIAL) for name in "abc"]
+    snapshots += [mark("a", 1), mark("b", 2, consistent=False), mark("c", 3, consistent=True)]
+    assert [one.consistent for one in marks.sort_out(snapshots).backups] == [None, False, True]
+
+
+def test_a_restore_is_warned_of_a_torn_backup_and_of_claims_from_different_moments():
+    data = replace(backup(1), consistent=True, moment="m", together=("log",))
+    log = replace(backup(2, "b"), claim="log", consistent=True, moment="m", together=("data",))
+    torn = replace(backup(3), consistent=False)
+    backups = [data, log, torn]
+    assert consistency.of_moment(backups, data, "log") == log
+    with pytest.raises(LookupError, match="claim log has no backup that was made together"):
+        consistency.of_moment(backups, torn, "log")
+    assert list(consistency.restore_warnings([data, log], backups)) == []
+    not_consistent, apart = consistency.restore_warnings([torn, log], backups)
+    assert "is not consistent" in not_consistent
+    assert f"the newest consistent one is {data.short_id}" in not_consistent
+    assert "together with a backup of data, which is not being restored" in apart

@@ -34,6 +34,7 @@ def settings(**changes: object) -> Cluster:
     prepared = {
         "virtual_address": "192.0.2.1",
         "volume_backup": {"destination": DESTINATION},
+        "volume_backup_pause": "auto",
         "alerts": {"secret": "alerts"},
         "pod_transport": "wireguard",
     }
@@ -65,7 +66,7 @@ def pod(memory: str = "2Gi", image: str = "postgres:17", pause: str = "true") ->
         **WEB,
         "uid": "p",
         "labels": {"pod-template-hash": "abc"},
-        "annotations": {volume_transfers.PAUSE: pause},
+        "annotations": {volume_transfers.PAUSE: pause} if pause else {},
         "ownerReferences": [owner],
     }
     containers = [{"name": "c", "image": image, "resources": {"requests": {"memory": memory}}}]
@@ -130,6 +131,12 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"plane": plane(fault=reasons.CLUSTER_BACKUP_FAILED)}, "backups", "open", "repair"),
         ({"pods": [pod(pause="false")]}, "databases", "open", "edit deployment/web"),
         ({"pods": [pod(image="wiki", pause="false")]}, "databases", "unchecked", "edit deployment/web"),
+        (
+            {"settings": settings(volume_backup_pause="never"), "pods": [pod(pause="")]},
+            "databases",
+            "open",
+            "volume_backup_pause=auto",
+        ),
         ({"settings": settings(alerts={})}, "alerts", "open", "alerts.secret=alerts"),
         ({"alert_secret": None}, "alerts", "open", "create secret"),
         ({"alert_secret": Secret(data={"phone": "eA=="})}, "alerts", "open", "heartbeat"),
@@ -177,6 +184,6 @@ def test_the_page_has_the_same_points_under_the_same_headings() -> None:
 def test_a_workload_of_compose_or_helm_is_not_changed_with_kubectl(metadata, command, replicas):
     spec = {"replicas": replicas, "template": {"spec": {"containers": [{}]}}}
     managed = msgspec.convert({"kind": "Deployment", "metadata": WEB | metadata, "spec": spec}, Deployment)
-    facts = replace(PREPARED, deployments=[managed], pods=[pod(memory="0", pause="")])
+    facts = replace(PREPARED, deployments=[managed], pods=[pod(memory="0", pause="false")])
     commands = {point.id: point.command for point in evaluate(facts).points}
     assert [commands[name] for name in ("replicas", "memory", "databases")] == [command] * 3

@@ -33,6 +33,8 @@ ALLOWED = {
     "backup/directories.py": ("rename rename", "a restored or copied directory gets its place"),
     "backup/freezing.py": ("unlink", "the note of a paused container"),
     "backup/hooks.py": ("unlink", "the note of a post-hook"),
+    "backup/mirror.py": ("ftruncate tree.remove unlink", "what a backup's temporary copy has and its volume lacks"),
+    "backup/scratch.py": ("tree.remove tree.remove unlink", "a backup's temporary copy, and the note of it"),
     "backup/reading.py": ("unlink", "the note of mapped files"),
     "backup/single_files.py": ("rename unlink", "a user's file replaces the version that the user has named"),
     "proxy/ingress/launcher.py": ("rmtree", "the Ingress proxy's configuration"),

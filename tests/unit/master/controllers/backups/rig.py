@@ -134,7 +134,9 @@ class Rig(World):
     def __init__(self):
         super().__init__()
         self.cluster = Cluster()
-        self.settings = LiveSettings(Cluster(volume_backup=VolumeBackup("/mnt/backup", schedule="never")))
+        self.settings = LiveSettings(
+            Cluster(volume_backup=VolumeBackup("/mnt/backup", schedule="never"), volume_backup_pause="auto")
+        )
         # By node and path: identity and content.
         self.disks: dict[str, dict[str, tuple[str, str]]] = defaultdict(dict)
         # The paths that are not confirmed, and the contents that nodes have set aside.
@@ -148,28 +150,35 @@ class Rig(World):
         # By step: the text that it fails with, and the seconds that it takes.
         self.failing = {}
         self.slow = {}
+        # Whether pods write during backups, and whether the agents know nothing of consistency.
+        self.busy = False
+        self.old_agents = False
         self._ids = itertools.count(1)
         self._controller = None
 
     @contextlib.asynccontextmanager
-    async def database(self, annotations=None, nodes=3):
-        """A StatefulSet of one pod, whose volume holds "rows"."""
+    async def database(self, annotations=None, nodes=3, volumes=("data",)):
+        """A StatefulSet of one pod, whose volumes hold "rows"."""
         # An earlier test's locks belong to its event loop, and stay until the garbage collector comes.
         _TURNS.clear()
         self.client.put(*classes()[0])
         document = deployment("db", 1)
         document["spec"]["template"]["metadata"]["annotations"] = annotations or {}
-        document["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] = [{"name": "data", "mountPath": "/d"}]
+        document["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] = [
+            {"name": name, "mountPath": f"/{name}"} for name in volumes
+        ]
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-        template = {"metadata": {"name": "data"}, "spec": spec | {"storageClassName": "local"}}
-        document["spec"]["volumeClaimTemplates"] = [template]
+        document["spec"]["volumeClaimTemplates"] = [
+            {"metadata": {"name": name}, "spec": spec | {"storageClassName": "local"}} for name in volumes
+        ]
         apply_defaults(STATEFUL_SETS, document)
         async with self.running(nodes):
             await self.client.create(STATEFUL_SETS, document, NAMESPACE)
             await self.until(lambda: bool(self.ready()))
-            self.disks[self.node()][self.path()] = ("first", "rows")
-            patch = {"metadata": {"annotations": {VOLUME_IDENTITY: "first"}}}
-            await self.client.patch(PERSISTENT_VOLUMES, self.volume()["metadata"]["name"], patch)
+            for claim in (f"{name}-db-0" for name in volumes):
+                self.disks[self.node(claim)][self.path(claim)] = ("first", "rows")
+                patch = {"metadata": {"annotations": {VOLUME_IDENTITY: "first"}}}
+                await self.client.patch(PERSISTENT_VOLUMES, self.volume(claim)["metadata"]["name"], patch)
             await self.new_leader()
             try:
                 yield self
@@ -243,10 +252,7 @@ class Rig(World):
         if request.step == Step.BACK_UP:
             if not present:
                 raise BackupError("the volume's data is missing")
-            backup = pb.VolumeBackup(id=f"{next(self._ids):08}", claim=request.claim, tags=request.tags, path=path)
-            backup.time.FromDatetime(self.clock.now())
-            snapshots.append((backup, disk[path][1]))
-            return pb.VolumeResponse(backups=[backup])
+            return self._back_up(disk, snapshots, request)
         if request.step == Step.RESTORE:
             assert path not in disk
             disk[path] = (identity, next(content for backup, content in snapshots if backup.id == request.backup))
@@ -256,6 +262,24 @@ class Rig(World):
         if request.step == Step.REMOVE and present:
             del disk[path]
         return pb.VolumeResponse()
+
+    def _back_up(self, disk, snapshots, request):
+        def save(part):
+            if (path := part.directory.path) not in disk:
+                return pb.VolumeResponse(missing="the volume's data is missing")
+            backup = pb.VolumeBackup(id=f"{next(self._ids):08}", claim=part.claim, tags=part.tags, path=path)
+            backup.time.FromDatetime(self.clock.now())
+            snapshots.append((backup, disk[path][1]))
+            return pb.VolumeResponse(backups=[backup])
+
+        response = save(request)
+        response.changed = self.busy and not any(
+            h.pause or (h.may_pause and not self.old_agents) for h in request.hooks
+        )
+        if not self.old_agents:
+            response.consistent = not response.changed
+            response.others.extend(map(save, request.others))
+        return response
 
     def steps(self, step):
         return [request for _, request in self.asked if request.step == step]

@@ -37,8 +37,39 @@ def test_every_container_that_may_write_is_paused_unless_the_pod_shuts_down(phas
 
 @pytest.mark.parametrize("given", [[], [pb.BackupHook(pre=["sync"])], [pb.BackupHook(pause=True)]])
 def test_files_that_changed_get_a_warning_with_any_hooks(given):
-    assert hooks.warnings_of(pb.VolumeResponse(warnings=["sockets"]), given) == ["sockets"]
-    assert hooks.warnings_of(pb.VolumeResponse(changed=True), given)[0].startswith("files changed")
+    assert hooks.warnings_of(pb.VolumeResponse(consistent=True), given, pause_is_off=False) == []
+    (warning,) = hooks.warnings_of(pb.VolumeResponse(changed=True, consistent=False), given, pause_is_off=False)
+    assert warning.startswith("not consistent: files changed")
+
+
+def writer(name, claims, annotations=None, read_only=()):
+    volumes = [{"name": claim, "persistentVolumeClaim": {"claimName": claim}} for claim in claims]
+    mounts = [{"name": claim, "mountPath": f"/{claim}", "readOnly": claim in read_only} for claim in claims]
+    spec = {"containers": [{"name": "c", "volumeMounts": mounts}], "volumes": volumes}
+    return msgspec.convert({"metadata": {"name": name, "annotations": annotations or {}}, "spec": spec}, Pod)
+
+
+@pytest.mark.parametrize(
+    ("annotations", "pauses"),
+    [
+        ({}, [("may", 10)]),
+        ({volume_transfers.HOOK_TIMEOUT: "30s"}, [("may", 30)]),
+        ({volume_transfers.POST_HOOK: "true"}, [("may", 10)]),
+        ({volume_transfers.PAUSE: "true"}, [("must", 60)]),
+        ({volume_transfers.PAUSE: "false"}, []),
+        ({volume_transfers.PRE_HOOK: "dump"}, []),
+    ],
+)
+def test_annotations_take_precedence_over_the_automatic_pause(annotations, pauses):
+    given = hooks.hooks_of(writer("p", ["data"], annotations), "data", automatic=True)
+    assert [("must" if h.pause else "may", h.timeout) for h in given if h.pause or h.may_pause] == pauses
+
+
+def test_claims_go_together_through_the_pods_that_may_write_to_them():
+    pods = [writer("a", ["data", "log", "fonts"], read_only=["fonts"]), writer("b", ["log", "index", "cache"])]
+    pods += [writer("c", ["cache", "other"]), writer("d", ["fonts", "more"])]
+    assert hooks.written_together("data", pods, lambda name: name != "cache") == ["index", "log"]
+    assert not any(hook.may_pause for hook in hooks.hooks_of(pods[0], "fonts", automatic=True))
 
 
 def test_a_volume_avoids_the_node_that_its_pods_anti_affinity_rules_out_while_there_is_another():

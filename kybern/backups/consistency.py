@@ -1,0 +1,48 @@
+"""Says what users are told about the consistency of backups, and which backups belong to one moment. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from kybern.api.helpers.backups.volume_backups import Backup
+
+NOT_CONSISTENT = "not consistent"
+SWITCH_ON = "kybern config set volume_backup_pause=auto"
+
+
+def word(consistent: bool | None) -> str:
+    """Return the word for a table's column CONSISTENT."""
+    return "unknown" if consistent is None else "yes" if consistent else "no"
+
+
+def of_moment(backups: Sequence[Backup], named: Backup, claim: str) -> Backup:
+    """Return the backup of a claim that was made together with the backup `named`, which may be that backup itself.
+
+    Raises:
+        LookupError: when there is none.
+    """
+    for backup in backups:
+        if backup.claim == claim and (backup.id == named.id or (named.moment and backup.moment == named.moment)):
+            return backup
+    raise LookupError(f"claim {claim} has no backup that was made together with backup {named.short_id}")
+
+
+def restore_warnings(chosen: Sequence[Backup], backups: Sequence[Backup]) -> Iterator[str]:
+    """Yield a warning for each reason why restoring the `chosen` backups may give a state that never existed.
+
+    `backups` are all backups of the namespace, oldest first.
+    """
+    moments = {backup.claim: backup.moment for backup in chosen}
+    for backup in chosen:
+        name = f"backup {backup.short_id} of claim {backup.claim}"
+        if backup.consistent is False:
+            good = [other for other in backups if other.claim_uid == backup.claim_uid and other.consistent]
+            instead = "the claim has no consistent backup"
+            if good:
+                instead = f"the newest consistent one is {good[-1].short_id} of {good[-1].time:%Y-%m-%d %H:%M} UTC"
+            yield f"{name} is {NOT_CONSISTENT}, so a database may be damaged in it; {instead}"
+        if apart := [claim for claim in backup.together if moments.get(claim) != backup.moment]:
+            yield (
+                f"{name} was made together with a backup of {', '.join(apart)}, which is not being restored, "
+                "so the claims' files will be from different moments"
+            )

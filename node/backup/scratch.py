@@ -1,0 +1,196 @@
+"""Gives a backup the room for a temporary copy of a volume, and removes the copy whatever happens.
+
+A file in the node's folder for backups names each copy before it exists, so the next agent removes what a crash left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import threading
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Protocol
+
+from kybern import atomic_file
+from kybern.api.helpers.replication import is_replicated
+from kybern.backups.errors import BackupError
+from kybern.tasks import spawn
+from node.backup import contents, processes
+from node.backup.contents import Contents, Tick
+from node.backup.mirror import Mirror
+from node.volumes.fs import tree
+from node.volumes.interface import run_in_thread
+
+log = logging.getLogger(__name__)
+
+_SUFFIX = ".reading"
+# A volume may grow by this share and these bytes while it is copied.
+_GROWTH_SHARE = 0.1
+_GROWTH_BYTES = 32 << 20
+_BLOCK = 4096
+# The agent remembers about 100 bytes for each file, and more files could not be scanned within a pause anyway.
+_MAX_ENTRIES = 1_000_000
+_ROOM_INTERVAL = 0.5
+
+
+class Disks(Protocol):
+    """What a copy needs from the owner of the node's disks. The methods raise OSError."""
+
+    def scratch(self, path: Path, size: int) -> contextlib.AbstractAsyncContextManager[bool]:
+        """Reserve room on the disk of a path during a block. Yields False if anything would have to give way."""
+        ...
+
+    async def is_short(self, path: Path) -> bool:
+        """Whether the disk of a path is so full that something has to give way."""
+        ...
+
+
+class NoCopyError(BackupError):
+    """A volume cannot be copied, for example because no disk has the room."""
+
+
+class Copy:
+    """A temporary copy of a volume."""
+
+    def __init__(self, folder: Path, max_bytes: int) -> None:
+        # The folder's mode keeps the host's users away from the copy, which has the modes of the volume.
+        self._folder = folder
+        self._mirror = Mirror(folder / "files", max_bytes)
+        self.path = self._mirror.path
+        # A thread outlives a cancelled call, and must have ended before the next one begins.
+        self._lock = threading.Lock()
+        self._is_given_up = False
+        self._use: asyncio.Timeout | None = None
+
+    @contextlib.asynccontextmanager
+    async def in_use(self) -> AsyncIterator[None]:
+        """Interrupt the block and raise NoCopyError if the copy has to give way, so that no part of it is trusted."""
+        if not self._is_given_up:
+            try:
+                async with asyncio.timeout(None) as self._use:
+                    yield
+            except (BackupError, OSError):
+                if not self._is_given_up:
+                    raise
+            finally:
+                self._use = None
+        if self._is_given_up:
+            raise NoCopyError("its copy was given up, because the disk became short of room")
+
+    async def give_way(self, disks: Disks) -> None:
+        """Wait until the copy's disk is short of room, and then remove the copy, before anything else has to go."""
+        while True:
+            await asyncio.sleep(_ROOM_INTERVAL)
+            with contextlib.suppress(OSError):
+                if await disks.is_short(self._folder.parent):
+                    break
+        self._is_given_up = True
+        if self._use is not None:
+            self._use.reschedule(asyncio.get_running_loop().time())
+        with contextlib.suppress(OSError):
+            await run_in_thread(self.remove)
+
+    async def update(self, volume: int) -> None:
+        """Make the copy equal to the volume with this descriptor. Raises NoCopyError."""
+        since = time.time_ns() - contents.CLOCK_LAG_NS
+
+        def update(tick: Tick) -> None:
+            """Run one pass. This blocks."""
+            mapped = {inode for inode, _ in processes.mapped_files()}
+            with self._lock:
+                tick()
+                self._mirror.update(volume, tick, since_ns=since, mapped=mapped)
+
+        try:
+            async with self.in_use():
+                await contents.watched(update)
+        except OSError as error:
+            raise NoCopyError(f"it cannot be copied: {error.strerror}") from error
+
+    def remove(self) -> None:
+        """Remove the copy. This blocks, and raises OSError."""
+        with self._lock:
+            tree.remove(self._folder)
+
+
+class Scratch:
+    """Makes the temporary copies of this node's volumes. `folder` holds their records."""
+
+    def __init__(self, folder: Path, disks: Disks | None) -> None:
+        self._folder = folder
+        self._disks = disks
+
+    async def recover(self) -> None:
+        """Remove the copies that a previous run of the agent has left."""
+        for record in await run_in_thread(lambda: list(self._folder.glob(f"*{_SUFFIX}"))):
+            await _remove(record)
+
+    @contextlib.asynccontextmanager
+    async def copy_of(self, volume: Path, size: Contents) -> AsyncIterator[Copy]:
+        """Yield an empty copy for a volume, on a disk where nothing has to give way for it. Raises NoCopyError."""
+        if size.entries > _MAX_ENTRIES:
+            raise NoCopyError(f"it has more than {_MAX_ENTRIES:,} files, too many to copy")
+        needed = int((size.room + size.entries * _BLOCK) * (1 + _GROWTH_SHARE)) + _GROWTH_BYTES
+        # Inside a replicated volume, the copy would take the claim's own room and be sent to the peer.
+        for parent in (*(() if is_replicated(volume) else (volume.parent,)), self._folder.parent):
+            async with contextlib.AsyncExitStack() as stack:
+                try:
+                    if self._disks is None or not await stack.enter_async_context(self._disks.scratch(parent, needed)):
+                        continue
+                    copy = await stack.enter_async_context(self._created(parent, needed, self._disks))
+                except OSError as error:
+                    log.info("%s cannot take a copy of %s: %s", parent, volume, error)
+                    continue
+                yield copy
+                return
+        raise NoCopyError(f"no disk of the node has {needed >> 20} MiB to spare for a copy of it")
+
+    @contextlib.asynccontextmanager
+    async def _created(self, parent: Path, max_bytes: int, disks: Disks) -> AsyncIterator[Copy]:
+        """Yield an empty copy in a directory, and remove it after the block. Raises OSError."""
+        name = f"{secrets.token_hex(8)}{_SUFFIX}"
+        record, folder = self._folder / name, parent / f".{name}"
+        copy = Copy(folder, max_bytes)
+
+        def create() -> None:
+            """Write the record, and then create the folder."""
+            atomic_file.write(record, os.fsencode(folder))
+            folder.mkdir(mode=0o700)
+
+        creating = spawn(run_in_thread(create), name="backup's copy", expected=(OSError,))
+        watching = spawn(copy.give_way(disks), name="room for a backup's copy")
+
+        async def remove() -> None:
+            """Remove the copy, but not while a thread may still create it."""
+            watching.cancel()
+            await asyncio.wait([creating, watching])
+            await _remove(record, copy)
+
+        try:
+            await asyncio.shield(creating)
+            yield copy
+        finally:
+            await asyncio.shield(remove())
+
+
+async def _remove(record: Path, copy: Copy | None = None) -> None:
+    """Remove the copy that a record names, and then the record. A failure is logged, and left to the next agent."""
+
+    def remove() -> None:
+        """Remove both. This blocks."""
+        with contextlib.suppress(FileNotFoundError):
+            if copy is not None:
+                copy.remove()
+            elif (folder := Path(os.fsdecode(record.read_bytes()))).name == f".{record.name}":
+                tree.remove(folder)
+            record.unlink()
+
+    try:
+        await run_in_thread(remove)
+    except OSError as error:
+        log.warning("cannot remove the backup's temporary copy that %s names: %s", record, error)

@@ -1,0 +1,196 @@
+"""Backups of two volumes that a real container writes to through mappings, with the real restic and freezer."""
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+
+import pytest
+
+from kybern.api.errors import StatusError
+from kybern.backups import restic_program
+from kybern.backups.restic import Restic
+from kybern.pb.v1 import node_agent_pb2 as pb
+from node.agent.prober.pauses import Pauses
+from node.backup import STATE, processes, reading, scratch
+from node.backup.steps import VolumeSteps
+from node.volumes import identity
+
+pytestmark = pytest.mark.lab
+
+Step = pb.VolumeRequest
+NAMES = ("data", "log")
+# It joins the container's cgroup, and writes each number to one file after the other, unless the step is 0.
+WRITER = """
+import itertools, mmap, os, sys, time
+with open(sys.argv[1], "w") as members:
+    members.write("0")
+files = [mmap.mmap(os.open(path, os.O_RDWR), 0) for path in sys.argv[3:]]
+for turn in itertools.count():
+    for file in files:
+        file[:8] = (turn * int(sys.argv[2])).to_bytes(8)
+    if turn == 0:
+        print(flush=True)
+    time.sleep(0.005)
+"""
+
+
+class Disks:
+    has_room = True
+
+    @contextlib.asynccontextmanager
+    async def scratch(self, path, size):
+        yield self.has_room
+
+    async def is_short(self, path):
+        return False
+
+
+class Node:
+    """A node's steps, with a container and its two volumes."""
+
+    def __init__(self, folder, runtime, container):
+        self.folder, self.container, self.disks, self.pauses = folder, container, Disks(), Pauses()
+        self.freezer = next(iter(processes.of_container(container.id).values()))
+        self.steps = VolumeSteps(folder / "node", runtime)
+        self.steps.reader = reading.Reader(folder / "node" / STATE, runtime, self.pauses, self.disks)
+        self.repository = pb.BackupRepository(location=str(folder / "repository"), password="secret")
+        for name in NAMES:
+            identity.write(folder / "volumes" / name, name)
+            (folder / "volumes" / name / "counter").write_bytes(bytes(4096))
+
+    @contextlib.contextmanager
+    def writing(self, step=1):
+        files = [self.folder / "volumes" / name / "counter" for name in NAMES]
+        command = [
+            sys.executable,
+            "-IS",
+            "-c",
+            WRITER,
+            self.freezer.control.with_name("cgroup.procs"),
+            str(step),
+            *files,
+        ]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as writer:
+            try:
+                writer.stdout.readline()
+                yield
+            finally:
+                writer.kill()
+
+    def _part(self, name):
+        directory = pb.VolumeDirectory(path=str(self.folder / "volumes" / name), identity=name)
+        return Step(repository=self.repository, directory=directory, claim=name, tags=["partial"])
+
+    async def back_up(self, **hook):
+        request, ref = (
+            self._part("data"),
+            pb.ContainerRef(pod_uid=self.container.pod.uid, container=self.container.name),
+        )
+        request.step = Step.BACK_UP
+        request.others.append(self._part("log"))
+        if hook:
+            request.hooks.add(container=ref, **hook)
+        return await self.steps.run(request)
+
+    async def counters(self, response):
+        numbers = []
+        for name, part in zip(NAMES, (response, *response.others), strict=True):
+            request = self._part(f"restored-{name}")
+            request.step, request.backup = Step.RESTORE, part.backups[0].id
+            await self.steps.run(request)
+            numbers.append(int.from_bytes((self.folder / f"volumes/restored-{name}/counter").read_bytes()[:8]))
+        return numbers
+
+    def is_frozen(self):
+        return self.freezer.frozen in self.freezer.state.read_text()
+
+    def leftovers(self):
+        return [*self.folder.rglob("*.reading"), *self.folder.rglob("*.frozen")]
+
+
+@pytest.fixture
+async def node(pods, tmp_path):
+    container = await pods.start("sleep 1000 & wait")
+    node = Node(tmp_path, pods.runtime, await pods.show(container))
+    await Restic(node.repository, tmp_path / "cache").run("init")
+    yield node
+    assert (node.is_frozen(), node.leftovers()) == (False, [])
+
+
+@pytest.fixture
+def stalled_uplink(node, tmp_path, monkeypatch):
+    """A restic that gets nowhere while the container is frozen."""
+    (program := tmp_path / "bin/restic").parent.mkdir()
+    wait = f"while grep -q '{node.freezer.frozen}' {node.freezer.state}; do sleep 0.1; done"
+    program.write_text(f'#!/bin/sh\n{wait}\nexec {restic_program.find()} "$@"\n')
+    program.chmod(0o755)
+    monkeypatch.setattr("kybern.backups.restic._program", lambda: program)
+
+
+async def test_without_room_for_a_copy_restic_reads_the_mapped_files_again_during_the_pause(node):
+    node.disks.has_room = False
+    with node.writing():
+        response = await node.back_up(may_pause=True, timeout=120)
+    data, log = await node.counters(response)
+    assert (response.consistent, response.paused > 0, data - log in (0, 1), log > 1) == (True, True, True, True)
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+@pytest.mark.usefixtures("stalled_uplink")
+async def test_a_copy_makes_the_pause_independent_of_the_uplink(node, monkeypatch, is_large):
+    monkeypatch.setattr(reading, "is_cheap_to_copy", lambda _: not is_large)
+    with node.writing():
+        response = await node.back_up(may_pause=True, timeout=5)
+    data, log = await node.counters(response)
+    assert (response.consistent, data - log in (0, 1), log > 1) == (True, True, True)
+
+
+@pytest.mark.usefixtures("stalled_uplink")
+async def test_a_pause_that_times_out_leaves_a_marked_backup_unless_the_pod_demands_the_pause(node):
+    node.disks.has_room = False
+    with node.writing():
+        response = await node.back_up(may_pause=True, timeout=1)
+        with pytest.raises(StatusError, match="may be paused for 1 s"):
+            await node.back_up(pause=True, timeout=1)
+    assert (response.consistent, response.changed, len(await node.counters(response))) == (False, True, 2)
+    assert all(words in response.pause_failure for words in ("may be paused for 1 s", "to spare for a copy"))
+
+
+@pytest.mark.parametrize(("step", "hook"), [(0, {"may_pause": True, "timeout": 10}), (1, {})])
+async def test_without_a_pause_only_an_idle_volume_is_consistent(node, step, hook):
+    with node.writing(step):
+        response = await node.back_up(**hook)
+    assert (response.consistent, response.paused) == (step == 0, 0)
+
+
+async def test_a_backup_whose_master_dies_during_the_pause_thaws_the_container_and_removes_its_copy(node, monkeypatch):
+    update, is_paused = scratch.Copy.update, asyncio.Event()
+
+    async def hanging(copy, volume):
+        await update(copy, volume)
+        if node.is_frozen():
+            is_paused.set()
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr(scratch.Copy, "update", hanging)
+    with node.writing():
+        backup = asyncio.create_task(node.back_up(may_pause=True, timeout=600))
+        await is_paused.wait()
+        assert node.pauses.is_paused(node.container.pod.uid), "its probes are suspended"
+        assert node.leftovers()
+        backup.cancel()
+        await asyncio.wait([backup])
+
+
+async def test_a_volume_that_cannot_be_read_does_not_keep_the_first_from_its_backup(node, monkeypatch):
+    backup = Restic.backup
+
+    async def failing(restic, volume, host, *arguments, **options):
+        if host == "log":
+            raise OSError("its disk fails")
+        return await backup(restic, volume, host, *arguments, **options)
+
+    monkeypatch.setattr(Restic, "backup", failing)
+    response = await node.back_up()
+    assert (response.consistent, len(response.backups), response.others[0].missing) == (True, 1, "its disk fails")

@@ -1,0 +1,101 @@
+"""The marks of consistency, their findings, and the claims that are backed up together."""
+
+import asyncio
+import functools
+
+import msgspec
+
+from kybern.api.helpers.backups import volume_backups
+from kybern.backups import marks
+from kybern.bootstrap.cluster_file import parse_settings
+from kybern.clock import run_virtual
+from kybern.config.loading import dump
+from kybern.config.models import Cluster
+from kybern.config.settings import for_nodes
+from kybern.explain.cluster_state import AnyObject
+from kybern.explain.kinds import backups
+from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
+
+LOG = "log-db-0"
+
+
+def on_virtual_time(test):
+    @functools.wraps(test)
+    def run():
+        run_virtual(test())
+
+    return run
+
+
+def configure(rig, pause="auto", **fields):
+    settings = msgspec.structs.replace(rig.settings.current.volume_backup, **fields)
+    rig.settings.set(Cluster(volume_backup=settings, volume_backup_pause=pause))
+
+
+def stored(rig):
+    snapshots = rig.repositories["/mnt/backup/default", ""].snapshots
+    return marks.sort_out([snapshot for snapshot, _ in snapshots]).backups
+
+
+def findings(rig):
+    claims = [msgspec.convert(rig.claim(), AnyObject)]
+    volumes = [msgspec.convert(rig.volume(), AnyObject)]
+    cluster = rig.settings.current
+    found = backups.findings({}, claims, volumes, cluster.volume_backup, rig.clock.now(), cluster.volume_backup_pause)
+    return {finding.reason: finding.next.command for finding in found}
+
+
+def test_only_a_new_cluster_pauses_by_default():
+    assert parse_settings(["volume_backup.destination=/b/c"]).volume_backup_pause == "auto"
+    assert parse_settings([], Cluster()).volume_backup_pause == "never"
+    assert "volume_backup_pause" not in dump(for_nodes(parse_settings([]))), "released agents refuse unknown fields"
+
+
+@on_virtual_time
+async def test_an_upgraded_cluster_marks_a_torn_backup_and_names_the_command_that_switches_the_pause_on():
+    async with Rig().database() as rig:
+        rig.busy = True
+        configure(rig, pause="never")
+        result = await rig.run("backup")
+        assert result.warnings[0].startswith("not consistent")
+        command = "kybern config set volume_backup_pause=auto"
+        assert findings(rig) == {"BackupPauseOff": command, "BackupNotConsistent": command}
+        assert "not consistent" in (await rig.run("restore", overwrite=True)).warnings[0]
+        configure(rig, pause="auto")
+        assert findings(rig) == {"BackupNotConsistent": f"kybern backup volume run {CLAIM}"}
+        await rig.until(lambda: bool(rig.ready()))
+        await rig.run("backup")
+        assert ([backup.consistent for backup in stored(rig)], findings(rig)) == ([False, True], {})
+
+
+@on_virtual_time
+async def test_a_schedule_backs_up_the_claims_of_a_pod_at_one_moment_and_only_once():
+    async with Rig().database(volumes=("data", "log")) as rig:
+        configure(rig, schedule="@every 10m")
+        await asyncio.sleep(800)
+        assert len(rig.steps(Step.BACK_UP)) == 1
+        data, log = sorted(stored(rig), key=lambda backup: backup.claim)
+        assert (data.together, log.together) == ((LOG,), (CLAIM,))
+        assert data.moment == log.moment != ""
+        assert volume_backups.last_backup(rig.annotations(LOG)).id == log.id
+
+
+@on_virtual_time
+async def test_a_claim_that_fails_or_wants_no_backups_does_not_keep_another_from_its_backup():
+    async with Rig().database(volumes=("data", "log", "cache")) as rig:
+        await rig.annotate(volume_backups.SCHEDULE, "never", "cache-db-0")
+        del rig.disks[rig.node(LOG)][rig.path(LOG)]
+        result = await rig.run("backup")
+        assert (result.phase, [(b.claim, b.together) for b in stored(rig)]) == ("Succeeded", [(CLAIM, ())])
+        assert f"claim {LOG}, which its pod also writes to, was not backed up with it" in result.warnings
+        assert "data is missing" in volume_backups.last_backup(rig.annotations(LOG)).error
+
+
+@on_virtual_time
+async def test_an_older_agent_is_not_asked_to_pause_and_its_backups_are_of_unknown_consistency():
+    async with Rig().database(volumes=("data", "log")) as rig:
+        rig.old_agents = True
+        configure(rig, schedule="@every 10m")
+        await asyncio.sleep(800)
+        assert not any(hook.pause for request in rig.steps(Step.BACK_UP) for hook in request.hooks)
+        assert sorted((b.claim, b.consistent, b.together) for b in stored(rig)) == [(CLAIM, None, ()), (LOG, None, ())]

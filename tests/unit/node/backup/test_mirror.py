@@ -1,0 +1,166 @@
+"""A backup's temporary copy: it equals its volume after any changes, stays within its room, and is always removed."""
+
+import asyncio
+import contextlib
+import mmap
+import os
+import random
+import time
+
+import pytest
+
+from node.backup import contents, scratch
+from node.backup.mirror import Mirror
+from node.backup.scratch import NoCopyError, Scratch
+from node.volumes.fs import tree
+
+
+@contextlib.contextmanager
+def opened(path):
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def digest(path):
+    with opened(path) as descriptor:
+        return contents.digest(descriptor)
+
+
+def update(mirror, path, *, since_ns=None, mapped=()):
+    with opened(path) as source:
+        mirror.update(source, lambda: None, since_ns=since_ns or time.time_ns() - 10**7, mapped=mapped)
+
+
+@pytest.fixture
+def volume(tmp_path):
+    (tmp_path / "volumes/data").mkdir(parents=True)
+    return tmp_path / "volumes/data"
+
+
+def change(root, rng):
+    """Make one random change, which may fail."""
+    one, other = (root.joinpath(*rng.choices("abc", k=rng.randint(1, 2))) for _ in range(2))
+    if any(path.parent.is_symlink() for path in (one, other)):
+        return
+
+    def write():
+        with os.fdopen(os.open(one, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW), "r+b", buffering=0) as file:
+            if rng.random() < 0.4:
+                file.truncate(rng.randrange(300_000))
+            os.pwrite(file.fileno(), rng.randbytes(rng.randrange(9000)), rng.randrange(600_000))
+
+    changes = [
+        *[write] * 4, one.mkdir, one.unlink, lambda: tree.remove(one), lambda: one.rename(other),
+        lambda: os.link(one, other, follow_symlinks=False), lambda: one.symlink_to("nowhere"), lambda: os.mkfifo(one),
+        lambda: one.chmod(0o700 | rng.randrange(0o10000)), lambda: os.setxattr(one, "user.a", rng.randbytes(3)),
+        lambda: os.removexattr(one, "user.a"),
+    ]  # fmt: skip
+    with contextlib.suppress(OSError):
+        rng.choice(changes)()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_copy_equals_the_volume_after_random_changes(volume, tmp_path, seed):
+    rng, mirror = random.Random(seed), Mirror(tmp_path / "copy", 1 << 30)
+    for _ in range(30):
+        for _ in range(6):
+            change(volume, rng)
+        time.sleep(rng.choice((0, 0.012)))
+        update(mirror, volume)
+        assert digest(mirror.path) == digest(volume)
+
+
+def test_a_link_in_the_copy_is_replaced_and_never_written_through(volume, tmp_path):
+    (tmp_path / "host").mkdir()
+    (tmp_path / "host/file").write_text("the host's")
+    (volume / "file").symlink_to(tmp_path / "host/file")
+    (volume / "folder").symlink_to(tmp_path / "host")
+    update(mirror := Mirror(tmp_path / "copy", 1 << 30), volume)
+    before = digest(tmp_path / "host")
+    for name in ("file", "folder"):
+        (volume / name).unlink()
+    (volume / "folder").mkdir()
+    for name in ("file", "folder/file"):
+        (volume / name).write_text("the pod's")
+    update(mirror, volume)
+    assert (digest(mirror.path), digest(tmp_path / "host")) == (digest(volume), before)
+
+
+def test_writes_through_a_mapping_are_noticed_and_copied_although_no_time_changes(volume, tmp_path):
+    (file := volume / "shared").write_bytes(bytes(4096))
+    inode, mirror = file.stat().st_ino, Mirror(tmp_path / "copy", 1 << 30)
+
+    def fingerprint():
+        return contents.measure(volume, mapped={(inode, "shared"): True}).fingerprint
+
+    with file.open("r+b") as stream, mmap.mmap(stream.fileno(), 0) as memory:
+        memory[0] = 1
+        update(mirror, volume, since_ns=time.time_ns() + 10**9, mapped={inode})
+        before = fingerprint()
+        assert fingerprint() == before
+        memory[0] = 2
+        assert fingerprint() != before
+    update(mirror, volume)
+    assert (mirror.path / "shared").read_bytes()[0] == 2
+
+
+def test_holes_take_no_room_and_a_volume_cannot_outgrow_its_room(volume, tmp_path):
+    with (volume / "sparse").open("wb") as file:
+        os.pwrite(file.fileno(), b"x", 1 << 32)
+    update(mirror := Mirror(tmp_path / "copy", 1 << 20), volume)
+    (volume / "large").write_bytes(b"x" * (2 << 20))
+    with pytest.raises(OSError, match="outgrown"):
+        update(mirror, volume)
+    assert contents.measure(mirror.path).room < 1 << 20
+
+
+class Disks:
+    def __init__(self, *roomy):
+        self.roomy = set(roomy)
+
+    @contextlib.asynccontextmanager
+    async def scratch(self, path, size):
+        yield path in self.roomy
+
+    async def is_short(self, path):
+        return path not in self.roomy
+
+
+def leftovers(root):
+    return list(root.rglob("*.reading"))
+
+
+async def test_a_copy_goes_where_there_is_room_or_nowhere(volume, tmp_path):
+    (state := tmp_path / "node/backups").mkdir(parents=True)
+    for parent in (volume.parent, state.parent):
+        async with Scratch(state, Disks(parent, state.parent)).copy_of(volume, contents.measure(volume)) as copy:
+            assert copy.path.parents[1] == parent
+    with pytest.raises(NoCopyError, match="to spare"):
+        async with Scratch(state, Disks()).copy_of(volume, contents.measure(volume)):
+            pass
+    assert leftovers(tmp_path) == []
+
+
+async def test_a_copy_gives_way_when_its_disk_gets_short_and_its_reader_is_interrupted(volume, tmp_path, monkeypatch):
+    monkeypatch.setattr(scratch, "_ROOM_INTERVAL", 0.001)
+    disks = Disks(volume.parent)
+    async with Scratch(tmp_path / "state", disks).copy_of(volume, contents.measure(volume)) as copy:
+        disks.roomy.clear()
+        with pytest.raises(NoCopyError, match="short of room"):
+            async with copy.in_use():
+                await asyncio.Event().wait()
+        while list(volume.parent.iterdir()) != [volume]:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+
+
+async def test_the_next_agent_removes_the_copy_that_a_crash_has_left(volume, tmp_path):
+    (volume / "rows").write_text("1")
+    async with Scratch(tmp_path / "state", Disks(volume.parent)).copy_of(volume, contents.measure(volume)) as copy:
+        with opened(volume) as descriptor:
+            await copy.update(descriptor)
+        assert len(leftovers(tmp_path)) == 2
+        await Scratch(tmp_path / "state", None).recover()
+        assert (leftovers(tmp_path), (volume / "rows").read_text()) == ([], "1")

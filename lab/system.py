@@ -77,6 +77,13 @@ PACKAGES: dict[str, dict[str, str]] = {
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
     },
+    # For tests/fault/databases.
+    "databases": {
+        "pg_ctlcluster": "postgresql",
+        "mariadbd": "mariadb-server",
+        "sqlite3": "sqlite3",
+        "sshd": "openssh-server",
+    },
     # For the x86-64 machines of tests/vm.
     "vm": {
         "qemu-system-x86_64": "qemu-system-x86",

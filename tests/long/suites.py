@@ -198,6 +198,13 @@ SUITES = (
         purposes=_LAB,
     ),
     Suite(
+        "databases",
+        "default backups of busy PostgreSQL, MariaDB and SQLite databases add up, and their pauses are short",
+        full="python -m tests.fault.databases",
+        smallest="python -m tests.fault.databases --rounds 1 --unpaused-rounds 0 --megabytes 60",
+        purposes=(*_LAB, "databases"),
+    ),
+    Suite(
         "backup-faults",
         "backups, restores and moves while hosts die, disks fill, the destination vanishes and the store is restored",
         full="python -m tests.fault.backups --faults 200",

@@ -16,6 +16,7 @@ from kybern.config.loading import to_builtins
 from kybern.config.models import Cluster
 from kybern.config.validation import check_cluster
 from kybern.document import Document
+from kybern.struct import replace
 
 NAMESPACE = "kube-system"
 NAME = "kybern-settings"
@@ -123,13 +124,14 @@ def differences(one: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
 
 def for_nodes(cluster: Cluster) -> Cluster:
     """The settings for a node's file."""
-    return msgspec.structs.replace(cluster, **{name: getattr(Cluster(), name) for name in MASTERS_ONLY})
+    plain: Cluster = replace(cluster, **{name: getattr(Cluster(), name) for name in MASTERS_ONLY})
+    return plain
 
 
 def configz(base: Cluster, current: Cluster, *, without: Collection[str] = ()) -> bytes:
     """The page /configz of a daemon: the `cluster` section of its file, and the settings in force."""
 
     def shown(cluster: Cluster) -> Document:
-        return {name: value for name, value in msgspec.structs.asdict(cluster).items() if name not in without}
+        return {name: value for name, value in msgspec.to_builtins(cluster).items() if name not in without}
 
     return msgspec.json.encode({"file": shown(base), "cluster": shown(current)})

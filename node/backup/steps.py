@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import logging
 import os
-from functools import partial
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakValueDictionary
@@ -29,8 +29,8 @@ from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, cache, contents, directories, single_files
 from node.backup.imports import Imports
-from node.backup.room import Room
 from node.backup.reading import ROOM, SIZE, Reader, Volume
+from node.backup.room import Room
 from node.backup.trash_steps import TrashSteps
 from node.disk.policy import Hold
 from node.runtime.interface import ContainerRuntimeError, Runtime

@@ -7,9 +7,10 @@ An archive holds those of these files that its release can write:
     keys.json           all keys, as the release's store answered them to etcdctl
     etc/                the configuration files and the encryption keys
     node/               the node's data directory, without the pods' directories
-    volumes/            the directories of local volumes; attributes.json has their extended attributes
+    volumes/            the directories of local volumes, and their trash; attributes.json has their extended attributes
     backups/            the backups' destination
     replication.json    the objects of a replicated volume, and the records and file sizes of its copies
+    notes/              a Compose project's folder, as it was applied last
     machines.yaml       the cluster file of `kybern cluster`
 
 All keys and passwords in an archive were made for it and protect nothing. No test uses its certificates, which expire.
@@ -35,6 +36,10 @@ class Format(enum.Enum):
     REPLICATION = enum.auto()
     KEPT_LOGS = enum.auto()
     CLUSTER_FILE = enum.auto()
+    TRASH = enum.auto()
+    USERS = enum.auto()
+    REVOCATIONS = enum.auto()
+    COMPOSE_RECORDS = enum.auto()
 
 
 # Each release's commit, oldest first, with the formats that it introduced.
@@ -43,6 +48,7 @@ RELEASES: dict[str, set[Format]] = {
     "8ec0250": {Format.LOCAL_VOLUMES, Format.ENCRYPTION},
     "240dd752": {Format.VOLUME_IDENTITIES, Format.VOLUME_BACKUPS, Format.IMAGES, Format.SETTINGS},
     "603144f2": {Format.CLUSTER_BACKUPS, Format.REPLICATION, Format.KEPT_LOGS, Format.CLUSTER_FILE},
+    "fe3da8da": {Format.TRASH, Format.USERS, Format.REVOCATIONS, Format.COMPOSE_RECORDS},
 }
 
 # Where the cluster's files were while it ran. Paths in the archives begin with this on every machine.

@@ -19,8 +19,10 @@ OLDEST = "c6ea0a7"
 VERSION_0_1 = "8ec0250"
 # Its backups do not name their cluster, and it has no setting `trusted_networks`.
 VERSION_0_2 = "240dd752"
-LATEST = "603144f2"
-RELEASES = (OLDEST, VERSION_0_1, VERSION_0_2, LATEST)
+# Its laptops have the shared key, because it has no users.
+LATE_0_2 = "603144f2"
+LATEST = "fe3da8da"
+RELEASES = (OLDEST, VERSION_0_1, VERSION_0_2, LATE_0_2, LATEST)
 
 
 class MissingCommitError(Exception):

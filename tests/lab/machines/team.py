@@ -251,7 +251,7 @@ def world() -> Iterator[Team]:
         folder = Path(scratch)
         for name in ("released", "later", "given", "buckets/backups"):
             (folder / name).mkdir(parents=True)
-        earlier.export(earlier.LATEST, folder / "released")
+        earlier.export(earlier.LATE_0_2, folder / "released")
         current = packages.build(packages.checkout(folder / "current"))
         next_version(current, folder / "later")
         wheels = {

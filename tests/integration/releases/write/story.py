@@ -35,21 +35,7 @@ class Story:
         self._snapshot_often()
         if Format.ENCRYPTION in self.formats:
             self._encrypt()
-        self._shell('kubectl apply -f "$HERE/objects.yaml"; kubectl rollout status deployment/shop')
-        if Format.SETTINGS in self.formats:
-            self._shell("kybern config set node_grace_period=90 volume_backup.keep_monthly=2")
-        if Format.LOCAL_VOLUMES in self.formats:
-            self._shell("""kubectl apply -f "$HERE/volume.yaml"
-                kubectl wait pod/writer --for=jsonpath={.status.phase}=Succeeded --timeout=5m
-                kubectl delete pod/writer""")
-        if Format.IMAGES in self.formats:
-            (HOME / "shop.tar").write_bytes(image_archives.saved("shop:1", LAYER))
-            self._shell(f"kybern image push --archive {HOME}/shop.tar")
-        if Format.VOLUME_BACKUPS in self.formats:
-            DESTINATION.mkdir()
-            self._shell(f"kybern config set volume_backup.destination={DESTINATION}; kybern volume backup data")
-        if Format.CLUSTER_BACKUPS in self.formats:
-            self._shell("kybern backup run")
+        self._use()
         self._stop("m1", "master")
         self._stop("n1", "node")
         self._collect_store()
@@ -58,6 +44,34 @@ class Story:
             self._shell('python "$HERE/without_lab.py" replication replication.json')
         if Format.CLUSTER_FILE in self.formats:
             self._shell('python "$HERE/without_lab.py" cluster-file machines.yaml')
+
+    def _use(self) -> None:
+        self._shell('kubectl apply -f "$HERE/objects.yaml"; kubectl rollout status deployment/shop')
+        if Format.SETTINGS in self.formats:
+            self._shell("kybern config set node_grace_period=90 volume_backup.keep_monthly=2")
+        if Format.LOCAL_VOLUMES in self.formats:
+            self._shell("""kubectl apply -f "$HERE/volume.yaml"
+                kubectl wait pod/writer --for=jsonpath={.status.phase}=Succeeded --timeout=5m""")
+            self._delete_writer()
+        if Format.IMAGES in self.formats:
+            (HOME / "shop.tar").write_bytes(image_archives.saved("shop:1", LAYER))
+            self._shell(f"kybern image push --archive {HOME}/shop.tar")
+        if Format.VOLUME_BACKUPS in self.formats:
+            DESTINATION.mkdir()
+            self._shell(f"kybern config set volume_backup.destination={DESTINATION}; kybern volume backup data")
+        if Format.CLUSTER_BACKUPS in self.formats:
+            self._shell("kybern backup run")
+        if Format.TRASH in self.formats:
+            self._shell("""kubectl create namespace office; mkdir letters; echo 'Dear Ada' >letters/draft
+                kybern volume import letters letters --size 1Mi -n office; rm -r letters
+                kubectl delete pvc/letters -n office
+                until kybern volume trash -n office | grep office/letters; do sleep 1; done""")
+        if Format.USERS in self.formats:
+            self._shell(f"kybern user add ada --role edit -n default --out {HOME}/ada.kubeconfig")
+        if Format.REVOCATIONS in self.formats:
+            self._shell("kybern user remove --machine sold --gone --yes")
+        if Format.COMPOSE_RECORDS in self.formats:
+            self._apply_compose_twice()
 
     def _snapshot_often(self) -> None:
         """With the default settings, so small a store would have only a log."""
@@ -82,6 +96,22 @@ class Story:
             keys["resources"].append({"resources": [resource], "providers": providers})
         path.write_text(yaml.safe_dump(keys))
         self._restart("master")
+
+    def _delete_writer(self) -> None:
+        """The agent keeps a pod's log only once it has noted the pod, which it does a moment after the pod's start."""
+        logs = self._data_dir("n1", "node") / "logs"
+        if Format.KEPT_LOGS in self.formats:
+            self._shell(f"until grep -rq writer {logs}/pods; do sleep 1; done")
+        self._shell("kubectl delete pod/writer")
+
+    def _apply_compose_twice(self) -> None:
+        """The second apply gives the project a revision to roll back to. The local Docker is that of the node."""
+        self._shell(f"""mkdir -p notes/data; echo milk >notes/data/list; cp "$HERE/compose.yaml" notes
+            kubectl create namespace notes
+            export DOCKER_HOST=unix:///run/kybern-lab/{self.lab.names.lab}/n1/docker.sock
+            for edition in first second; do
+                echo EDITION=$edition >notes/.env; kybern apply --compose notes -n notes --wait
+            done""")
 
     def _collect_store(self) -> None:
         # With its original settings the store takes no more snapshots, so the last writes are only in the log.

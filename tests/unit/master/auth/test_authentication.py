@@ -86,7 +86,8 @@ async def test_a_finalizer_keeps_a_token_alive_for_one_minute_at_most(deleted, s
     objects = {plural: stored(KINDS[plural], "a") for plural in ("serviceaccounts", deleted)}
     objects[deleted][1]["metadata"]["deletionTimestamp"] = rfc3339(clock.now() - timedelta(seconds=seconds_ago))
     bound = BoundObject("a", "uid-a")
-    subject = TokenSubject("default", bound, *(bound if deleted == p else None for p in ("pods", "nodes", "secrets")))
+    pod, node, secret = (bound if deleted == plural else None for plural in ("pods", "nodes", "secrets"))
+    subject = TokenSubject("default", bound, pod, node, secret)
     async with lookup_of(*objects.values()) as (lookup, authorizer):
         checking = TokenAuthenticator(lookup, signer, authorizer, clock).token(signer.sign(subject, (), 600)[0])
         if works:

@@ -34,6 +34,7 @@ from node.runtime.logs.archive import LogArchive
 from node.volumes.interface import run_inline
 from tests.integration.control.test_health import Checked, checked, job_spec, service
 from tests.integration.control.test_tenant_events import editor
+from tests.seeds import tiered
 from tests.tenants.keys import listed_keys
 from tests.tenants.readers import LARGEST, SHAPES, readers, text_of
 from tests.unit.master.cluster import NAMESPACE, deployment
@@ -217,7 +218,7 @@ async def fill_cluster(long_text: str | None) -> None:
         assert refused <= (VALIDATED if long_text else set())
 
 
-@pytest.mark.parametrize("sort", ["short", *LONG_TEXTS])
+@pytest.mark.parametrize("sort", tiered(["short", *LONG_TEXTS]))
 @virtual
 async def test_no_key_changes_the_findings_of_others_or_crashes_a_controller(sort, caplog):
     await fill_cluster(LONG_TEXTS.get(sort))

@@ -28,6 +28,7 @@ from master.controllers.nodes.legacy_tolerations import rewrite_at_start
 from tests.integration.control.served import SIGNING_KEY, ServedWorld
 from tests.integration.control.test_settings import HOOKED, Switch
 from tests.integration.control.test_workloads import CLAIMS, JOBS, SETS, create, kind, template
+from tests.seeds import tiered
 from tests.unit.master.cluster import NAMESPACE, is_ready
 
 DEPLOYMENTS = resources.DEPLOYMENTS
@@ -117,7 +118,7 @@ WAITING: dict[str, Start] = {
 }
 
 
-@pytest.mark.parametrize("reason", WAITING)
+@pytest.mark.parametrize("reason", tiered(list(WAITING), quick=2))
 def test_other_than_stateless_pods_survive_an_outage_and_are_evicted_after_300_seconds(reason: str) -> None:
     async def main() -> None:
         async with cluster() as world, world.reign("m1"):

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 import msgspec
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.api.types import Container as ContainerSpec
@@ -44,6 +44,7 @@ from node.agent.state.model import (
 from node.agent.state.restarts import spec_hash, succeeded
 from node.agent.views import replaced
 from node.runtime.interface import Container, ContainerState, PodIdentity, Sandbox
+from tests.seeds import examples
 
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 POD = PodIdentity("default", "p", "uid")
@@ -269,7 +270,7 @@ def wreak(rng: Random, world: World) -> None:
         world.volumes = False
 
 
-@settings(max_examples=100, deadline=None)
+@examples(100)
 @given(pods(), SEEDS)
 def test_pod_state_machine_converges(pod: Pod, seed: int) -> None:
     world, rng = World(pod), Random(seed)
@@ -306,7 +307,7 @@ def check_settled(world: World) -> None:
         assert not ended or world.pod.spec.restart_policy != "Always"
 
 
-@settings(max_examples=100, deadline=None)
+@examples(100)
 @given(pods(), SEEDS, st.booleans())
 def test_terminating_pod_is_removed_for_good(pod: Pod, seed: int, gone: bool) -> None:
     world, rng = World(pod), Random(seed)
@@ -328,7 +329,7 @@ def test_terminating_pod_is_removed_for_good(pod: Pod, seed: int, gone: bool) ->
     assert not world.sandboxes
 
 
-@settings(max_examples=100, deadline=None)
+@examples(100)
 @given(pods(), SEEDS)
 def test_pod_decision_is_deterministic(pod: Pod, seed: int) -> None:
     world, rng = World(pod), Random(seed)

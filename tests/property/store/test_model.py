@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from unittest.mock import patch
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
@@ -19,6 +19,7 @@ from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Applied, UnknownCommandError
 from store.watch import hub as hub_module
 from store.watch.hub import Watcher, WatchHub
+from tests.seeds import examples
 from tests.unit.store.driver import Driver, Request, delete, put, read, txn
 
 KEYS = [b"a", b"a/1", b"a/2", b"b", b"c"]
@@ -107,7 +108,7 @@ def check_read(store: Driver, model: Model, key: bytes, end: bytes, revision: in
 
 @pytest.mark.parametrize("together", [1, 100], ids=["together", "each"])
 @given(plan=steps)
-@settings(max_examples=300, deadline=None)
+@examples(300)
 def test_store_responses_match_the_model(plan: list[tuple[object, ...]], together: int) -> None:
     store, model = Driver(), Model()
     with patch.object(keyspace_module, "_MIN_BULK_DELETE", together):
@@ -131,7 +132,7 @@ def chain(head: Record) -> list[Record]:
 
 
 @given(steps)
-@settings(max_examples=100, deadline=None)
+@examples(100)
 def test_restored_snapshot_responds_like_the_original(plan: list[tuple[object, ...]]) -> None:
     store, model = Driver(), Model()
     for step in plan:
@@ -145,7 +146,7 @@ def test_restored_snapshot_responds_like_the_original(plan: list[tuple[object, .
 
 
 @given(steps, st.lists(st.tuples(keys, ends, st.integers(1, 20), st.integers(1, 5)), max_size=4), st.data())
-@settings(max_examples=200, deadline=None)
+@examples(200)
 def test_watchers_see_every_change_once_and_in_order(
     plan: list[tuple[object, ...]], watches: list[tuple[bytes, bytes, int, int]], data: st.DataObject
 ) -> None:

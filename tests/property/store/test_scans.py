@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from unittest.mock import patch
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.pb.etcd import kv_pb2
@@ -15,6 +15,7 @@ from store.mvcc.dump import dump, load
 from store.mvcc.outcomes import RangeOutcome
 from store.mvcc.scans import Scan, StateReplacedError, checksum, finish, read_range
 from store.mvcc.state_machine import StoreMachine
+from tests.seeds import examples
 from tests.unit.store.driver import Driver, delete, put, txn
 
 KEYS = [b"%c%d" % (letter, n) for letter in b"abc" for n in range(4)]
@@ -82,7 +83,7 @@ def plain(outcome: object) -> object:
 
 
 @given(st.lists(changes, max_size=40), st.lists(changes, max_size=12), requests)
-@settings(max_examples=400, deadline=None)
+@examples(400)
 def test_range_scan_is_point_in_time(
     before: list[tuple[object, ...]], meanwhile: list[tuple[object, ...]], request: kv_pb2.RangeRequest
 ) -> None:
@@ -95,7 +96,7 @@ def test_range_scan_is_point_in_time(
 
 
 @given(st.lists(changes, max_size=40), st.lists(changes, max_size=12))
-@settings(max_examples=200, deadline=None)
+@examples(200)
 def test_checksum_scan_is_point_in_time(before: list[tuple[object, ...]], meanwhile: list[tuple[object, ...]]) -> None:
     store = Driver()
     for step in before:

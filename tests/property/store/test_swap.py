@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.pb.etcd import kv_pb2
@@ -13,6 +13,7 @@ from store.mvcc import compare_and_swap, state_machine
 from store.mvcc.dump import dump
 from store.mvcc.errors import StoreError
 from store.mvcc.outcomes import RangeOutcome, SwapOutcome, TxnOutcome
+from tests.seeds import examples
 from tests.unit.store.driver import Driver, op
 
 _Compare = kv_pb2.Compare
@@ -51,7 +52,7 @@ txns = st.builds(
 
 
 @given(st.lists(st.tuples(txns, st.booleans()), max_size=30))
-@settings(max_examples=400, deadline=None)
+@examples(400)
 def test_swap_fast_path_equals_the_transaction(plan: list[tuple[kv_pb2.TxnRequest, bool]]) -> None:
     quick, general = Driver(), Driver()
     for store in (quick, general):
@@ -93,7 +94,7 @@ def as_transaction(swap: Swap) -> kv_pb2.TxnRequest:
 
 
 @given(st.lists(st.tuples(swaps, st.sampled_from(["", "", "", "delete", "again", "full"])), max_size=30))
-@settings(max_examples=400, deadline=None)
+@examples(400)
 def test_swap_equals_its_transaction(plan: list[tuple[Swap, str]]) -> None:
     short, general = Driver(), Driver()
     for store in (short, general):

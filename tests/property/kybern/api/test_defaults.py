@@ -13,6 +13,7 @@ from kybern.api.defaults import apply_defaults
 from kybern.api.errors import CauseType
 from kybern.api.metadata import copy_json
 from tests.property.kybern.api import strategies
+from tests.seeds import examples
 
 KINDS = {r.kind: r for r in resources.built_in().stored()}
 
@@ -27,7 +28,7 @@ def kept(before: Any, after: Any) -> bool:
 
 
 @given(st.data())
-@strategies.examples(400)
+@examples(400)
 def test_defaulting_is_idempotent_and_keeps_set_fields(data: st.DataObject) -> None:
     resource = KINDS[data.draw(st.sampled_from(sorted(KINDS)))]
     kind = schema.load(resource)

@@ -16,6 +16,7 @@ from kybern.api.managed_fields.merge import merge
 from kybern.api.metadata import copy_json
 from kybern.document import Document
 from tests.property.kybern.api import strategies
+from tests.seeds import examples
 
 NOW = datetime(2026, 11, 20, 10, tzinfo=UTC)
 NONE: frozenset[str] = frozenset()
@@ -74,7 +75,7 @@ def owned(document: Document, manager: str) -> fieldset.Fields:
 
 
 @given(of_one_kind(2))
-@strategies.examples(200)
+@examples(200)
 def test_comparison_finds_changed_fields(drawn: tuple[str, list[Document]]) -> None:
     name, (old, new) = drawn
     kind = load(name)
@@ -91,7 +92,7 @@ def everywhere(fields: fieldset.Fields) -> fieldset.Fields:
 
 
 @given(of_one_kind(2))
-@strategies.examples(150)
+@examples(150)
 def test_an_update_owns_what_it_changed_and_nothing_that_is_gone(drawn: tuple[str, list[Document]]) -> None:
     name, (first, second) = drawn
     kind = load(name)
@@ -108,7 +109,7 @@ def test_an_update_owns_what_it_changed_and_nothing_that_is_gone(drawn: tuple[st
 
 
 @given(of_one_kind(1))
-@strategies.examples(100)
+@examples(100)
 def test_noop_update_records_no_manager(drawn: tuple[str, list[Document]]) -> None:
     name, (document,) = drawn
     kind = load(name)
@@ -119,7 +120,7 @@ def test_noop_update_records_no_manager(drawn: tuple[str, list[Document]]) -> No
 
 
 @given(of_one_kind(2))
-@strategies.examples(200)
+@examples(200)
 def test_apply_sets_all_that_is_applied(drawn: tuple[str, list[Document]]) -> None:
     name, (live, config) = drawn
     kind = load(name)
@@ -132,7 +133,7 @@ def test_apply_sets_all_that_is_applied(drawn: tuple[str, list[Document]]) -> No
 
 
 @given(of_one_kind(1))
-@strategies.examples(150)
+@examples(150)
 def test_apply_prunes_omitted_fields(drawn: tuple[str, list[Document]]) -> None:
     name, (config,) = drawn
     kind = load(name)
@@ -143,7 +144,7 @@ def test_apply_prunes_omitted_fields(drawn: tuple[str, list[Document]]) -> None:
 
 
 @given(of_one_kind(2))
-@strategies.examples(200)
+@examples(200)
 def test_two_appliers_agree_or_conflict(drawn: tuple[str, list[Document]]) -> None:
     name, (first, second) = drawn
     kind = load(name)
@@ -163,7 +164,7 @@ def test_two_appliers_agree_or_conflict(drawn: tuple[str, list[Document]]) -> No
 
 
 @given(of_one_kind(2))
-@strategies.examples(100)
+@examples(100)
 def test_arguments_are_not_changed(drawn: tuple[str, list[Document]]) -> None:
     name, (live, config) = drawn
     kind = load(name)
@@ -175,7 +176,7 @@ def test_arguments_are_not_changed(drawn: tuple[str, list[Document]]) -> None:
 
 
 @given(of_one_kind(1), st.integers(2, 15))
-@strategies.examples(30)
+@examples(30)
 def test_the_number_of_updaters_is_bounded(drawn: tuple[str, list[Document]], count: int) -> None:
     name, (document,) = drawn
     kind = load(name)

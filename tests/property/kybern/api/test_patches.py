@@ -12,6 +12,7 @@ from kybern.api.metadata import copy_json
 from kybern.api.patch import apply_patch
 from kybern.client.interface import PatchType
 from tests.property.kybern.api import strategies
+from tests.seeds import examples
 
 PODS = schema.load(resources.PODS)
 DEPLOYMENTS = schema.load(resources.DEPLOYMENTS)
@@ -55,7 +56,7 @@ def test_without_known_lists_a_strategic_patch_is_a_merge_patch(
 
 
 @given(st.data())
-@strategies.examples(150)
+@examples(150)
 def test_strategic_patch_is_idempotent(data: st.DataObject) -> None:
     document = data.draw(strategies.documents(PODS))
     patch = data.draw(strategies.documents(PODS))
@@ -64,7 +65,7 @@ def test_strategic_patch_is_idempotent(data: st.DataObject) -> None:
 
 
 @given(st.data())
-@strategies.examples(150)
+@examples(150)
 def test_a_strategic_patch_with_the_whole_document_brings_it_back(data: st.DataObject) -> None:
     drawn = data.draw(strategies.documents(DEPLOYMENTS))
     # What kind a patch says it is of does not count.
@@ -113,7 +114,7 @@ def test_primitive_lists_merge_and_delete(before: list[str], patched: list[str])
 
 
 @given(st.data())
-@strategies.examples(100)
+@examples(100)
 def test_json_patches_add_and_remove(data: st.DataObject) -> None:
     document = data.draw(strategies.documents(PODS))
     key = data.draw(st.sampled_from(["a", "b/c", "d~e"]))

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from kybern.api import protobuf, resources, schema
 from kybern.api.errors import StatusError
 from tests.property.kybern.api import strategies
+from tests.seeds import examples
 
 _TYPES = {
     "double": descriptor_pb2.FieldDescriptorProto.TYPE_DOUBLE,
@@ -191,7 +192,7 @@ KINDS = [
 
 
 @given(st.data())
-@strategies.examples(300)
+@examples(300)
 def test_decodes_google_protobuf_output(data: st.DataObject) -> None:
     api_version, kind = data.draw(st.sampled_from(KINDS))
     name = protobuf.message_name(api_version, kind)
@@ -202,7 +203,7 @@ def test_decodes_google_protobuf_output(data: st.DataObject) -> None:
 
 
 @given(st.data())
-@strategies.examples(300)
+@examples(300)
 def test_damaged_bodies_are_refused_or_read_but_never_crash(data: st.DataObject) -> None:
     _, proto = data.draw(messages("core.v1.Pod", 4))
     body = bytearray(enveloped("v1", "Pod", proto.SerializeToString()))

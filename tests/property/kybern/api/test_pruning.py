@@ -13,6 +13,7 @@ from kybern.api.codec.pruning import Conformance, conform
 from kybern.api.metadata import copy_json
 from kybern.api.schema.strict import conforms, has_fast_check
 from tests.property.kybern.api import strategies
+from tests.seeds import examples
 
 KINDS = {r.kind: schema.load(r) for r in resources.BUILT_IN if not r.computed}
 any_kind = st.sampled_from(sorted(KINDS))
@@ -28,7 +29,7 @@ def walked(kind: schema.Schema, document: dict[str, Any]) -> Conformance:
 
 
 @given(st.data())
-@strategies.examples(400)
+@examples(400)
 def test_pruning_keeps_what_the_fast_check_accepts(data: st.DataObject) -> None:
     kind = KINDS[data.draw(any_kind)]
     document = data.draw(strategies.damaged(kind))
@@ -39,7 +40,7 @@ def test_pruning_keeps_what_the_fast_check_accepts(data: st.DataObject) -> None:
 
 
 @given(st.data())
-@strategies.examples(200)
+@examples(200)
 def test_normalized_documents_pass_the_fast_check(data: st.DataObject) -> None:
     kind = KINDS[data.draw(any_kind)]
     document = data.draw(strategies.documents(kind))
@@ -50,7 +51,7 @@ def test_normalized_documents_pass_the_fast_check(data: st.DataObject) -> None:
 
 
 @given(st.data())
-@strategies.examples(300)
+@examples(300)
 def test_pruned_document_is_normalized_or_has_errors(data: st.DataObject) -> None:
     kind = KINDS[data.draw(any_kind)]
     document = data.draw(strategies.damaged(kind))
@@ -64,7 +65,7 @@ def test_pruned_document_is_normalized_or_has_errors(data: st.DataObject) -> Non
 
 
 @given(st.from_regex(r"\A[+-]?[0-9]{0,21}(\.[0-9]{0,10})?([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,3})?\Z"))
-@strategies.examples(500)
+@examples(500)
 def test_the_fast_check_knows_canonical_quantities(text: str) -> None:
     container = schema.load_definition("io.k8s.api.core.v1.ResourceRequirements")
     if conforms(container, {"limits": {"cpu": text}}):

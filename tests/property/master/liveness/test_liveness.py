@@ -16,7 +16,14 @@ from tests.property.master.liveness.faults import simulate
 
 
 @pytest.mark.parametrize(
-    ("size", "seeds"), [(3, range(30)), (300, range(4)), pytest.param(5000, [0], marks=pytest.mark.slow)]
+    ("size", "seeds"),
+    [
+        (3, range(10)),
+        (300, [0]),
+        pytest.param(3, range(10, 30), marks=pytest.mark.slow),
+        pytest.param(300, range(1, 4), marks=pytest.mark.slow),
+        pytest.param(5000, [0], marks=pytest.mark.slow),
+    ],
 )
 def test_random_faults_lose_the_dead_nodes_and_no_others(size, seeds):
     assert {seed: found for seed in seeds if (found := simulate(size, seed))} == {}

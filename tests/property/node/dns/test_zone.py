@@ -11,13 +11,14 @@ from typing import Any
 
 import dnslib
 import hypothesis.strategies as st
-from hypothesis import given, settings
+from hypothesis import given
 
 from node.dns import wire
 from node.dns.records import Labels, Rcode, Record, Srv, Type, labels_of
 from node.dns.responder import Responder
 from node.dns.services import InformerDirectory
 from node.dns.zone import Zone
+from tests.seeds import examples
 from tests.unit.node.dns.cluster import MemoryDirectory, pod
 from tests.unit.node.proxy.objects import SETTINGS, service_document, slice_document
 
@@ -98,7 +99,7 @@ def candidates(flat: Mapping[tuple[str, Type], Any], exist: set[str]) -> list[st
     return sorted(n for n in zone_names | parents | others if n.endswith(DOMAIN) and not n.endswith(f".pod.{DOMAIN}"))
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(clusters())
 def test_the_zone_has_exactly_the_records_of_the_specification(
     cluster: tuple[MemoryDirectory, Flat, set[str]],
@@ -166,7 +167,7 @@ def answer_to(answering: Responder, data: bytes, *, tcp: bool) -> bytes | None:
     return asyncio.run(answering.answer_later(answer, tcp=tcp)) if isinstance(answer, wire.Query) else answer
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(asked, st.sampled_from([1, 2, 6, 12, 16, 28, 33, 255, 65535]), st.none() | st.integers(0, 65535), st.booleans())
 def test_every_dns_query_gets_a_parsable_response_within_the_size_limit(
     labels: list[bytes], kind: int, edns: int | None, tcp: bool
@@ -184,7 +185,7 @@ def test_every_dns_query_gets_a_parsable_response_within_the_size_limit(
         assert read.rr or read.auth or read.header.tc or read.header.rcode in (Rcode.FORMERR, Rcode.REFUSED)
 
 
-@settings(max_examples=500, deadline=None)
+@examples(500)
 @given(st.binary(max_size=80) | st.builds(packet, asked, st.integers(0, 65535), st.integers(0, 65535), st.none()))
 def test_malformed_dns_query_does_not_crash(data: bytes) -> None:
     answer = responder().answer_now(data, tcp=False)

@@ -10,12 +10,13 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 import hypothesis.strategies as st
-from hypothesis import given, settings
+from hypothesis import given
 
 from node.proxy.base_rules import HOOKS, compile_base
 from node.proxy.iptables_rules import compile_service
 from node.proxy.model import resolve
 from node.proxy.rules import Chain, Ruleset
+from tests.seeds import examples
 from tests.unit.node.proxy.interpreter import Machine, Packet
 from tests.unit.node.proxy.objects import SETTINGS, as_service, as_slice, endpoint, service_document, slice_document
 
@@ -173,7 +174,7 @@ def build(world: Sequence[tuple[dict[str, Any], list[dict[str, Any]]]], seed: in
     return Machine({chain: book.rules(chain) or () for chain in book.chains()}, LOCAL, route)
 
 
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(worlds, st.integers(0, 3))
 def test_service_routing_matches_the_spec_for_every_client(
     world: tuple[tuple[dict[str, Any], list[dict[str, Any]]], ...], seed: int
@@ -203,7 +204,7 @@ def check(machine: Machine, document: Mapping[str, Any], packet: Packet, want: T
     assert all(abs(chance - 1 / len(want)) < 1e-6 for chance in chances.values()), (context, chances)
 
 
-@settings(max_examples=50, deadline=None)
+@examples(50)
 @given(worlds, st.data())
 def test_session_affinity_keeps_the_endpoint(
     world: tuple[tuple[dict[str, Any], list[dict[str, Any]]], ...], data: st.DataObject
@@ -227,7 +228,7 @@ def test_session_affinity_keeps_the_endpoint(
                 assert fates == {(chosen.packet.destination, chosen.packet.port)}
 
 
-@settings(max_examples=100, deadline=None)
+@examples(100)
 @given(worlds, worlds, st.booleans())
 def test_incremental_ruleset_equals_a_fresh_one(
     before: tuple[tuple[dict[str, Any], list[dict[str, Any]]], ...],

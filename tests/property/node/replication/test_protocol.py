@@ -7,9 +7,10 @@ from kybern.api.helpers.replication import Move, Standing
 from node.volumes.replicated import protocol
 from node.volumes.replicated.protocol import Action, Disk, Link, Step
 from tests.property.node.replication.checker import Checker
+from tests.seeds import tiered
 
 
-@pytest.mark.parametrize("min_copies", [1, 2])
+@pytest.mark.parametrize("min_copies", tiered([1, 2]))
 def test_no_acknowledged_write_is_lost_and_the_volume_recovers(min_copies):
     assert Checker(min_copies=min_copies).run(faults=2) > 10_000
 

@@ -23,6 +23,7 @@ from kybern.config.models import CriRuntime, MasterConfig, NodeConfig, StoreConf
 from kybern.config.settings import for_nodes
 from kybern.pki import check_files, utc_now
 from kybern.struct import replace
+from tests.seeds import tiered
 from tests.unit.kybern.bootstrap.test_membership import contents, init
 
 Capture = pytest.CaptureFixture[str]
@@ -137,7 +138,7 @@ def test_another_name_drops_the_agents_files(node: Site) -> None:
     assert list(node.node().data_dir.iterdir()) == []
 
 
-@pytest.mark.parametrize("another_cluster", [False, True])
+@pytest.mark.parametrize("another_cluster", tiered([True, False]))
 def test_the_same_command_repairs_a_crash_at_any_step(
     node: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, another_cluster: bool
 ) -> None:

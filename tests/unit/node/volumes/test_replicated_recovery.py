@@ -19,6 +19,7 @@ from kybern.errors import UserError
 from kybern.host import drain
 from node.health.copies import StrayCopyCheck
 from node.volumes.interface import run_in_thread
+from tests.seeds import tiered
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.volumes.fake_drbd import GIB
 from tests.unit.node.volumes.test_replicated import CLAIM, Site, request
@@ -58,7 +59,7 @@ async def test_a_new_volume_stays_on_a_full_node_that_its_pod_needs():
 
 
 @pytest.mark.parametrize("role", ["primary", "peer"])
-@pytest.mark.parametrize("step", ["fallocate", "attach", "connect", "new-current-uuid", "mkfs", "mount -t"])
+@pytest.mark.parametrize("step", tiered(["mkfs", "fallocate", "attach", "connect", "new-current-uuid", "mount -t"]))
 @virtual
 async def test_a_volume_is_made_although_a_node_dies_at_any_step(role, step):
     site, reached = Site(), asyncio.Event()

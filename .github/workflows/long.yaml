@@ -1,4 +1,4 @@
-# The suites that take too long for every change (CONTRIBUTING.md), each on a machine of its own.
+# The slow tier and the suites that take too long for every change (CONTRIBUTING.md), each on a machine of its own.
 name: Long suites
 
 on:
@@ -10,6 +10,17 @@ permissions:
   contents: read
 
 jobs:
+  slow:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: >
+          docker run --privileged --cgroupns=host --volume "$PWD:/src" --volume /tmp --volume /var/lib --workdir /src debian:12
+          sh -c 'apt-get update && apt-get install --yes git make python3 && chown -R root /src && CI=true make test-slow'
+
   suite:
     runs-on: ubuntu-24.04
     timeout-minutes: 360

@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.seeds import ALL_EXAMPLES
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -56,12 +58,16 @@ _SLOW = {
     "nodes": ["tests/lab"],
     "faults": ["tests/fault"],
     "cluster-features": ["tests/lab/cluster"],
-    "upgrades": [f"tests/lab/machines/test_{name}.py" for name in ("upgrade", "upgrade_under_load")],
+    "upgrades": ["tests/lab/machines/test_upgrade.py"],
+    "oldest-upgrade": ["tests/lab/machines/test_upgrade_under_load.py"],
+    "tutorial": ["tests/lab/machines/test_tutorial.py"],
     "store-commands": ["tests/conformance"],
     "network": ["tests/lab/network"],
     "browser": ["tests/integration/ui"],
     "guides": ["tests/lab/guides"],
 }
+# The slow parts that CI runs for every change.
+_CORE = ("guides", "tutorial", "upgrades", "browser")
 # The parts that mostly wait begin early, so that no core is idle at the end.
 _QUICK_ORDER = ("unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane", "unit", "property")
 _PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW
@@ -80,7 +86,7 @@ def _tests(name: str) -> Part:
     markers = "not long" if name in _SLOW or name in _CLUSTER else "not slow and not long"
     command = ("pytest", *_ignoring(paths, _PATHS), "-m", markers)
     if paths[0].startswith(("tests/lab", "tests/fault", "tests/vm")):
-        return Part(name, command, needs=("lab", "history") if name == "upgrades" else ("lab",))
+        return Part(name, command, needs=("lab", "history") if "upgrade" in name else ("lab",))
     return Part(name, command, _REPEATABLE, loopback=name in _UNIT or name == "browser")
 
 
@@ -88,6 +94,12 @@ _STYLE = [Part("ruff", ("ruff", "check", ".")), Part("format", ("ruff", "format"
 _TYPES = [Part("imports", ("lint-imports",)), Part("mypy", ("mypy",))]
 _SITE = Part("site", ("zensical", "build", "--clean", "--strict"))
 _MARKED_SLOW = Part("marked-slow", ("pytest", *_ignoring(["tests"], _SLOW), "-m", "slow"), _REPEATABLE, loopback=True)
+_ALL_EXAMPLES = Part(
+    "all-examples",
+    ("pytest", "tests/property", "-m", "hypothesis and not slow and not long"),
+    _REPEATABLE | {ALL_EXAMPLES: "1"},
+    loopback=True,
+)
 _ON_ETCD = Part(
     "on-etcd",
     ("pytest", *_CLUSTER["cluster"], "-k", "example_runs or test_scaling or loss_of_a_leader"),
@@ -97,8 +109,9 @@ _ON_ETCD = Part(
 
 TIERS = {
     "lint": [*_STYLE, *_TYPES],
-    "check": [*_STYLE, *map(_tests, _UNIT), *_TYPES],
-    "quick": [*_STYLE, *map(_tests, _QUICK_ORDER), *_TYPES, _SITE],
-    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), _ON_ETCD],
+    "check": [*_STYLE, *_TYPES, *map(_tests, _UNIT)],
+    "quick": [*_STYLE, *_TYPES, *map(_tests, _QUICK_ORDER), _SITE],
+    "core": [*map(_tests, _CORE)],
+    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), _ALL_EXAMPLES, _ON_ETCD],
 }
 PARTS = {part.name: part for tier in TIERS.values() for part in tier}

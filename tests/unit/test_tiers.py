@@ -26,7 +26,8 @@ def runs(part, file, *, slow):
 
 @pytest.mark.parametrize("slow", [False, True])
 def test_every_test_file_is_in_exactly_one_part(slow):
-    parts = [part for part in TIERS["quick"] + TIERS["slow"] if part.name != "on-etcd"]
+    # These two repeat tests of other parts under other conditions.
+    parts = [part for part in TIERS["quick"] + TIERS["slow"] if part.name not in ("on-etcd", "all-examples")]
     files = [file.relative_to(ROOT) for file in ROOT.glob("tests/**/test_*.py")]
     assert files
     assert [file for file in files if sum(runs(part, file, slow=slow) for part in parts) != 1] == []

@@ -33,6 +33,7 @@ jobs:
           - tenants
           - workloads
           - volumes
+          - planted
           - requests
           - mutants
           - store-faults

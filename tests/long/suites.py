@@ -88,9 +88,16 @@ SUITES = (
     ),
     Suite(
         "volumes",
-        "the data of claims through transfers, replication, crashes and restores of the store, on virtual time",
+        "committed rows through transfers, the trash, backups, Compose's edits and crashes, on virtual time",
         full="PYTHONHASHSEED=1 python -m tests.property.master.volumes 0 9999",
         smallest="PYTHONHASHSEED=1 python -m tests.property.master.volumes 0 2",
+        root=False,
+    ),
+    Suite(
+        "planted",
+        "whether the simulation of volumes finds faults that are planted in the product",
+        full="PYTHONHASHSEED=1 python -m tests.property.master.volumes.plants",
+        smallest="PYTHONHASHSEED=1 python -m tests.property.master.volumes.plants retention-removes-everything",
         root=False,
     ),
     Suite(

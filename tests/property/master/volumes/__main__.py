@@ -8,20 +8,24 @@ import sys
 import time
 from collections import Counter
 
-from tests.property.master.volumes import scenario
+from tests.property.master.volumes import mixtures, scenario
+
+_PROGRESS_INTERVAL = 250
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("first", type=int)
     parser.add_argument("last", type=int)
+    parser.add_argument("--only", choices=sorted({one.name for one in mixtures.TURNS}), help="skip the other seeds")
     options = parser.parse_args()
-    if not (seeds := range(options.first, options.last + 1)):
-        parser.error("last must not be less than first")
+    seeds = [s for s in range(options.first, options.last + 1) if options.only in (None, mixtures.of_seed(s).name)]
+    if not seeds:
+        parser.error("there is no such seed from first to last")
     gc.freeze()
     gc.set_threshold(50_000)
     times, runs, failed, began = Counter[str](), Counter[str](), [], time.process_time()
-    for seed in seeds:
+    for done, seed in enumerate(seeds, 1):
         try:
             effects = +scenario.play(seed).effects
         except AssertionError as error:
@@ -30,6 +34,9 @@ def main() -> int:
         else:
             times.update(effects)
             runs.update(effects.keys())
+        if done % _PROGRESS_INTERVAL == 0:
+            spent = time.process_time() - began
+            print(f"{done} of {len(seeds)} runs in {spent:.0f} CPU seconds, failures: {len(failed)}", flush=True)
     print(f"{'TOOK EFFECT':46}{'TIMES':>8}{'IN RUNS':>9}")
     for effect in sorted(times):
         print(f"{effect:46}{times[effect]:8}{runs[effect]:9}")

@@ -13,7 +13,7 @@ from kybern.api.defaults import apply_defaults
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import backup_state, volume_backups, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
-from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, REQUEST_REVISION, TRANSFER, Request
+from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, TRANSFER, Request
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.backups.new_cluster import NewCluster
@@ -21,13 +21,21 @@ from kybern.client.encrypted import Keyring
 from kybern.errors import UserError
 from kybern.findings import Ref
 from kybern.key import Key
-from tests.property.master.volumes.cluster import DiskRig, annotations_of, describe, node_of, record_of
+from kybern.struct import replace
+from tests.property.master.volumes.cluster import DiskRig, Traits, describe
 from tests.property.master.volumes.history import History
+from tests.property.master.volumes.store import annotations_of, node_of, record_of
 from tests.unit.master.cluster import NAMESPACE, deployment
 from tests.unit.master.controllers.backups.rig import CLAIM, Step
 
 _DRILL_TIME = 8.0
 _NO_ENCRYPTION = Keyring([])
+
+
+def keys_of(state):
+    """A state as the store's keys, and the object's key for each."""
+    names = {f"/registry/{resource.plural}/{key}".encode(): (resource, key) for resource, key in state}
+    return {name: msgspec.json.encode(state[key]) for name, key in names.items()}, names
 
 
 class Actions:
@@ -40,31 +48,36 @@ class Actions:
         self._rng = rng
         self._folder = folder
         self._removed = set()
+        self.namespace = NAMESPACE
         # The first of the store's states that can be restored.
         self._first_state = 0
 
-    def _did(self, effect, detail=""):
-        self._history.effects[effect] += 1
-        self._history.tell(f"{effect} {detail}")
+    async def take(self, action):
+        await action(self)
+
+    def forget_earlier_states(self):
+        self._first_state = len(self._client.states)
 
     async def deploy(self, name, claims, storage_class):
         self._first_state = self._first_state or len(self._client.states)
         templates = [volume_transfers.new_claim(claim, "1Gi", storage_class) for claim in claims]
         document = deployment(name, 1, volumeClaimTemplates=templates)
+        document["metadata"]["namespace"] = self.namespace
+        mounts = [{"name": claim, "mountPath": f"/{name}/{claim}"} for claim in claims]
+        document["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] = mounts
         apply_defaults(STATEFUL_SETS, document)
-        await self._client.create(STATEFUL_SETS, document, NAMESPACE)
+        await self._client.create(STATEFUL_SETS, document, self.namespace)
 
     # --- requests
 
     def _claims_of_a_pod(self):
         groups: dict[str, list[str]] = {}
-        for claim in self._client.all(PERSISTENT_VOLUME_CLAIMS):
+        for claim in self._client.stored(PERSISTENT_VOLUME_CLAIMS, self.namespace):
             groups.setdefault(claim["metadata"]["name"].partition("-")[2], []).append(claim["metadata"]["name"])
         return self._rng.choice(list(groups.values()) or [[]])
 
     def _new_request(self, action, names, fields):
         request = Request(str(next(self._rig._ids)), action, "", group=tuple(names) * (len(names) > 1), **fields)
-        self._rig.requests[request.id] = action
         self._history.tell(f"request {request.id}: {action} {' '.join(names)} {fields}")
         return request
 
@@ -72,13 +85,12 @@ class Actions:
         if not names or any(REQUEST in self._rig.annotations(name) for name in names):
             return
         request = self._new_request(action, names, fields)
-        if request.overwrite:
-            self._rig.overwrites.add(request.id)
         for name in names:
             own = msgspec.structs.replace(request, claim_uid=self._rig.claim(name)["metadata"]["uid"])
-            # The API server's admission adds the revision.
-            values = {REQUEST: volume_backups.encode(own), REQUEST_REVISION: str(self._client.revision)}
-            await self._client.patch(PERSISTENT_VOLUME_CLAIMS, name, {"metadata": {"annotations": values}}, NAMESPACE)
+            values = {REQUEST: volume_backups.encode(own)}
+            await self._client.patch(
+                PERSISTENT_VOLUME_CLAIMS, name, {"metadata": {"annotations": values}}, self.namespace
+            )
 
     async def back_up(self):
         for name in self._claims_of_a_pod():
@@ -100,7 +112,7 @@ class Actions:
 
     async def fill_new_claim(self):
         name, storage_class = "data-copy-0", self._rng.choice(["local", "local", "replicated"])
-        if self._rig.claim(name) or self._client.read(STATEFUL_SETS, "copy", NAMESPACE):
+        if self._rig.claim(name) or self._client.read(STATEFUL_SETS, "copy", self.namespace):
             return
         action, fields = self._rng.choice([("import", {}), ("restore", {"source": CLAIM})])
         await self.create_filled(name, storage_class, action, fields)
@@ -110,12 +122,12 @@ class Actions:
         request = volume_backups.encode(self._new_request(action, [name], fields))
         claim = volume_transfers.new_claim(name, "1Gi", storage_class)
         claim["metadata"]["annotations"] = {REQUEST: request, PROVISIONAL: "true", VOLUME_HOLD: "it waits"}
-        await self._client.create(PERSISTENT_VOLUME_CLAIMS, claim, NAMESPACE)
+        await self._client.create(PERSISTENT_VOLUME_CLAIMS, claim, self.namespace)
 
     async def cancel(self):
         for name in self._claims_of_a_pod():
             if REQUEST in self._rig.annotations(name):
-                self._did("request withdrawn", name)
+                self._history.did("request withdrawn", name)
                 await self._rig.annotate(REQUEST, None, name)
 
     async def promote(self):
@@ -128,11 +140,11 @@ class Actions:
             with contextlib.suppress(UserError):
                 name, uid = volume["metadata"]["name"], volume["spec"]["claimRef"].get("uid")
                 chosen = promoted(record, Ref("PersistentVolume", name), record.disputed, rig.live_agents)
-                self._did("promotion", f"of {name} on {chosen.primary}")
+                self._history.did("promotion", f"of {name} on {chosen.primary}")
                 kept = rig.machines[chosen.primary].files_in_copy(record.folder)
                 for other in chosen.nodes[1:]:
                     await rig.live_agents[other].kill(name + replication.FOLDER_SUFFIX)
-                    self._history.give_up(uid, rig.machines[other].files_in_copy(record.folder) - kept)
+                    rig.ledger.give_up(uid, rig.machines[other].files_in_copy(record.folder) - kept)
                 values = {replication.RECORD: volume_backups.encode(chosen)}
                 await self._client.patch(PERSISTENT_VOLUMES, name, {"metadata": {"annotations": values}})
 
@@ -141,21 +153,22 @@ class Actions:
     async def delete_claims(self):
         """The StatefulSet then makes new claims with the same names."""
         for name in (names := self._claims_of_a_pod()):
-            self._did("claim deleted", name)
-            self._history.deleted_claims.add(self._rig.claim(name)["metadata"]["uid"])
-            await self._client.delete(PERSISTENT_VOLUME_CLAIMS, name, NAMESPACE)
-        if names and self._client.read(resources.PODS, pod := names[0].partition("-")[2], NAMESPACE):
-            await self._client.delete(resources.PODS, pod, NAMESPACE)
+            self._history.did("claim deleted", name)
+            self._rig.ledger.delete(self._rig.claim(name, self.namespace)["metadata"]["uid"])
+            await self._client.delete(PERSISTENT_VOLUME_CLAIMS, name, self.namespace)
+        if names and self._client.read(resources.PODS, pod := names[0].partition("-")[2], self.namespace):
+            await self._client.delete(resources.PODS, pod, self.namespace)
 
     async def purge_deleted(self):
         for agent in self._rig.live_agents.values():
             for entry in (await agent.step(Step(step=Step.LIST_TRASH))).trash:
                 if entry.reason == "Deleted":
+                    self._rig.trash_promises.purged_by_hand.add(entry.name)
                     await agent.step(Step(step=Step.PURGE_TRASH, entry=entry.name))
 
     async def fill_disks(self):
-        for agent in self._rig.live_agents.values():
-            agent.disk_is_short = True
+        for machine in self._rig.machines.values():
+            machine.disk.fill_until(5)
 
     # --- machines
 
@@ -165,24 +178,26 @@ class Actions:
         return self._rng.choice([name for name in (*homes, *self._rig.machines) if name in self._rig.live_agents])
 
     async def crash_master(self):
-        self._did("master crashed")
+        self._history.did("master crashed")
         await self._rig.new_leader()
 
     async def crash_agent(self):
-        self._did("agent crashed", name := self._victim())
+        if not self._rig.live_agents:
+            return
+        self._history.did("agent crashed", name := self._victim())
         await self._rig.kill_agent(name)
         if self._rng.random() < 0.6:
             self._rig.start_agent(name)
 
     async def cut_power(self):
-        self._did("power cut", name := self._victim())
+        self._history.did("power cut", name := self._victim())
         await self._rig.power_off(name)
         if self._rng.random() < 0.3 and self._client.read(resources.NODES, name):
-            self._did("node fenced", name)
+            self._history.did("node fenced", name)
             await self._rig.fence(name)
 
     async def reboot(self):
-        self._did("reboot", name := self._victim())
+        self._history.did("reboot", name := self._victim())
         await self._drain_and_shut_down(name)
         await asyncio.sleep(2)
         await self._bring_back(name)
@@ -192,7 +207,7 @@ class Actions:
             await self._client.patch(resources.NODES, name, {"spec": {"unschedulable": True}})
         for pod in self._rig.pods():
             if pod["spec"].get("nodeName") == name:
-                await self._client.delete(resources.PODS, pod["metadata"]["name"], NAMESPACE)
+                await self._client.delete(resources.PODS, pod["metadata"]["name"], self.namespace)
         await asyncio.sleep(4)
         await self._rig.live_agents[name].replicator.shut_down()
         await self._rig.power_off(name)
@@ -208,7 +223,7 @@ class Actions:
                 await self._request("move", move.claims, node=move.targets[0])
         await asyncio.sleep(4)
         await self._drain_and_shut_down(name)
-        self._did("node removed", name)
+        self._history.did("node removed", name)
         await self._client.delete(resources.NODES, name)
         self._reset(name)
 
@@ -216,6 +231,7 @@ class Actions:
         shutil.rmtree(data_dir := self._rig.machines[name].data_dir)
         data_dir.mkdir()
         self._removed.add(name)
+        self._rig.trash_promises.early.pop(name, None)
 
     async def _bring_back(self, name):
         spec = (self._client.read(resources.NODES, name) or {}).get("spec", {})
@@ -223,7 +239,7 @@ class Actions:
         if spec.get("unschedulable") or spec.get("taints"):
             await self._client.patch(resources.NODES, name, {"spec": {"unschedulable": None, "taints": taints}})
         if name not in self._rig.live_agents:
-            self._did("node rejoined" if name in self._removed else "node started", name)
+            self._history.did("node rejoined" if name in self._removed else "node started", name)
             self._removed.discard(name)
             self._rig.start_agent(name)
 
@@ -238,12 +254,13 @@ class Actions:
 
     def _earlier_state(self):
         """Any state of this cluster. Recent changes of volumes are the most likely."""
-        every = range(self._first_state, len(self._client.states))
+        count = len(self._client.states)
+        every = range(min(self._first_state, count - 1), count)
         of_storage = [index for index in self._client.storage_states if index in every]
         return self._rng.choice(self._rng.choice([every, of_storage, of_storage[-12:], of_storage[-5:]]) or every)
 
     async def set_store_back(self):
-        self._did("store set back", f"to state {(index := self._earlier_state())}")
+        self._history.did("store set back", f"to state {(index := self._earlier_state())}")
         state = self._client.states[index]
         volumes = [document for (resource, _), document in state.items() if resource is PERSISTENT_VOLUMES]
         for volume in volumes:
@@ -254,22 +271,21 @@ class Actions:
 
     def _restored_cluster(self):
         """The objects that `kybern backup restore` makes of an earlier state."""
-        state = self._client.states[self._earlier_state()]
-        names = {f"/registry/{resource.plural}/{key}".encode(): (resource, key) for resource, key in state}
-        keys = {name: msgspec.json.encode(state[key]) for name, key in names.items()}
+        keys, names = keys_of(self._client.states[self._earlier_state()])
         cluster = NewCluster(keys, _NO_ENCRYPTION, self._rig.clock.now())
         cluster.undelete_claims_in_use()
         cluster.leave_machines_behind()
         saved = [c for c in cluster.all("persistentvolumeclaims") if volume_backups.last_backup(c.annotations)]
-        cluster.hold_claims({Key(NAMESPACE, claim.name): Awaited(source=claim.name) for claim in saved})
+        cluster.hold_claims({Key(self.namespace, claim.name): Awaited(source=claim.name) for claim in saved})
         return {names[name]: stored.document for name, stored in cluster.objects.items()}
 
     async def drill(self):
         """Restore the cluster on other machines, which share its backup destination, while the original goes on."""
-        self._did("drill")
-        drill = DiskRig(self._folder / f"drill{next(self._rig._ids)}", History(), ("d1", "d2"))
+        self._history.did("drill")
+        traits = Traits(("d1", "d2"), replace(self._rig.traits.settings, drill=True))
+        drill = DiskRig(self._folder / f"drill{next(self._rig._ids)}", History(), traits)
         drill.repositories, drill.history.violations = self._rig.repositories, self._history.violations
-        drill.set_drill(drill=True)
+        drill.ledger._numbers = self._rig.ledger._numbers
         try:
             await drill.restore_store(self._restored_cluster())
             actions = Actions(drill, self._rng, self._folder)
@@ -279,16 +295,16 @@ class Actions:
             await asyncio.sleep(1)
         finally:
             await drill.stop()
-        self._history.effects["restore in a drill"] += drill.history.effects["restore in a restored cluster"]
+        self._history.effects["restore in a drill"] += drill.history.effects["restore"]
 
     async def replace_cluster(self):
         """Restore the cluster and take over. Its old machines join with what they have on their disks."""
-        self._did("cluster restored")
+        self._history.did("cluster restored")
         objects = self._restored_cluster()
         await self._rig.stop()
         for name in self._rig.machines:
             self._reset(name)
-        self._first_state = len(self._client.states)
+        self.forget_earlier_states()
         await self._rig.restore_store(objects)
         await self.bring_one_back()
         await self.bring_one_back()

@@ -1,7 +1,8 @@
-"""A node agent: the real code for volumes, around pods whose containers only write files."""
+"""A node agent: the real code for volumes, around pods whose containers only commit rows."""
 
 import asyncio
 import contextlib
+import copy
 import shutil
 from functools import partial
 from pathlib import Path
@@ -17,29 +18,31 @@ from kybern.client import kinds
 from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer
 from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster
+from kybern.struct import replace
+from node.agent.images.gc import ImageGC
 from node.backup.steps import VolumeSteps
 from node.disk.owner import DiskOwner
-from node.disk.space import Space
 from node.health.copies import StrayCopyCheck
 from node.health.directories import StrayDirectoryCheck
-from node.health.trash import TrashCheck
+from node.health.trash import TrashCheck, shortages
 from node.volumes.interface import VolumeError
-from node.volumes.persistent import CLAIMS, PersistentVolumes
+from node.volumes.persistent import CLAIMS, PersistentVolumes, claim_of
 from node.volumes.placement import Placement, read_uses
 from node.volumes.reclaimer import Reclaimer, pods_using
 from node.volumes.replicated.replica import NodeParts
 from node.volumes.replicated.replicator import Replicator
 from node.volumes.trash_gate import volumes_of
 from node.volumes.trash_keeper import TrashKeeper
-from tests.property.master.volumes.edges import FakeRestic, FakeTar, Process, blocking, names_in
+from tests.property.master.volumes.disks import usage_of
+from tests.property.master.volumes.edges import Process, blocking, names_in
+from tests.property.master.volumes.ledger import Container, Mount
+from tests.property.master.volumes.programs import FakeRestic, FakeTar
 from tests.property.master.volumes.store import NodeClient
 from tests.unit.master.cluster import node, ready_condition, running
 from tests.unit.node.volumes.test_replicated import Around
 
-_TRASH_TTL = 30
 _MOUNT_RETRY_INTERVAL = 10.0
-# Provisioned volumes without hooks need no container runtime, no mounter and no CSI driver.
+# Provisioned volumes without hooks need no mounter and no CSI driver.
 _UNUSED: Any = None
 
 
@@ -54,17 +57,16 @@ class Agent(Around):
         self.client = cast("Any", NodeClient(rig.client, machine.volumes_dir))
         name, client, clock, data_dir = machine.name, self.client, rig.clock, machine.data_dir
         sources: Any = self
-        settings = LiveSettings(Cluster(volumes_dir=str(machine.volumes_dir), volume_trash_ttl=_TRASH_TTL))
-        self.disk_is_short = False
-        disk = DiskOwner({}, self._space)
-        self.keeper = TrashKeeper(data_dir, settings, disk, partial(volumes_of, client, name), clock)
+        settings = LiveSettings(replace(rig.traits.settings, volumes_dir=str(machine.volumes_dir)))
+        owner = DiskOwner({}, machine.disk.measure)
+        self.keeper = TrashKeeper(data_dir, settings, owner, partial(volumes_of, client, name), clock, usage=usage_of)
         self.replicator = Replicator(NodeParts(name, client, clock, machine, self, data_dir, self.keeper))
         self._placement = Placement(name, data_dir, sources, clock, blocking)
         self._volumes = PersistentVolumes(self._read, _UNUSED, blocking, _UNUSED, self._placement)
         self._volumes.replicator = self.replicator
-        self._steps = cast("Any", VolumeSteps(data_dir, _UNUSED, keeper=self.keeper))
-        self._steps._restic = lambda request: FakeRestic(rig, request)
-        self._steps._imports = FakeTar()
+        self._steps = cast("Any", VolumeSteps(data_dir, machine, keeper=self.keeper))
+        self._steps._restic = partial(FakeRestic, rig, machine.disk)
+        self._steps._imports = FakeTar(rig, machine.disk)
         self._pods = Informer(rig.client, kinds.PODS, fields=f"spec.nodeName={name}")
         self._node = Informer(rig.client, kinds.NODES, fields=f"metadata.name={name}")
         self._changed = asyncio.Event()
@@ -73,11 +75,21 @@ class Agent(Around):
         self._starting = {}
         events = EventRecorder(client, "kubelet", clock)
         reclaimer = Reclaimer(client, name, self._pods, events, blocking, self._placement, self.keeper)
-        for part in (self._pods, self._node, disk, self.keeper, self.replicator, reclaimer, self):
+        parts: list[Any] = [self._pods, self._node, self.keeper, reclaimer, self]
+        if rig.traits.has_replicas:
+            parts.append(self.replicator)
+        if rig.traits.disks_fill:
+            owner.add(ImageGC(machine.disk, clock, machine.disk.folder_of_images, machine.disk))
+            parts.append(owner)
+        self.process.start(self._boot(settings, parts))
+
+    async def _boot(self, settings, parts):
+        await self._rig.decisions.follow(self.process, settings, self._machine)
+        for part in parts:
             self.process.start(part.run())
 
-    async def _space(self, path):
-        return Space(1, 0 if self.disk_is_short else 1 << 40, 1 << 40, 0, 0)
+    async def findings_of_purges(self):
+        return await shortages(self.keeper, blocking)
 
     async def findings(self):
         root = self._machine.volumes_dir
@@ -93,8 +105,11 @@ class Agent(Around):
 
     async def step(self, request):
         """The response to a master's request, or the error."""
-        directory = self._machine.path(request.directory.path)
-        request.directory.path = str(directory)
+        request = copy.deepcopy(request)
+        for part in (request, *request.others):
+            if part.HasField("directory"):
+                part.directory.path = str(self._machine.path(part.directory.path))
+        directory = Path(request.directory.path)
         await self._thawed(directory)
         try:
             response = await self._steps.run(request)
@@ -136,7 +151,10 @@ class Agent(Around):
         for uid in sorted({*names_in(machine.data_dir / "pods"), *self._starting} - wanted.keys()):
             if uid in self._starting:
                 self._starting.pop(uid).cancel()
-            self._rig.write_in(machine, machine.containers.pop(uid, {}))
+            if container := machine.containers.pop(uid, None):
+                # A container is thawed so that it can stop.
+                container.is_paused = False
+                self._rig.commit(machine, container)
             shutil.rmtree(machine.data_dir / "pods" / uid, ignore_errors=True)
         for uid, pod in wanted.items():
             if not (pod.ready and uid in machine.containers) and (uid not in self._starting):
@@ -164,12 +182,16 @@ class Agent(Around):
                 return
 
     async def _start_container(self, pod):
+        epoch = self._rig.ledger.epoch
         await asyncio.sleep(0.2)
         for volume in pod.spec.volumes:
             await self._volumes.set_up(pod, volume, _UNUSED)
-        mounts = dict(sorted((use.claim_uid, Path(use.path)) for use in self._uses() if use.pod == pod.uid))
-        self._machine.containers[pod.uid] = mounts
-        self._rig.write_in(self._machine, mounts)
+        paths = {mount.name: mount.mount_path for mount in pod.spec.containers[0].volume_mounts}
+        databases = {claim_of(pod, volume): f"{pod.namespace}:{paths[volume.name]}" for volume in pod.spec.volumes}
+        uses = sorted((use.claim_uid, Path(use.path)) for use in self._uses() if use.pod == pod.uid)
+        mounts = [Mount(databases[path.name.split("_")[2]], claim_uid, path) for claim_uid, path in uses]
+        self._machine.containers[pod.uid] = container = Container(str(pod.key), mounts, epoch)
+        self._rig.commit(self._machine, container)
 
     async def _read(self, plural, name, namespace):
         resource = PERSISTENT_VOLUME_CLAIMS if plural == CLAIMS else PERSISTENT_VOLUMES

@@ -1,42 +1,43 @@
-"""Checks that every file which must survive is on a disk, and is in use or named by a finding. Backups do not count."""
+"""Checks that every row which is owed is on a disk, and that each live row is in use or named by a finding."""
 
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.explain.kinds import replication
 from kybern.findings import Ref
 from kybern.formats.trash import FOLDER, entries_in
-from tests.property.master.volumes.cluster import node_of, record_of
 from tests.property.master.volumes.edges import names_in
+from tests.property.master.volumes.ledger import listed
+from tests.property.master.volumes.store import node_of, record_of
 
 # These findings ask a person to choose between the copies of a volume.
 _CHOICES = ("VolumeDisputed", "VolumeUnavailable")
 
 
 def check_existence(rig):
-    """This holds at every moment."""
-    lost = rig.history.owed()
+    """This holds at every moment. A backup excuses nothing, because the manual promises the trash as well."""
+    assert not rig.history.violations, rig.history.violations[0]
+    lost = rig.ledger.owed()
     for machine in rig.machines.values():
         for directory, _ in machine.directories():
             lost.difference_update(names_in(directory))
-    assert not lost, f"no disk has {', '.join(sorted(lost))} any more"
-    assert not rig.history.violations, rig.history.violations[0]
+    assert not lost, f"row lost: no disk has {listed(lost)} any more"
 
 
 def unused(rig):
-    """The files that no claim's volume and no running container has."""
-    files = rig.history.owed()
-    claims = {claim["metadata"]["uid"] for claim in rig.client.all(PERSISTENT_VOLUME_CLAIMS)}
-    for volume in rig.client.all(PERSISTENT_VOLUMES):
+    """The live rows that no claim's volume and no running container has."""
+    files = rig.ledger.live()
+    claims = {claim["metadata"]["uid"] for claim in rig.client.stored(PERSISTENT_VOLUME_CLAIMS)}
+    for volume in rig.client.stored(PERSISTENT_VOLUMES):
         if volume["spec"]["claimRef"].get("uid") in claims and (machine := rig.machines.get(node_of(volume))):
             files.difference_update(names_in(machine.path(path_in(volume["spec"]))))
     for machine in rig.machines.values():
-        for mounts in machine.containers.values():
-            files.difference_update(*map(names_in, mounts.values()))
+        for container in machine.containers.values():
+            files.difference_update(*(names_in(mount.directory) for mount in container.mounts))
     return files
 
 
 async def hidden(rig):
-    """By file that is neither in use nor named by a finding, where it is. All agents must run."""
+    """By live row that is neither in use nor named by a finding, where it is. All agents must run."""
     files, places = unused(rig), dict[str, str]()
     for name, machine in rig.machines.items():
         causes = " ".join(finding.cause for finding in await rig.live_agents[name].findings()) if files else ""
@@ -63,3 +64,10 @@ def _is_offered(rig, machine, copy):
         if machine.path(record.folder) == copy and machine.name in record.nodes
         for finding in replication.findings(record, Ref("PersistentVolume", copy.name), rig.live_agents)
     )
+
+
+async def check_early_purges_are_findings(rig):
+    for name, claims in rig.trash_promises.early.items():
+        causes = " ".join(finding.cause for finding in await rig.live_agents[name].findings_of_purges())
+        for claim in claims:
+            assert claim in causes, f"silent purge: no finding of {name} names {claim}"

@@ -12,6 +12,7 @@ from pathlib import Path
 from kybern.api.helpers.replication import FILES, is_replicated
 from node.volumes.replicated.protocol import Disk, Link
 from tests.property.master.volumes import edges
+from tests.property.master.volumes.disks import SizedDisk
 from tests.property.master.volumes.store import VOLUMES_DIR
 from tests.property.node.replication import kernel
 from tests.unit.node.volumes.fake_drbd import FakeMachine
@@ -20,13 +21,14 @@ _KERNEL_DELAY = 0.3
 
 
 class Machine(FakeMachine):
-    def __init__(self, name, machines, folder):
+    def __init__(self, name, machines, folder, disk_size):
         super().__init__(name, machines)
         self._folder = folder
         self.volumes_dir = folder / name / "volumes"
         self.data_dir = folder / name / "node"
         self.data_dir.mkdir(parents=True)
-        # By pod uid, the directory of each claim uid. Containers outlast their agent.
+        self.disk = SizedDisk(self.volumes_dir, disk_size)
+        # By pod uid. Containers outlast their agent.
         self.containers = {}
         self._timer = None
 
@@ -41,9 +43,9 @@ class Machine(FakeMachine):
                     return side.frozen or side.disk is Disk.NONE or (side.link is Link.CONNECTED and not device.wire)
         return False
 
-    def directories(self):
+    def directories(self, folder=None):
         """Each directory that can hold a volume's files, with the folder of its copy if it is replicated."""
-        return _directories_in(self.volumes_dir, None)
+        return _directories_in(folder or self.volumes_dir, None)
 
     def files_in_copy(self, folder_in_api):
         return _files_in(self.path(folder_in_api) / "data")

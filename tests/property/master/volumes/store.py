@@ -1,6 +1,7 @@
 """The API in memory with all of its earlier states, and a node's connection to it."""
 
 import asyncio
+import contextlib
 import dataclasses
 from collections import defaultdict
 from typing import Any
@@ -8,7 +9,9 @@ from typing import Any
 import msgspec
 
 from kybern.api import errors, resources
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.helpers import replication
+from kybern.api.helpers.backups.volume_transfers import REQUEST, REQUEST_REVISION, request_of
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.client.fake import FakeClient, _Selection
 from kybern.client.interface import EventType, ListResult, WatchEvent
 from kybern.config.models import Cluster
@@ -16,6 +19,28 @@ from tests.property.master.volumes import edges
 
 VOLUMES_DIR = Cluster().volumes_dir
 _EPOCH_JUMP = 10**9
+
+
+def annotations_of(document):
+    return document["metadata"].get("annotations") or {}
+
+
+def is_deleting(document):
+    return "deletionTimestamp" in document["metadata"]
+
+
+def record_of(volume):
+    return replication.record_of(annotations_of(volume))
+
+
+def node_of(volume):
+    record = replication.in_force(annotations_of(volume), volume["spec"])
+    return record.primary if record else PERSISTENT_VOLUMES.definition.fields["spec.nodeName"](volume)
+
+
+def nodes_of(volume):
+    record = record_of(volume)
+    return {node_of(volume), *(record.nodes if record else ())}
 
 
 class Store(FakeClient):
@@ -39,6 +64,7 @@ class Store(FakeClient):
             metadata = {**document["metadata"], "resourceVersion": str(self.revision)}
             self._objects[key] = {**document, "metadata": metadata}
         self.compact()
+        self.states.append(self._objects.copy())
         for queues in self._queues.values():
             for queue in queues:
                 queue.put_nowait(None)
@@ -62,8 +88,22 @@ class Store(FakeClient):
     async def _enter(self, verb):
         await edges.system_call()
 
+    def stored(self, resource, namespace=None):
+        """The objects themselves, which must not be changed."""
+        return [one for (kind, key), one in self._objects.items() if kind is resource and namespace in (None, key[0])]
+
     def _store(self, resource, key, new, old):
+        if resource is PERSISTENT_VOLUME_CLAIMS:
+            self._admit(new, old)
         return new if resource is resources.EVENTS else super()._store(resource, key, new, old)
+
+    def _admit(self, claim, old):
+        """Note the revision of a request to overwrite, as the API server's admission does."""
+        values = annotations_of(claim)
+        if (request := request_of(values)) is None or not request.overwrite:
+            values.pop(REQUEST_REVISION, None)
+        elif old is None or values[REQUEST] != annotations_of(old).get(REQUEST):
+            values[REQUEST_REVISION] = str(self.revision)
 
     def _publish(self, change):
         self._history.append(change)
@@ -73,6 +113,39 @@ class Store(FakeClient):
         self._on_change(change)
         for queue in self._queues[change.resource.plural]:
             queue.put_nowait(change)
+
+
+class Collector:
+    """Stands in for the garbage collector and the controller of namespaces, which would watch every resource."""
+
+    def __init__(self, store):
+        self._store = store
+        self.due = asyncio.Event()
+
+    async def run(self):
+        while True:
+            self.due.clear()
+            with contextlib.suppress(errors.StatusError):
+                await self._collect(self._store.states[-1])
+            await self.due.wait()
+
+    async def _collect(self, state):
+        living = {one["metadata"]["uid"] for one in state.values() if not is_deleting(one)}
+        ending = {key.name for (kind, key), one in state.items() if kind is resources.NAMESPACES and is_deleting(one)}
+        owners = {owner for one in state.values() for owner in _owners(one)}
+        for (resource, key), one in state.items():
+            uid = one["metadata"]["uid"]
+            if uid in living:
+                if key.namespace in ending or not living.issuperset(_owners(one)):
+                    await self._store.delete(resource, key.name, key.namespace, uid=uid)
+            elif one["metadata"].get("finalizers") == ["foregroundDeletion"] and uid not in owners:
+                await self._store.patch(resource, key.name, {"metadata": {"finalizers": None}}, key.namespace)
+            elif resource is resources.NAMESPACES and all(other.namespace != key.name for _, other in state):
+                await self._store.patch(resource, key.name, {"spec": {"finalizers": []}}, subresource="finalize")
+
+
+def _owners(document):
+    return [owner["uid"] for owner in document["metadata"].get("ownerReferences") or ()]
 
 
 class NodeClient:

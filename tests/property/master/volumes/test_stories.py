@@ -1,4 +1,4 @@
-"""Fixed runs of the simulation, for long outages and for deleted claims. The random runs check neither."""
+"""Fixed runs of the simulation, for what takes longer than the random runs last."""
 
 import asyncio
 
@@ -9,7 +9,8 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.formats.trash import FOLDER, entries_in
 from tests.property.master.volumes import invariant, scenario
-from tests.property.master.volumes.cluster import annotations_of, node_of
+from tests.property.master.volumes.mixtures import EVERYTHING
+from tests.property.master.volumes.store import annotations_of, node_of
 from tests.unit.master.cluster import NAMESPACE
 
 CLASSES = ["local", "replicated"]
@@ -24,7 +25,7 @@ def trash_of(rig):
 async def delete_database(rig, actions, storage_class):
     """Returns the state of the store before the deletion."""
     await actions.deploy("db", ["data"], storage_class)
-    await rig.until(rig.history.owed)
+    await rig.until(rig.ledger.owed)
     await asyncio.sleep(10)
     snapshot = rig.client.states[-1]
     await rig.client.delete(STATEFUL_SETS, "db", NAMESPACE)
@@ -41,17 +42,17 @@ def test_a_deleted_claim_leaves_the_trash_after_its_time(storage_class):
         await asyncio.sleep(LONG)
         assert not trash_of(rig)
 
-    scenario.play(0, script)
+    scenario.play(0, script, EVERYTHING)
 
 
 @pytest.mark.parametrize("storage_class", CLASSES)
 def test_the_trash_keeps_the_data_of_a_claim_that_a_restored_store_has_again(storage_class):
     async def script(rig, actions):
         await rig.restore_store(await delete_database(rig, actions, storage_class))
-        rig.history.deleted_claims.clear()
         await asyncio.sleep(LONG)
+        assert rig.ledger.owed()
 
-    scenario.play(0, script)
+    scenario.play(0, script, EVERYTHING)
 
 
 @pytest.mark.parametrize("storage_class", CLASSES)
@@ -64,7 +65,7 @@ def test_a_new_claim_without_pods_waits_for_the_node_that_may_have_its_data(stor
         snapshot = rig.client.states[-1]
         await rig.until(lambda: TRANSFER not in annotations_of(rig.client.all(PERSISTENT_VOLUMES)[0]))
         await actions.deploy("db", ["data"], storage_class)
-        await rig.until(rig.history.owed)
+        await rig.until(rig.ledger.owed)
         await rig.power_off(node_of(rig.client.all(PERSISTENT_VOLUMES)[0]))
         await rig.restore_store(snapshot)
         await asyncio.sleep(LONG)
@@ -73,4 +74,4 @@ def test_a_new_claim_without_pods_waits_for_the_node_that_may_have_its_data(stor
         invariant.check_existence(rig)
         assert not invariant.unused(rig)
 
-    scenario.play(0, script)
+    scenario.play(0, script, EVERYTHING)

@@ -2,20 +2,32 @@
 
 import pytest
 
-from master.controllers.backups import evidence
-from tests.property.master.volumes import scenario
+from tests.property.master.volumes import mixtures, plants, scenario
 from tests.seeds import tiered
 
-
-@pytest.mark.parametrize("first", tiered(range(0, 24, 3)))
-def test_the_data_of_every_claim_survives_and_is_in_use_or_named_by_a_finding(first):
-    for seed in range(first, first + 3):
-        assert scenario.play(seed).effects["write"]
+ROUND = len(mixtures.TURNS)
 
 
-@pytest.mark.slow
-def test_the_simulation_notices_a_leader_that_believes_a_restored_record(monkeypatch):
-    monkeypatch.setattr(evidence, "ending_of", lambda *_, **__: evidence.Ending.CALL_OFF)
-    monkeypatch.setattr(evidence, "disposal_of_target", lambda *_: evidence.Disposal.DELETE)
-    with pytest.raises(AssertionError, match=r"(?s)^no disk has .* store set back"):
-        list(map(scenario.play, range(1, 300, 3)))
+@pytest.mark.parametrize("first", tiered(range(0, 8 * ROUND, ROUND // 2)))
+def test_every_committed_row_is_kept_as_the_manual_promises(first):
+    for seed in range(first, first + ROUND // 2):
+        assert scenario.play(seed).effects["row committed"]
+
+
+@pytest.mark.parametrize("name", plants.PLANTS)
+def test_each_fault_can_still_be_planted(name):
+    with plants.planted(plants.PLANTS[name]):
+        pass
+
+
+def test_the_simulation_notices_a_retention_that_removes_every_backup():
+    _, seed, _ = plants.search(plants.PLANTS["retention-removes-everything"])
+    assert seed < ROUND
+
+
+@pytest.mark.parametrize(
+    ("function", "right"), [("kybern.backups.retention:expired", "gone"), ("kybern.backups.retention:gone", "keep")]
+)
+def test_a_fault_that_no_longer_fits_the_code_is_an_error(function, right):
+    with pytest.raises(LookupError, match=r"gone"):
+        plants.search(plants.Plant(function, right, "", mixtures.RETENTION, "backup removed early"))

@@ -1,0 +1,128 @@
+"""The REST API that commands use, on the simulation's store. It has no validation, and managers never conflict."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from kybern.api import errors, resources
+from kybern.api.defaults import apply_defaults
+from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.backups.volume_trash import TRASH_PATH
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.client.fake import _merge
+from kybern.client.interface import PatchType, Propagation
+from kybern.client.objects import ObjectsClient, path
+from master.controllers.backups.repository import Destinations
+from master.rest.volume_backups import BackupListHandler
+from master.rest.volume_imports import ImportHandler
+from master.rest.volume_trash import TrashHandler
+
+_RESOURCES = {path(resource): resource for resource in resources.BUILT_IN}
+# `kybern delete` looks through these for what is not its project's.
+_DISCOVERY = {
+    "/apis": {"groups": []},
+    "/api/v1": {"resources": [{"name": "persistentvolumeclaims", "namespaced": True, "verbs": ["list", "delete"]}]},
+}
+_ADMINISTRATOR: Any = None
+
+
+class Connection:
+    """A master's connection to a node's agent."""
+
+    def __init__(self, rig, node):
+        self._rig = rig
+        self._node = node
+
+    async def ask(self, request, data=b""):
+        if data:
+            request.piece.data = data
+        return await self._rig.ask(self._node, request)
+
+    async def close(self):
+        pass
+
+
+async def connect_to(rig, node):
+    """Replaces the function of this name in the master, whose handlers get the rig as their dialer."""
+    return Connection(rig, node)
+
+
+async def _permit(*_):
+    pass
+
+
+class Rest(ObjectsClient):
+    def __init__(self, rig):
+        self._rig = rig
+        self._store = rig.client
+        handlers: Any = SimpleNamespace(permit=_permit)
+        self._trash = TrashHandler(handlers, rig.client, rig)
+        self._imports = ImportHandler(handlers, rig.client, rig)
+        self._backups = BackupListHandler(handlers, rig.client, rig.settings, rig)
+        self._backups._destinations = Destinations(rig.client, rig.settings, rig.clock, rig.ask, rig.master)
+
+    async def ask(self, method, path, query, body=None, media_type="application/json", seconds=0.0):
+        if path == TRASH_PATH:
+            return await self._trash.handle(_ADMINISTRATOR, method, query)
+        if path == volume_backups.LIST_PATH:
+            return await self._backups.list(_ADMINISTRATOR, query)
+        if path == volume_transfers.IMPORT_PATH:
+            await self._imports.receive(_ADMINISTRATOR, query, body or b"")
+            return b"{}"
+        if path in _DISCOVERY:
+            return msgspec.json.encode(_DISCOVERY[path])
+        resource, namespace, name = _target(path)
+        document = msgspec.json.decode(body) if body else {}
+        if method == "GET":
+            return await (
+                self._store.get(resource, name, namespace) if name else self._list(resource, namespace, query)
+            )
+        if method == "DELETE":
+            policy, conditions = query.get("propagationPolicy"), document.get("preconditions", {})
+            return await self._store.delete(
+                resource, name, namespace, uid=conditions.get("uid", ""),
+                resource_version=conditions.get("resourceVersion", ""), propagation=policy and Propagation(policy),
+            )  # fmt: skip
+        if method == "PUT":
+            return await self._store.update(resource, name, document, namespace)
+        if method == "PATCH" and media_type != PatchType.APPLY.value:
+            return await self._store.patch(resource, name, document, namespace)
+        return await self._create_or_apply(resource, namespace, name, document, query)
+
+    async def _list(self, resource, namespace, query):
+        labels, fields = query.get("labelSelector", ""), query.get("fieldSelector", "")
+        listed = await self._store.list(resource, namespace, labels=labels, fields=fields)
+        return b'{"metadata":{"resourceVersion":"%d"},"items":[%s]}' % (listed.revision, b",".join(listed.items))
+
+    async def _create_or_apply(self, resource, namespace, name, document, query):
+        if resource.namespaced and self._store.read(resources.NAMESPACES, namespace) is None:
+            raise errors.not_found("namespaces", "", namespace)
+        apply_defaults(resource, document)
+        if manager := query.get("fieldManager"):
+            document["metadata"]["managedFields"] = [{"manager": manager}]
+        if (old := self._store.read(resource, name, namespace) if name else None) is not None:
+            # Controllers own parts of the spec of a claim and of a namespace.
+            shared = resource in (PERSISTENT_VOLUME_CLAIMS, resources.NAMESPACES)
+            kept = {part: old[part] for part in ("metadata", "status", *["spec"] * shared) if part in old}
+            document.pop("status", None)
+            document = _merge(kept, document)
+        elif resource is PERSISTENT_VOLUME_CLAIMS:
+            document["spec"].setdefault("storageClassName", "local")
+        if "dryRun" in query:
+            return msgspec.json.encode(document)
+        if old is None:
+            return await self._store.create(resource, document, namespace)
+        return await self._store.update(resource, name, document, namespace)
+
+
+def _target(url):
+    """The resource, the namespace and the name in a path."""
+    words = url.split("/")
+    start = 3 if words[1] == "api" else 4
+    root, rest, namespace = words[:start], words[start:], ""
+    if len(rest) > 2:
+        namespace, rest = rest[1], rest[2:]
+    if (resource := _RESOURCES.get("/".join([*root, *rest[:1]]))) is None:
+        raise errors.not_found("path", "", url)
+    return resource, namespace, "".join(rest[1:])

@@ -1,0 +1,142 @@
+"""Replaces the parts of the product that reach outside the process, or that depend on the real time."""
+
+import asyncio
+import contextlib
+import datetime
+import functools
+import json
+import os
+import random
+import typing
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec.inspect
+import pytest
+
+from kybern.admin.compose.applying.objects import containers_of
+from kybern.admin.compose.inspected import InspectedImage
+from kybern.api.helpers.pods.image_facts import ImageFacts
+from kybern.cli.util import trash
+from kybern.clock import LoopClock
+from node.volumes.fs import tree
+from tests.property.master.volumes import compose, programs, rest
+from tests.property.master.volumes.edges import blocking, system_call
+
+# Nodes look at DRBD, and commands at the API, less often than in earnest. Those looks would take most of a run's time.
+_DRBD_POLL_INTERVAL = 2.0
+_COMMAND_POLL_INTERVAL = 0.5
+_FOR_EVER_NS = 10**18
+_type_info = functools.cache(msgspec.inspect.type_info)
+
+
+@contextlib.asynccontextmanager
+async def _unconfined(path: Path, *, writable=False, source=None):
+    descriptor = os.open(source or path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield SimpleNamespace(path=path, directory=descriptor)
+    finally:
+        os.close(descriptor)
+
+
+async def _run_program(words, **_):
+    """The steps run `sync`, and `cp` to copy a replicated volume's files to the trash."""
+    await system_call()
+    if words[0] == "cp":
+        for file in words[-2].iterdir():
+            (words[-1] / file.name).write_bytes(file.read_bytes())
+
+
+async def _inspect(_inspector, converted, _known):
+    containers = (each for workload in converted.workloads for each in containers_of(workload.document))
+    return {each["name"]: InspectedImage(each["image"], ImageFacts()) for each in containers}
+
+
+def _next_piece(pieces):
+    return asyncio.get_running_loop().run_in_executor(None, next, pieces, b"")
+
+
+async def _open_archive(original, api, item):
+    """The command reads the further pieces in a thread. Here there is only one."""
+    return iter([next(await original(api, item))])
+
+
+def _select(_selector, timeout):
+    assert timeout is not None, "every task waits, and no timer is set"
+    return []
+
+
+@functools.cache
+def _has_members(protocol, kind):
+    return all(hasattr(kind, name) for name in typing._get_protocol_attrs(protocol))  # type: ignore[attr-defined]
+
+
+def _is_instance(plugin, wanted):
+    """Python 3.11 collects a protocol's members for each check, and each new leader's scheduler makes hundreds."""
+    kind: typing.Any = type(plugin)
+    return _has_members(wanted, kind) if getattr(wanted, "_is_protocol", False) else isinstance(plugin, wanted)
+
+
+@contextlib.contextmanager
+def in_place(seed, on_removal):
+    """`on_removal` is told each tree that a daemon is about to delete."""
+    rng, remove = random.Random(seed), tree.remove
+
+    def observed_removal(root):
+        on_removal(root)
+        remove(root)
+
+    stand_ins = {
+        "secrets.token_hex": lambda size: rng.randbytes(size).hex(),
+        "kybern.backoff.random": rng,
+        "os.fsync": lambda _: None,
+        # The next five only save time. Nothing but timers and other tasks wakes a task here.
+        "selectors.SelectSelector.select": _select,
+        "master.scheduler.profile.isinstance": _is_instance,
+        "msgspec.inspect.type_info": _type_info,
+        "kybern.admin.volumes.volume_requests.reuse_buffers": lambda: None,
+        "master.rest.volume_imports.reuse_buffers": lambda: None,
+        # With one password for all runs, its keys are derived only once.
+        "kybern.backups.keys.generate": lambda: "password",
+        "kybern.backups.repository._TURNS": {},
+        "master.controllers.backups.agents.connect_to": rest.connect_to,
+        "master.controllers.backups.agents.ask_over": rest.Connection.ask,
+        "node.volumes.interface._POOL": SimpleNamespace(run=blocking),
+        "node.volumes.fs.tree.remove": observed_removal,
+        "node.backup.steps.confined": _unconfined,
+        "node.backup.steps.command": SimpleNamespace(run_async=_run_program),
+        "node.backup.steps._device": str,
+        "node.backup.steps.SystemClock": LoopClock,
+        "node.backup.trash_steps._Export._pack": programs.pack,
+        "node.backup.freezing.Freezing._freeze": programs.freeze,
+        "node.backup.processes.mapped_files": lambda *_: {},
+        "node.backup.reading.confined": _unconfined,
+        "node.backup.reading.mount_points": list,
+        # Files have real times. None counts as settled, and the seed decides whether all count as recent.
+        "node.backup.contents.CLOCK_LAG_NS": _FOR_EVER_NS,
+        "node.backup.reading._RECENT_NS": rng.choice([-_FOR_EVER_NS, _FOR_EVER_NS]),
+        "node.agent.images.gc.MIN_AGE": datetime.timedelta(),
+        "node.volumes.replicated.replica.POLL_INTERVAL": _DRBD_POLL_INTERVAL,
+        "node.volumes.replicated.replicator.POLL_INTERVAL": _DRBD_POLL_INTERVAL,
+        "node.volumes.replicated.replicator._MOUNT_INTERVAL": _DRBD_POLL_INTERVAL,
+        # A finding only counts the rest of a long list, and the checks need to know which those are.
+        "node.health.copies.several": ", ".join,
+        "node.health.directories.several": ", ".join,
+        "node.health.trash.several": ", ".join,
+        "kybern.admin.volumes.archives.pieces": lambda source, _: iter([Path(source).read_bytes()]),
+        "kybern.admin.volumes.archives.size_of": lambda source: sum(json.loads(Path(source).read_bytes()).values()),
+        "kybern.admin.volumes.volume_requests._in_background": _next_piece,
+        "kybern.admin.volumes.volume_requests._MIN_POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
+        "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
+        "kybern.admin.compose.applying.rollout.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
+        "kybern.admin.compose.applying.inspection.Inspector.inspect": _inspect,
+        "kybern.admin.compose.applying.copying.has_docker": lambda: True,
+        "kybern.admin.compose.storage.local_docker.containers": list,
+        "kybern.admin.compose.storage.local_docker.volume_names": lambda: {compose.DOCKER_VOLUME},
+        "kybern.admin.compose.storage.local_docker.volume_sizes": dict,
+        "kybern.admin.compose.storage.local_docker.archive": compose.docker_archive,
+    }
+    with pytest.MonkeyPatch.context() as patch:
+        for name, stand_in in stand_ins.items():
+            patch.setattr(name, stand_in, raising=not name.endswith(".isinstance"))
+        yield

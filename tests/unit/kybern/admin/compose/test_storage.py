@@ -159,6 +159,15 @@ def test_x_kybern_sets_class_size_and_backup_hooks(tmp_path: Path) -> None:
             service(tmp_path, f"x-kybern: {{backup: {{{wrong}}}}}")
 
 
+@pytest.mark.parametrize(
+    ("keys", "annotation"), [("pause: true", "true"), ("pause: false", "false"), ("post: x", None)]
+)
+def test_a_service_demands_or_refuses_the_backups_pause(tmp_path: Path, keys: str, annotation: str | None) -> None:
+    result = converted(tmp_path, f"services: {{db: {{image: a, x-kybern: {{backup: {{{keys}}}}}}}}}")
+    annotations = result.workloads[0].document["spec"]["template"]["metadata"]["annotations"]
+    assert annotations.get("backup.kybern.io/pause") == annotation
+
+
 def fake_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, *mounts: dict[str, object]) -> None:
     """A Docker with the volume shop_db, and a running container with these mounts."""
     labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "s0"}

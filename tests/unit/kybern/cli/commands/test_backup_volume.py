@@ -1,0 +1,54 @@
+"""What the commands do with claims that are backed up together, and with backups that are not consistent."""
+
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from kybern.admin.backups.restoring.source import Source
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, Backup, LastBackup
+from kybern.api.helpers.backups.volume_transfers import Result
+from kybern.cli.commands import backup_volume
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+BACKUPS = [
+    Backup(name, claim, NOW, claim_uid=claim, sequence=number, moment=name[0], consistent=name[0] == "a")
+    for number, (name, claim) in enumerate([("a1", "data"), ("a2", "log"), ("b1", "data"), ("b2", "log")])
+]
+
+
+@pytest.mark.parametrize(("prefix", "ids"), [("", ["b1", "b2"]), ("a2", ["a1", "a2"])])
+def test_the_id_of_one_backup_chooses_the_moment_for_all_claims(prefix, ids):
+    chosen = backup_volume._choose(BACKUPS, {"data": "data", "log": "log"}, prefix, {})
+    assert [backup.id for backup in chosen.values()] == ids
+
+
+async def test_a_command_backs_up_the_claims_of_one_pod_only_once():
+    moment_of, asked = {"data": "old", "log": "old", "other": ""}, []
+
+    class Requests(VolumeRequests):
+        async def find(self, name):
+            last = volume_backups.encode(LastBackup(NOW, id=name, moment=moment_of[name]))
+            return SimpleNamespace(metadata=SimpleNamespace(annotations={LAST_BACKUP: last}))
+
+        async def run(self, name, **_):
+            asked.append(name)
+            moment_of.update({} if name == "other" else {"data": "new", "log": "new"})
+            return Result("1", "Succeeded")
+
+    requests, moments = Requests(Mock(), "default", print), set()
+    results = [await requests.back_up(name, moments) for name in ("other", "data", "log")]
+    assert (asked, results[-1].message.split()[:2]) == (["other", "data"], ["backup", "log"])
+
+
+async def test_the_restore_of_a_namespace_names_a_backup_that_is_not_consistent():
+    source, told = Mock(), []
+    source.destination.repository.return_value.backups = AsyncMock(return_value=BACKUPS)
+    claim = SimpleNamespace(namespace="shop", name="data", metadata={"uid": "data"}, annotations={})
+    await Source.awaited(source, [claim], None, told.append)
+    assert len(told) == 1
+    assert "backup b1 of claim data is not consistent" in told[0]
+    assert "the newest consistent one is a1" in told[0]

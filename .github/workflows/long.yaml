@@ -45,6 +45,7 @@ jobs:
           - alerts
           - quiet-alerts
           - starved
+          - databases
           - backup-faults
           - cluster-faults
           - providers

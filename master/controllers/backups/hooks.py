@@ -66,7 +66,8 @@ def hooks_of(pod: Pod, *claims: str, automatic: bool = False) -> Iterator[pb.Bac
         # A misspelt annotation is an error, because backups would otherwise silently run without the hook.
         if key.startswith("backup.kybern.io/") and key not in known:
             raise BackupError(f"the annotation {key} {where} is unknown; there are {', '.join(known)}")
-    automatic = automatic and volume_transfers.PAUSE not in values and not _command(values, _HOOK_KEYS[0], where)
+    has_pre_hook = bool(values.get(volume_transfers.PRE_HOOK, "").strip())
+    automatic = automatic and volume_transfers.PAUSE not in values and not has_pre_hook
     if not automatic and not any(key in values for key in _HOOK_KEYS):
         return
     if values.get(volume_transfers.PAUSE, "false") not in ("true", "false"):

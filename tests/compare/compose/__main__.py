@@ -17,6 +17,7 @@ from pathlib import Path
 from kybern.errors import UserError
 from lab.errors import LabError
 from tests.compare.compose import schema
+from tests.compare.compose.edits import EDITS, Story
 from tests.compare.compose.generator import features, generate
 from tests.compare.compose.match import Match
 from tests.compare.compose.player import STEPS
@@ -31,6 +32,7 @@ def parse() -> argparse.Namespace:
     add = parser.add_argument
     add("--program", type=Path, help="Docker Compose (default: install it from conda-forge)")
     add("--count", type=int, default=200, help="projects (default: %(default)s)")
+    add("--stories", type=int, default=20, help="projects whose data goes through edits (default: %(default)s)")
     add("--seed", type=int, default=random.randrange(10**9), help="the first seed (default: a fresh one)")
     add("--feature", action="append", default=[], choices=list(features()), help="only these, in every service")
     add("--width", type=int, default=6, help="projects at once (default: %(default)s)")
@@ -55,6 +57,19 @@ def impossible_keys() -> list[str]:
     bounds = Path("/proc/self/status").read_text().partition("CapBnd:")[2].split()[0]
     last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
     return [] if int(bounds, 16).bit_count() > last else ["privileged"]
+
+
+def tell(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Story:
+    """Compare the edits of a seed, and report them."""
+    story = Story(sides, seed, options.patience)
+    story.play()
+    if options.results:
+        options.results.mkdir(parents=True, exist_ok=True)
+        result = {"steps": story.steps, **asdict(story.verdict)}
+        (options.results / f"story-{seed}.json").write_text(json.dumps(result, indent=2))
+    report = [f"story {seed}: {', '.join(story.steps)}", *(line[:900] for line in story.verdict.unexplained.values())]
+    print("\n    ".join(report), flush=True)
+    return story
 
 
 def play(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Match:
@@ -85,10 +100,11 @@ def main() -> int:
             print(f"{gap}, and schema.py does not say why")
         with two_sides(program, options.width) as sides, ThreadPoolExecutor(options.width) as pool:
             matches = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
+            stories = list(pool.map(partial(tell, options, sides), range(options.seed, options.seed + options.stories)))
     except (UserError, LabError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    subjects = Counter(subject for match in matches for subject in set(match.verdict.known.values()))
+    subjects = Counter(subject for match in (*matches, *stories) for subject in set(match.verdict.known.values()))
     for subject, count in subjects.most_common():
         print(f"known, in {count} projects: {subject}")
     for key in impossible_keys():
@@ -96,7 +112,9 @@ def main() -> int:
     differing = sum(bool(match.verdict.unexplained) for match in matches)
     whole = sum(len(match.steps) == len(STEPS) for match in matches)
     print(f"{len(matches)} projects, of which {whole} were compared to their end: {differing} differ")
-    return 1 if differing or missing else 0
+    astray = sum(bool(story.verdict.unexplained) for story in stories)
+    print(f"{len(stories)} stories of {len(EDITS)} edits each: {astray} differ")
+    return 1 if differing or astray or missing else 0
 
 
 if __name__ == "__main__":

@@ -184,3 +184,18 @@
   kybern: It shows the limit.
   line: 'scratch\.options: "(.*) size=65536k" != "\1"'
   service: 'mem_limit|"memory": "64M"'
+
+- subject: A renamed service
+  compose: It starts beside the old one, on the same volume, unless you add `--remove-orphans`.
+  kybern: The apply [stops](compose-data.md#edits-that-affect-data) until you add `--rename` or `--prune`.
+  line: '^rename-service\.project\.stops: true != false'
+
+- subject: Another volume in place of one with data
+  compose: The service starts on the empty volume.
+  kybern: The apply stops until you add `--rename` to keep the data, or `--leave-behind` to start empty.
+  line: '^other-volume\.project\.stops: true != false'
+
+- subject: '`down --volumes` of a volume that was copied from Docker'
+  compose: The next `up` makes an empty volume.
+  kybern: The next apply [stops](compose-data.md#starting-afresh), because Docker still has the old data. `--no-data` makes an empty volume.
+  line: '^reset\.project\.stops: true != false'

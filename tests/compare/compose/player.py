@@ -36,7 +36,7 @@ class Player:
         self._side = side
         self._project = project
         self._edited = edited
-        self._folder = side.lab.folder / "projects" / side.host / project.name
+        self._folder = side.folder_of(project.name)
         self._services = [*project.services, *(["setup"] if "include" in project.document else [])]
         self._step_began = 0.0
         project.write(self._folder)

@@ -96,12 +96,16 @@ class Side(ABC):
         threading.Thread(target=self._follow, daemon=True).start()
 
     @abstractmethod
-    def command(self, name: str, folder: Path) -> tuple[int, str]:
+    def command(self, name: str, folder: Path, *options: str) -> tuple[int, str]:
         """Run `up`, `down` or `remove` in a project's folder. Returns the exit code and the output."""
 
     @abstractmethod
     def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:
         """Whether the side knows that these containers run, and will start and stop none but of `ignored` services."""
+
+    def folder_of(self, project: str) -> Path:
+        """Where this side has a project's files."""
+        return self.lab.folder / "projects" / self.host / project
 
     def close(self) -> None:
         self._events.close()
@@ -126,9 +130,9 @@ class ComposeSide(Side):
         super().__init__(lab, _COMPOSE_HOST, ("com.docker.compose.project", "com.docker.compose.service"))
         self._program = program
 
-    def command(self, name: str, folder: Path) -> tuple[int, str]:
+    def command(self, name: str, folder: Path, *options: str) -> tuple[int, str]:
         done = subprocess.run(
-            [self._program, *_COMPOSE_COMMANDS[name]],
+            [self._program, *_COMPOSE_COMMANDS[name], *options],
             cwd=folder,
             env=self._variables,
             stdin=subprocess.DEVNULL,
@@ -158,8 +162,8 @@ class KybernSide(Side):
             str(lab.subnet.host("m1")), 6443, ssl_context=context, timeout=_COMMAND_TIMEOUT, maxsize=4, block=True
         )
 
-    def command(self, name: str, folder: Path) -> tuple[int, str]:
-        arguments = (_KYBERN_COMMANDS[name], folder, self._variables)
+    def command(self, name: str, folder: Path, *options: str) -> tuple[int, str]:
+        arguments = ((*_KYBERN_COMMANDS[name], *options), folder, self._variables)
         return self._commands.apply_async(forked.kybern, arguments).get(_COMMAND_TIMEOUT)
 
     def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:

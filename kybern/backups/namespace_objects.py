@@ -230,22 +230,25 @@ def _rename_subjects(binding: Document, source: str, target: str) -> None:
         subject["name"] = re.sub(rf"^(system:serviceaccounts?:){source}(?=:|$)", rf"\g<1>{target}", subject["name"])
 
 
-def hold_claim(document: Document, volume: Stored | None, awaited: Awaited | None) -> None:
+def hold_claim(document: Document, volume: Stored | None, awaited: Awaited | None, retained: str = "") -> None:
     """Prepare a claim's document for a restore, with a hold that keeps pods away while its data is missing.
 
-    `volume` is the claim's volume in the saved state, and `awaited` names the backup to restore.
+    `volume` is the claim's volume in the saved state, and `awaited` names the backup to restore. `retained` names
+    the volume if the cluster still has it, and the claim is to get it back.
     """
     meta, spec = document["metadata"], document["spec"]
     had_data = bool(spec.get("volumeName")) or VOLUME_HOLD in meta["annotations"]
     restored_from = meta["annotations"][recovery.RESTORED_FROM]
     meta["annotations"] = volume_transfers.kept_annotations(meta["annotations"])
     values: dict[str, str | None] = {recovery.RESTORED_FROM: restored_from, recovery.AWAITED: None}
-    if volume is None or PROVISIONED_BY in volume.annotations:
+    if not retained and (volume is None or PROVISIONED_BY in volume.annotations):
         spec.pop("volumeName", None)
-    if record := volume and replication.in_force(volume.annotations, volume.spec):
+    if record := not retained and volume and replication.in_force(volume.annotations, volume.spec):
         spec["storageClassName"] = record.storage_class
     if awaited is not None:
         values |= {VOLUME_HOLD: recovery.AWAITS_DATA, recovery.AWAITED: encode(awaited)}
+    elif retained:
+        values[VOLUME_HOLD] = f"its data is in the retained volume {retained}, which has no backup"
     elif volume is not None and not is_local(volume):
         values[VOLUME_HOLD] = f"its data is in the volume {volume.name}, which has no backup"
     elif had_data:

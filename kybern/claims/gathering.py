@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Protocol
 
 import msgspec
 
-from kybern.api import resources
+from kybern.api import offload, resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import LIST_PATH, Backup
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing
-from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
@@ -24,7 +24,9 @@ from kybern.client.interface import ListResult
 
 _WORKLOADS = (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, JOBS, CRON_JOBS, resources.PODS)
 # A master waits 45 s for a silent node, and then answers with the entries of the others.
-_SEARCH_TIMEOUT = 60.0
+PATIENT = 60.0
+# For an answer that is only printed. A lost node or destination must not hold up a recovery.
+BRIEF = 5.0
 _FORBIDDEN = "only administrators may list it"
 
 
@@ -53,51 +55,71 @@ async def gather_live(api: Lister, namespace: str) -> Facts:
         _permitted(api, PERSISTENT_VOLUMES, ""),
         asyncio.gather(*(_permitted(api, resource, namespace) for resource in _WORKLOADS)),
     )
-    stored = (decode(item, StorageObject) for item in volumes or ())
-    return Facts(
-        namespace,
-        claims=[decode(item, StorageObject) for item in claims.items],
-        volumes=[volume for volume in stored if (volume.spec.get("claimRef") or {}).get("namespace") == namespace],
-        workloads=[
-            {**msgspec.json.decode(item), "kind": resource.kind}
-            for resource, items in zip(_WORKLOADS, workloads, strict=True)
-            for item in items or ()
-        ],
-        unseen={Place.RETAINED: _FORBIDDEN} if volumes is None else {},
-    )
+    listed = [(resource.kind, items or ()) for resource, items in zip(_WORKLOADS, workloads, strict=True)]
+
+    def decoded() -> Facts:
+        stored = (decode(item, StorageObject) for item in volumes or ())
+        return Facts(
+            namespace,
+            claims=[decode(item, StorageObject) for item in claims.items],
+            volumes=[volume for volume in stored if claim_key(volume).startswith(f"{namespace}/")],
+            workloads=[{**msgspec.json.decode(item), "kind": kind} for kind, items in listed for item in items],
+            unseen={Place.RETAINED: _FORBIDDEN} if volumes is None else {},
+        )
+
+    documents = [*claims.items, *(volumes or ()), *(item for _, items in listed for item in items)]
+    return await offload.run(decoded, documents=documents)
 
 
-async def gather(api: Searcher, namespace: str, *, backups: list[Backup] | None = None) -> Facts:
-    """All facts. This asks every node, and the backups' destination unless the caller has the `backups` already.
+async def gather(
+    api: Searcher,
+    namespace: str,
+    *,
+    trash: Sequence[Item] | None = None,
+    backups: Sequence[Backup] | None = None,
+    patience: float = PATIENT,
+) -> Facts:
+    """All facts. This asks every node and the backups' destination, unless the caller has the `trash` or `backups`.
 
     Raises:
         StatusError: as `gather_live`.
     """
-    facts, (trash, no_trash), (listed, no_backups) = await asyncio.gather(
-        gather_live(api, namespace), read_trash(api), read_backups(api, namespace, backups)
+
+    async def entries() -> tuple[Sequence[Item], str]:
+        return await read_trash(api, patience) if trash is None else (trash, "")
+
+    async def listed() -> tuple[Sequence[Backup], str]:
+        return await _read_backups(api, namespace, patience) if backups is None else (backups, "")
+
+    facts, (items, no_trash), (saved, no_backups) = await asyncio.gather(
+        gather_live(api, namespace), entries(), listed()
     )
     unseen = {**facts.unseen, Place.TRASH: no_trash, Place.BACKUP: no_backups}
-    return replace(facts, trash=trash, backups=listed, unseen={place: why for place, why in unseen.items() if why})
+    return replace(facts, trash=items, backups=saved, unseen={place: why for place, why in unseen.items() if why})
 
 
-async def read_trash(api: Searcher) -> tuple[list[Item], str]:
+async def read_trash(api: Searcher, patience: float = PATIENT) -> tuple[Sequence[Item], str]:
     """The entries of all namespaces, and why some may be missing."""
-    try:
-        listing = msgspec.convert(await api.get(TRASH_PATH, {}, _SEARCH_TIMEOUT), Listing)
-    except StatusError as error:
-        # Legacy (0.2.0): it has no trash, and no such path.
-        return [], "" if error.code == 404 else _FORBIDDEN if error.reason == Reason.FORBIDDEN else error.message
-    return list(listing.items), "; ".join(listing.warnings)
+    answer, problem = await _search(api, TRASH_PATH, {}, patience)
+    listing = msgspec.convert(answer or {}, Listing)
+    return listing.items, problem or "; ".join(listing.warnings)
 
 
-async def read_backups(api: Searcher, namespace: str, known: list[Backup] | None = None) -> tuple[list[Backup], str]:
-    """The backups of a namespace, and why they are missing if they are."""
-    if known is not None:
-        return known, ""
+async def _read_backups(api: Searcher, namespace: str, patience: float) -> tuple[Sequence[Backup], str]:
+    answer, problem = await _search(api, LIST_PATH, {"namespace": namespace}, patience)
+    return msgspec.convert(answer or [], list[Backup]), problem
+
+
+async def _search(api: Searcher, path: str, query: Mapping[str, str], patience: float) -> tuple[Any, str]:
     try:
-        return msgspec.convert(await api.get(LIST_PATH, {"namespace": namespace}, _SEARCH_TIMEOUT), list[Backup]), ""
+        # The client would try each master in turn, and all of them wait for the same node or destination.
+        async with asyncio.timeout(patience):
+            return await api.get(path, query, 2 * patience), ""
+    except TimeoutError:
+        return None, f"it was not listed within {patience:g} s"
     except StatusError as error:
-        return [], "" if error.code == 404 else error.message
+        # Legacy (0.2.0): it has no trash, and no path for it.
+        return None, "" if error.code == 404 else _FORBIDDEN if error.reason == Reason.FORBIDDEN else error.message
 
 
 async def _permitted(api: Lister, resource: Resource, namespace: str) -> list[bytes] | None:

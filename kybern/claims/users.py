@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
@@ -11,8 +12,8 @@ from kybern.struct import Frozen, replace
 _Document = Mapping[str, Any]
 
 WORKLOAD_KINDS = ("Deployment", "StatefulSet", "DaemonSet", "Job", "CronJob")
-# A tenant can ask for two billion replicas, and each would have claims of its own.
-_MAX_ORDINALS = 1000
+# A tenant can write a workload whose mounts, times the claims of its templates, are millions.
+_MAX_MOUNTS = 5000
 
 
 class User(Frozen):
@@ -41,16 +42,25 @@ class User(Frozen):
         return self.writes and self.pods > 0
 
 
-def users_in(documents: Sequence[_Document]) -> list[User]:
+def users_in(documents: Sequence[_Document], claims: Iterable[str]) -> list[User]:
     """The mounts of claims in workloads and pods. Each document needs its `kind`.
 
-    A pod counts as its workload, so it adds something only if it has none or is left from an earlier template.
+    A pod counts as its workload, so it adds something only if it has none or is left from an earlier template. Of the
+    claims that a StatefulSet's templates stand for, those of its first pod and those among `claims` are listed.
     """
+    ordinals: dict[str, set[int]] = {}
+    for stem, _, ordinal in (claim.rpartition("-") for claim in claims):
+        if ordinal.isdecimal():
+            ordinals.setdefault(stem, set()).add(int(ordinal))
     workloads = {(each["kind"], each["metadata"]["name"]): each for each in documents if each["kind"] != "Pod"}
-    users = {_identity(user): user for workload in workloads.values() for user in _mounts(workload)}
+    users = {
+        _identity(user): user
+        for workload in workloads.values()
+        for user in islice(_mounts(workload, ordinals), _MAX_MOUNTS)
+    }
     for pod in (each for each in documents if each["kind"] == "Pod"):
         owner = _workload_of(pod)
-        for user in (user for user in _mounts(pod) if user.pods):
+        for user in (user for user in _mounts(pod, {}) if user.pods):
             if owner is not None and owner in workloads:
                 named = replace(user, kind=owner[0], name=owner[1])
             else:
@@ -74,7 +84,7 @@ def _workload_of(pod: _Document) -> tuple[str, str] | None:
     return None
 
 
-def _mounts(document: _Document) -> Iterator[User]:
+def _mounts(document: _Document, known: Mapping[str, Collection[int]]) -> Iterator[User]:
     kind, metadata, spec = document["kind"], document["metadata"], document.get("spec") or {}
     template = document if kind == "Pod" else spec.get("jobTemplate", {}).get("spec", spec).get("template") or {}
     pod, pods = template.get("spec") or {}, _pods_of(document)
@@ -86,8 +96,9 @@ def _mounts(document: _Document) -> Iterator[User]:
     }
     first = (spec.get("ordinals") or {}).get("start", 0)
     for name in (each.get("metadata", {}).get("name", "") for each in spec.get("volumeClaimTemplates") or ()):
-        ordinals = range(first, first + min(max(pods, 1), _MAX_ORDINALS))
-        claims[name] = [(f"{name}-{metadata['name']}-{ordinal}", min(pods, 1), False) for ordinal in ordinals]
+        stem = f"{name}-{metadata['name']}"
+        ordinals = sorted({first, *(each for each in known.get(stem, ()) if first <= each < first + pods)})
+        claims[name] = [(f"{stem}-{ordinal}", min(pods, 1), False) for ordinal in ordinals]
     project = (metadata.get("labels") or {}).get(LABEL_COMPOSE_PROJECT, "")
     for container in (*(pod.get("initContainers") or ()), *(pod.get("containers") or ())):
         for mount in (*(container.get("volumeMounts") or ()), *(container.get("volumeDevices") or ())):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -52,7 +53,7 @@ class Facts:
     def users(self) -> Mapping[str, Sequence[User]]:
         """The mounts by claim."""
         users: dict[str, list[User]] = {}
-        for user in users_in(self.workloads):
+        for user in users_in(self.workloads, [claim.name for claim in self.claims]):
             users.setdefault(user.claim, []).append(user)
         return users
 
@@ -80,6 +81,11 @@ class Copy:
         }[self.place]
         return f"{what}, from {self.time.astimezone(UTC):%Y-%m-%d %H:%M} UTC" if self.time else what
 
+    def is_newer_than(self, other: Copy) -> bool:
+        """Whether these files may have writes that the other's lack."""
+        is_same = (self.place, self.name) == (other.place, other.name)
+        return not is_same and newest_first([other, self])[0] is self
+
     def way_back(self, claim: str, namespace: str, *, overwrite: bool = False) -> str:
         """What to do so that a claim gets these files; empty if they are in a claim or outside the cluster."""
         options = ("-n", namespace, *(("--overwrite",) if overwrite else ()))
@@ -91,7 +97,9 @@ class Copy:
             words = ("backup", "volume", "restore", argument(claim), *source, "--backup", argument(self.name[:8]))
             return command_line("kybern", *words, *options)
         if self.place is Place.RETAINED:
-            release = command_line("kubectl", "patch", "pv", argument(self.name), "-p", '{"spec":{"claimRef":null}}')
+            # Without any claimRef, a claim of another namespace could get the volume.
+            patch = json.dumps({"spec": {"claimRef": {"namespace": namespace, "name": argument(claim), "uid": None}}})
+            release = command_line("kubectl", "patch", "pv", argument(self.name), "-p", patch)
             return f"create the claim {'again ' if overwrite else ''}with volumeName: {self.name}, and run {release}"
         if self.place is Place.RELEASED:
             return f"import it once `kybern volume trash -n {namespace}` lists it"
@@ -127,6 +135,14 @@ def locate(facts: Facts, name: str) -> Whereabouts:
     """Where the data of the claim with this name is, that of earlier claims of the name included."""
     claim = next((each for each in facts.claims if each.name == name), None)
     return Whereabouts(name, claim, newest_first(_copies(facts, name, claim)), facts.users.get(name, ()))
+
+
+def locate_all(facts: Facts) -> list[Whereabouts]:
+    """The answer for each name of which the namespace has a claim, or has had one whose data is still somewhere."""
+    keys = (*map(claim_key, facts.volumes), *(item.claim for item in facts.trash))
+    names = {key.partition("/")[2] for key in keys if key.startswith(f"{facts.namespace}/")}
+    names |= {*(claim.name for claim in facts.claims), *(backup.claim for backup in facts.backups)}
+    return [locate(facts, name) for name in sorted(names)]
 
 
 def newest_first(copies: Iterable[Copy]) -> list[Copy]:

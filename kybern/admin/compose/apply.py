@@ -203,9 +203,8 @@ class Applier:
     ) -> tuple[Plan, list[Copy]]:
         """`unwanted` are the objects that go without --prune if the project no longer has them."""
         options = self._options
-        plan, facts, (copies, notes) = await asyncio.gather(
+        plan, (copies, notes) = await asyncio.gather(
             make_plan(self._client, converted, state, force=options.force, renamed=mounted.renamed),
-            self._facts(converted, state),
             asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),
         )
         plan.outdated += [name for name in plan.orphans if options.prune or name in unwanted]
@@ -213,6 +212,7 @@ class Applier:
         # What keeps a source from being read also hides whether this computer has it.
         is_hidden = any(note.weight is Weight.BLOCKS for note in notes)
         consent = replace(options.consent, force=options.force, no_data=is_hidden or not options.with_data)
+        facts = await self._facts(converted, state, copies)
         verdict = claim_changes.judge(converted, mounted, facts, copies, removed=plan.outdated, consent=consent)
         plan.stop_first, plan.awaited = verdict.stop_first, verdict.awaited
         plan.notes = [*notes, *verdict.notes, *converted.notes, *plan.notes]
@@ -230,11 +230,12 @@ class Applier:
         require_no_blockers(plan.notes, strict=options.strict)
         return plan, copies
 
-    async def _facts(self, converted: ConvertedProject, state: State) -> Facts:
+    async def _facts(self, converted: ConvertedProject, state: State, copies: Sequence[Copy]) -> Facts:
         """As much as the apply has to know. Most applies create no claim and change no mount, and ask nothing."""
         api, namespace = self._client.api, self._client.namespace
         if any(not claim.startswith(COPY_PREFIX) for claim in copying.new_claims(converted, state.filled)):
-            return await gathering.gather(api, namespace)
+            patience = gathering.PATIENT if any(copy.is_data for copy in copies) else gathering.BRIEF
+            return await gathering.gather(api, namespace, patience=patience)
         if claim_changes.changes_mounts(converted, state.workloads):
             return await gathering.gather_live(api, namespace)
         claims = [msgspec.convert(claim, StorageObject) for claim in state.claims.values()]
@@ -298,7 +299,7 @@ class Applier:
         for copy in copies:
             self._output.line(f"copying {copy.source} ({size(copy.size)})")
             progress = partial(self._output.progress, copy.claim, total=copy.size)
-            for warning in await copying.fill(self._client, converted, copy, progress):
+            for warning in await copying.fill(self._client, converted, copy, progress, self._output.line):
                 self._output.line(f"warning: {warning}")
             self._output.line(f"{format_name((CLAIM, copy.claim))} created")
         if (final := copying.record_after(record, converted, copies)) != record:

@@ -152,16 +152,19 @@ async def settings(master: Shell, inventory: Inventory) -> dict[str, Any]:
     return current
 
 
-async def check_settings(master: Shell, inventory: Inventory) -> None:
-    """Validate the cluster file's settings against the running cluster, with a dry run.
+async def check_settings(master: Shell, inventory: Inventory, report: Report | None = None) -> None:
+    """Validate the cluster file's settings against the running cluster, with a dry run. `report` gets its warnings.
 
     Raises:
         UserError: when the cluster would refuse the settings.
     """
     try:
-        await master.ask(_config(master, inventory, "set", "--dry-run", *inventory.assignments()))
+        said = await master.ask(_config(master, inventory, "set", "--dry-run", *inventory.assignments()) + " 2>&1")
     except HostError as error:
         raise UserError(f"nothing was changed, because the cluster does not take the settings. {error}") from error
+    for line in said.splitlines():
+        if report is not None and line.startswith("warning: "):
+            report(line)
 
 
 async def apply_settings(master: Shell, masters: Sequence[Shell], inventory: Inventory, report: Report) -> bool:

@@ -155,9 +155,10 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         guide.member
         and not guide.member.stopped
         and wishes.settings
-        and wanted.settings != (saved or Inventory()).settings
+        and (request.dry_run or wanted.settings != (saved or Inventory()).settings)
     ):
-        await masters.check_settings(shells[guide.name], wishes)
+        # A real run prints the warnings when it stores the settings.
+        await masters.check_settings(shells[guide.name], wishes, report if request.dry_run else None)
     if request.dry_run:
         _preview(planned, machines, wishes, report)
         return

@@ -15,16 +15,17 @@ from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.backups import consistency
+from kybern.claims.whereabouts import Copy, Place
 from kybern.cli.util.claims import (
     ClaimsArgument,
     claim_name,
     claim_names,
     existing_claims,
-    name_overwritten,
     node_name,
     print_results,
     run_requests,
     tell,
+    tell_stakes,
 )
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
 from kybern.cli.util.options import ReadOnlyFolderOption
@@ -132,8 +133,8 @@ def restore(
             tell(f"warning: {warning}")
         if to:
             await requests.check_node(node_name("--to", to))
-        if overwrite:
-            await name_overwritten(requests, wanted)
+        incoming = {name: Copy(Place.BACKUP, one.claim, one.id, one.time) for name, one in chosen.items()}
+        await tell_stakes(requests, incoming, overwrite=overwrite, backups=backups)
         if fence:
             await requests.fence(node_name("--fence", fence), wanted)
         common = {"action": "restore", "source": origin, "node": to, "overwrite": overwrite}

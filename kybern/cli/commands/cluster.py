@@ -123,7 +123,11 @@ def remove(
     ],
     gone: Annotated[bool, typer.Option("--gone", help="The machine is gone for good; do not contact it.")] = False,
     drain: Annotated[
-        bool, typer.Option(help="First move its pods, as disruption budgets allow, and its volumes.")
+        bool,
+        typer.Option(
+            help="First move its pods, as disruption budgets allow, and its volumes. --no-drain also gives up data: "
+            "the cluster goes on without that disk's volumes, even the only current copy of a replicated one."
+        ),
     ] = True,
     yes: YesOption = False,
     file: FileOption = DEFAULT_FILE,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
@@ -17,7 +18,7 @@ from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.editor import edit_text
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.settings_notes import try_settings
+from kybern.cli.util.settings_notes import tell_losses, try_settings
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.config import paths, retention, settings
@@ -28,7 +29,9 @@ T = TypeVar("T")
 
 config = typer.Typer(help="Show and change the settings of the whole cluster.", no_args_is_help=True)
 
-DryRunOption = Annotated[bool, typer.Option("--dry-run", help="Only check the change.")]
+DryRunOption = Annotated[
+    bool, typer.Option("--dry-run", help="Only check the change, and say which data of claims it would give up.")
+]
 _EMPTY = "# Settings for the whole cluster. `kybern config get` shows them all.\n"
 
 
@@ -105,6 +108,9 @@ def edit(
     with edit_text(before.text or _EMPTY, "kybern-settings-", ".yaml") as text:
         # As with `kubectl edit`, an empty file cancels.
         unchanged = text == (before.text or _EMPTY) or not text.strip()
+        # The API says what is wrong with a text that is no YAML.
+        with contextlib.suppress(ValueError):
+            tell_losses(api, before.effective(), before.effective(before.text if unchanged else text))
         _report([] if unchanged else _call(settings_editor.write(api, before, text)), dry_run=False)
     if not unchanged:
         try_settings(api, before.effective(), before.effective(text))
@@ -114,12 +120,14 @@ def _update(
     api: ObjectsClient, change: Callable[[Document], Document], *, dry_run: bool, named: Sequence[str] = ()
 ) -> None:
     before = _call(settings_editor.read(api))
+    after = settings.merge(before.file, change(settings.parse(before.text)))
+    tell_losses(api, before.effective(), after)
     changed = _call(settings_editor.update(api, change, dry_run=dry_run, confirmed=named))
     _report(changed, dry_run=dry_run)
     if not changed and not dry_run and (confirmed := [name for name in named if name in retention.NAMES]):
         typer.echo(f"confirmed: {', '.join(confirmed)}", err=True)
     if changed and not dry_run:
-        try_settings(api, before.effective(), settings.merge(before.file, change(settings.parse(before.text))))
+        try_settings(api, before.effective(), after)
 
 
 def _api(kubeconfig: Path | None, context: str, folder: Path) -> ObjectsClient:

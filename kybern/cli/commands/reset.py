@@ -37,7 +37,11 @@ def reset(
         bool, typer.Option("--keep-volumes", help="Leave the data of volumes on the disk, and remove the rest.")
     ] = False,
     drain: Annotated[
-        bool, typer.Option(help="Move the node's pods to other nodes first, as disruption budgets allow.")
+        bool,
+        typer.Option(
+            help="Move the node's pods to other nodes first, as disruption budgets allow. --no-drain also gives up "
+            "data: it goes on although this node has the only current copy of a replicated volume."
+        ),
     ] = True,
     drain_only: Annotated[
         bool, typer.Option("--drain-only", help="Only move the node's pods away, and leave it cordoned.")

@@ -19,16 +19,17 @@ from kybern.api import quantity
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.syntax import names
+from kybern.claims.whereabouts import Copy, Place
 from kybern.cli.util import trash
 from kybern.cli.util.claims import (
     ClaimsArgument,
     claim_name,
     existing_claims,
-    name_overwritten,
     node_name,
     print_results,
     run_requests,
     tell,
+    tell_stakes,
 )
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
@@ -180,8 +181,10 @@ def import_(
             document = volume_transfers.new_claim(
                 name, size or item.storage or _DEFAULT_SIZE, storage_class or item.storage_class, item.access_modes
             )
-        if overwrite:
-            await name_overwritten(requests, [name])
+            incoming = Copy(Place.TRASH, name, item.name, item.time)
+            await tell_stakes(requests, {name: incoming}, overwrite=overwrite, trash=listing.items)
+        else:
+            await tell_stakes(requests, {name: None}, overwrite=overwrite)
         fields = {name: {"action": "import", "node": to, "overwrite": overwrite}}
         with closing(ProgressLine()) as line:
             results = await requests.run_together(

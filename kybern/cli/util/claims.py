@@ -12,9 +12,12 @@ import typer
 
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Result
-from kybern.api.helpers.claims_at_stake import describe_claim
+from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.syntax import names
+from kybern.claims import gathering, stakes
+from kybern.claims.whereabouts import Copy
 from kybern.cli.util.kubeconfig import load_access
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
@@ -76,11 +79,26 @@ async def existing_claims(requests: VolumeRequests, words: Sequence[str]) -> lis
     return [(await requests.claim(name)).name for name in claim_names(words)]
 
 
-async def name_overwritten(requests: VolumeRequests, claims: Sequence[str]) -> None:
-    """Print the size and the last backup of each claim whose files are about to be replaced."""
-    for name in claims:
-        if (claim := await requests.find(name)) is not None and claim.spec.get("volumeName"):
-            tell(f"--overwrite replaces the files of {describe_claim(claim, datetime.now(UTC))}")
+async def tell_stakes(
+    requests: VolumeRequests,
+    incoming: Mapping[str, Copy | None],
+    *,
+    overwrite: bool,
+    trash: Sequence[Item] | None = None,
+    backups: Sequence[Backup] | None = None,
+) -> None:
+    """Print what filling these claims replaces or passes over. `trash` and `backups` spare listing those again."""
+    claims = [await requests.find(name) for name in incoming]
+    if all(claim is not None and claim.spec.get("volumeName") for claim in claims):
+        if not overwrite:
+            return
+        trash, backups = (), ()
+    facts = await gathering.gather(
+        requests.api, requests.namespace, trash=trash, backups=backups, patience=gathering.BRIEF
+    )
+    for name, copy in incoming.items():
+        for line in stakes.of_filling(facts, name, copy, datetime.now(UTC), overwrite=overwrite):
+            tell(line)
 
 
 def print_results(action: str, results: Mapping[str, Result]) -> None:

@@ -1,13 +1,21 @@
-"""Prints what is wrong with a backup destination or with alert receivers that were just set."""
+"""Prints which data new settings give up, and what is wrong with a new backup destination or alert receivers."""
 
 from __future__ import annotations
 
 import typer
 
 from kybern.admin import settings_trial
+from kybern.admin.volumes import shortening
 from kybern.cli.util.console import run_with_spinner
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document
+from kybern.formatting import printable
+
+
+def tell_losses(api: ObjectsClient, before: Document, after: Document) -> None:
+    """Print a warning for each claim whose data the new settings keep for a shorter time, and so give up."""
+    for line in run_with_spinner("looking at the claims' data", shortening.consequences(api, before, after)):
+        typer.echo(printable(f"warning: {line}"), err=True)
 
 
 def try_settings(api: ObjectsClient, before: Document, after: Document) -> None:

@@ -26,7 +26,7 @@ from master.auth.users import ACCOUNT_PREFIX, APISERVER
 from master.control_plane_status import CONTROL_PLANE
 from master.health.monitor import HealthMonitor
 from master.interface import Authenticator, Handlers, User
-from master.rest.summaries import applications, cluster, volumes
+from master.rest.summaries import applications, cluster, stakes, volumes
 from master.rest.summaries.reader import Reader
 from master.rest.summaries.workloads import Workload
 
@@ -64,13 +64,16 @@ class SummaryHandler:
         Raises:
             StatusError: when the request is invalid or forbidden, or an object cannot be read.
         """
+        offload.set_tenant(user.name)
+        reader = Reader(self._handlers, user)
+        if name == "stakes":
+            items = await stakes.answer(reader, query, self._clock.now())
+            return msgspec.json.encode({"items": items, "unseen": reader.unseen})
         if name not in self._summaries:
             raise errors.no_such_path()
         namespace = query.get("namespace", "")
         if set(query) - {"namespace"} or (namespace and names.label(namespace)):
             raise errors.bad_request("the only parameter is `namespace`, and it must be the name of one")
-        offload.set_tenant(user.name)
-        reader = Reader(self._handlers, user)
         return msgspec.json.encode({**await self._summaries[name](reader, namespace), "unseen": reader.unseen})
 
     async def _applications(self, reader: Reader, namespace: str) -> Mapping[str, object]:

@@ -23,11 +23,11 @@ class Reader:
         self.user = user
         # The plurals of the kinds, and the names of the ConfigMaps, that were refused.
         self.unseen: list[str] = []
-        self._client = LocalClient(handlers, user)
+        self.client = LocalClient(handlers, user)
 
     async def all(self, resource: Resource, view: type[T], namespace: str = "", fields: str = "") -> list[T]:
         """The objects of a kind."""
-        items = (await self._client.list(resource, namespace, fields=fields)).items
+        items = (await self.client.list(resource, namespace, fields=fields)).items
         return await offload.run(lambda: [replace(decode(i, view), kind=resource.kind) for i in items], documents=items)
 
     async def visible(self, resource: Resource | None, view: type[T], namespace: str = "") -> list[T]:
@@ -45,7 +45,7 @@ class Reader:
     async def record(self, name: str) -> Mapping[str, str]:
         """The data of a ConfigMap in kube-system; empty if there is none or the user may not read it."""
         try:
-            return decode(await self._client.get(resources.CONFIG_MAPS, name, "kube-system"), ConfigMap).data
+            return decode(await self.client.get(resources.CONFIG_MAPS, name, "kube-system"), ConfigMap).data
         except StatusError as error:
             if error.reason == Reason.FORBIDDEN:
                 self.unseen.append(name)

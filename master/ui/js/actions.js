@@ -59,7 +59,7 @@ export function revisionKind({ kind }) {
   return byId.value.get(kind === "Deployment" ? "replicasets.apps" : "controllerrevisions.apps");
 }
 
-/** Earlier states of a rollout, the latest first: {revision, name, created, images, current, back()}. */
+/** Earlier states of a rollout, the latest first: {revision, name, created, images, claims, current, back()}. */
 export async function revisions(kind, object) {
   const deployed = object.kind === "Deployment";
   const labelSelector = selectorOf(object);
@@ -70,6 +70,10 @@ export async function revisions(kind, object) {
   return found.map((one, index) => ({ ...one, current: index === 0 }));
 }
 
+function claimsOf(template) {
+  return (template?.spec?.volumes ?? []).flatMap((one) => one.persistentVolumeClaim?.claimName ?? []);
+}
+
 function ofReplicaSet(kind, deployment, { metadata, spec }) {
   const template = structuredClone(spec.template);
   delete template.metadata?.labels?.["pod-template-hash"];
@@ -78,6 +82,7 @@ function ofReplicaSet(kind, deployment, { metadata, spec }) {
     name: metadata.name,
     created: metadata.creationTimestamp,
     images: template.spec.containers.map((one) => one.image),
+    claims: claimsOf(template),
     back: () => changeTemplate(kind, deployment, [{ op: "replace", path: "/spec/template", value: template }], JSON_PATCH),
   };
 }
@@ -88,6 +93,7 @@ function ofRevision(kind, object, { metadata, revision, data }) {
     name: metadata.name,
     created: metadata.creationTimestamp,
     images: (data?.spec?.template?.spec?.containers ?? []).map((one) => one.image),
+    claims: claimsOf(data?.spec?.template),
     back: () => patch(kind, object, data, STRATEGIC),
   };
 }

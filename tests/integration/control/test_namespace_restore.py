@@ -15,7 +15,7 @@ from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
 from kybern.api.helpers.backups.volume_transfers import RESULT, Result
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.types import Object
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.backups.cluster_state import SavedState
@@ -194,3 +194,18 @@ async def test_newer_files_in_the_trash_are_named(cluster, monkeypatch):
     said = await cluster.restore(*data(), backups=[backup("good", -1)])
     assert "kybern volume import data --from-trash newer -n shop --overwrite" in said
     assert said.count("--from-trash") == 1
+
+
+@pytest.mark.parametrize(("target", "has_backup"), [("shop", False), ("shop", True), ("copy", False)])
+async def test_a_retained_volume_goes_back_to_its_claim_or_is_named(cluster, target, has_backup):
+    claim, volume = data()
+    owner = {"namespace": "shop", "name": "data", "uid": claim.metadata["uid"]}
+    spec = {**volume.spec, "persistentVolumeReclaimPolicy": "Retain", "claimRef": owner}
+    spec |= {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}}
+    await cluster.client.create(PERSISTENT_VOLUMES, {"metadata": {"name": "pv-data"}, "spec": spec})
+    said = await cluster.restore(claim, volume, target=target, backups=[backup("good", -1)] if has_backup else [])
+    (restored,), (retained,) = map(cluster.client.all, (PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES))
+    is_back = (target, has_backup) == ("shop", False)
+    assert (retained["spec"]["claimRef"]["uid"] == restored["metadata"]["uid"]) == is_back
+    assert (restored["spec"].get("volumeName") == "pv-data") == is_back
+    assert ("newer data than the backup in the retained volume pv-data" in said) != is_back

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from kybern.api import resources
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from master.rest.actions import catalog, handler
 from master.rest.router import ACTIONS, SUMMARIES
@@ -39,6 +40,14 @@ async def test_summaries_have_only_what_the_user_may_read():
             assert "items" in await get(name, cluster.token)
             assert (await get(name, viewer))["code"] == 403
         assert (await get("applications?namespace=a/b", viewer))["code"] == 400
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": "v"}
+        await cluster.world.client.create(
+            PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": "rows"}, "spec": spec}, "default"
+        )
+        stakes = "stakes?action=delete&kind=PersistentVolumeClaim&name=rows&namespace=default"
+        assert [each["claim"] for each in (await get(stakes, cluster.token))["items"]] == ["rows"]
+        assert await get(stakes, viewer) == {"items": [], "unseen": ["persistentvolumeclaims"]}
+        assert (await get(f"{stakes}&replicas=-1", viewer))["code"] == 400
 
 
 @pytest.mark.slow

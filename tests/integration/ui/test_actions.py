@@ -11,6 +11,7 @@ from playwright.async_api import Page, Route, expect
 from kybern.api import resources
 from kybern.api.kinds.autoscaling import HORIZONTAL_POD_AUTOSCALERS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.api.resources import Resource
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE
@@ -118,6 +119,35 @@ async def test_run_a_cron_job_once(browse: Opened, cluster: Shown) -> None:
     await expect(page.locator("main")).to_contain_text("Jobs (1)")
     (job,) = cluster.world.client.all(JOBS)
     assert job["metadata"]["ownerReferences"][0]["uid"] == read(cluster, CRON_JOBS, "nightly")["metadata"]["uid"]
+
+
+async def test_scale_and_delete_name_the_claims_at_stake(browse: Opened, cluster: Shown) -> None:
+    create = cluster.world.client.create
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": "rows"}
+    await create(PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": "rows"}, "spec": spec}, "default")
+    writer = deployment("writer", 0)
+    pod = writer["spec"]["template"]["spec"]
+    pod["volumes"] = [{"name": "v", "persistentVolumeClaim": {"claimName": "rows"}}]
+    pod["containers"][0]["volumeMounts"] = [{"name": "v", "mountPath": "/v"}]
+    await create(resources.DEPLOYMENTS, writer, "default")
+    window = await browse()
+    page = await window.open("/show/persistentvolumeclaims/default/rows")
+    await press(page, "Delete")
+    await expect(page.locator("dialog")).to_contain_text("gives up the files of default/rows (1Gi, no backup")
+    await press(page, "Cancel")
+    page = await window.open("/show/deployments.apps/default/writer")
+    await press(page, "Scale")
+    await page.get_by_label("Replicas").fill("2")
+    scale = page.locator("dialog").get_by_role("button", name="Scale")
+    for _ in range(2):
+        await scale.click()
+        await expect(page.locator("dialog")).to_contain_text("2 pods would write to the claim rows")
+    assert read(cluster, resources.DEPLOYMENTS, "writer")["spec"]["replicas"] == 0
+    await page.get_by_label("Accept this for rows").check()
+    await scale.click()
+    await expect(page.get_by_role("status").last).to_contain_text("writer is scaled to 2")
+    await cluster.world.client.delete(resources.DEPLOYMENTS, "writer", "default")
+    await cluster.world.client.delete(PERSISTENT_VOLUME_CLAIMS, "rows", "default")
 
 
 async def test_delete_lists_dependents(browse: Opened, cluster: Shown) -> None:

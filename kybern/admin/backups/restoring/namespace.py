@@ -6,7 +6,7 @@ Each object that it creates names the backup in an annotation, so a second run c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -15,25 +15,27 @@ from kybern.admin.backups.restoring import images
 from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import volume_binding
 from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Grant
-from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Listing
+from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
 from kybern.api.types import Object, decode
 from kybern.backups import namespace_objects, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored, objects_in, unreadable
 from kybern.backups.helm_releases import ReleaseError
+from kybern.claims import gathering, stakes
+from kybern.claims.whereabouts import Facts, Place, locate
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
-from kybern.formatting import argument
 from kybern.key import Key
 
 # The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
 _RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
-_TRASH_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +86,12 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
         tell(f"warning: these mount the same nfs, csi or hostPath volumes as the original: {_listed(sharing)}")
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell)
-    restorer = _Restorer(api, objects, backup, choice, awaited, tell)
+    facts = await gathering.gather(api, choice.namespace, backups=())
+    # A copy of the namespace must not take the volumes that the original may want back.
+    retained = _retained_volumes(facts, claims, awaited) if choice.target == choice.namespace else {}
+    for line in stakes.of_namespace_restore(facts, backup.time, choice.target, retained.values()):
+        tell(line)
+    restorer = _Restorer(api, objects, backup, choice, awaited, retained, tell)
     await restorer.create_namespace()
     if awaited:
         await _grant(api, source, choice, awaited.values())
@@ -94,8 +101,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
         if claim.key in outcome.created:
             tell(saved_claims.undeleted_note(claim))
     _tell_outcome(outcome, choice, awaited, tell)
-    if claims:
-        await _tell_newer_files(api, choice, backup, tell)
+    await _give_back(api, facts, retained, tell)
     for reason, skipped in namespace_objects.left_out(objects, choice.namespace).items():
         tell(f"left out, because {reason}: {_listed(skipped)}")
     if bindings := namespace_objects.bindings_for(objects, choice.namespace):
@@ -123,25 +129,26 @@ def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited]
             tell(f"claim {claim.name} keeps its files; {how}")
 
 
-async def _tell_newer_files(api: ObjectsClient, choice: Choice, backup: Backup, tell: Tell) -> None:
-    """Warn if the trash has files of the namespace's claims that are newer than the backup."""
-    try:
-        listing = msgspec.convert(await api.get(TRASH_PATH, {}, _TRASH_TIMEOUT), Listing)
-    except StatusError as error:
-        if error.code != 404:
-            tell(f"note: the trash may have newer files, and cannot be listed: {error.message}")
-        return
-    for warning in listing.warnings:
-        tell(f"note: {warning}")
-    for item in listing.items:
-        namespace, _, claim = item.claim.partition("/")
-        if namespace == choice.namespace and item.time is not None and item.time > backup.time:
-            command = f"kybern volume import {argument(claim)} --from-trash {argument(item.name)} -n {choice.target}"
-            tell(
-                f"warning: the trash has {'a secondary copy' if item.secondary else 'the files'} of claim {item.claim} "
-                f"from {item.time:%Y-%m-%d %H:%M} UTC, which is after the backup. "
-                f"To use that data instead, run this after the restore: {command} --overwrite"
-            )
+def _retained_volumes(facts: Facts, claims: Iterable[Stored], awaited: Container[Key]) -> dict[str, str]:
+    """By claim, the volume that it had in the backup, if that has outlived it and no backup takes its place. Pure."""
+    return {
+        claim.name: copy.name
+        for claim in claims
+        for copy in locate(facts, claim.name).copies
+        if (copy.place, copy.name) == (Place.RETAINED, claim.spec.get("volumeName"))
+        and Key(claim.namespace, claim.name) not in awaited
+    }
+
+
+async def _give_back(api: ObjectsClient, facts: Facts, retained: Mapping[str, str], tell: Tell) -> None:
+    """Bind retained volumes to their restored claims. A volume that still names the deleted claim binds to no other."""
+    claims = (await api.list(PERSISTENT_VOLUME_CLAIMS, facts.namespace)).items if retained else ()
+    for claim in (decode(item, StorageObject) for item in claims):
+        if (name := retained.get(claim.name)) and claim.spec.get("volumeName") == name:
+            uid = next(volume.uid for volume in facts.volumes if volume.name == name)
+            owner = {**volume_binding.reference(claim), "resourceVersion": None}
+            await api.patch(PERSISTENT_VOLUMES, name, {"metadata": {"uid": uid}, "spec": {"claimRef": owner}})
+            tell(f"the retained volume {name} belongs to {claim.key} again")
 
 
 async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:
@@ -220,6 +227,7 @@ class _Restorer:
         backup: Backup,
         choice: Choice,
         awaited: dict[Key, Awaited],
+        retained: Mapping[str, str],
         tell: Tell,
     ) -> None:
         self._api = api
@@ -228,6 +236,7 @@ class _Restorer:
         self._backup = backup.short_id
         self._choice = choice
         self._awaited = awaited
+        self._retained = retained
         self._tell = tell
         self._outcome = _Outcome()
 
@@ -327,7 +336,8 @@ class _Restorer:
         if stored.plural == "persistentvolumeclaims":
             awaited = self._awaited.get(Key(stored.namespace, stored.name))
             volume = self._outside.get(("persistentvolumes", stored.spec.get("volumeName", "")))
-            namespace_objects.hold_claim(document, volume, awaited and msgspec.structs.replace(awaited, granted=True))
+            granted = awaited and msgspec.structs.replace(awaited, granted=True)
+            namespace_objects.hold_claim(document, volume, granted, self._retained.get(stored.name, ""))
         if stored.plural != "services":
             return await _post(self._api, stored.resource, target, document)
         return await self._post_service(stored, target, document)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.copying import Copy, new_claims
@@ -80,7 +81,7 @@ def changes_mounts(converted: ConvertedProject, present: Sequence[Mapping[str, o
     def mounts(users: Sequence[User]) -> set[tuple[object, ...]]:
         return {(user.claim, user.name, user.container, user.path, user.writes, user.pods) for user in users}
 
-    return mounts(users_in(present)) != mounts(_users_after(converted))
+    return mounts(users_in(present, new_claims(converted, ()))) != mounts(_users_after(converted))
 
 
 def judge(
@@ -102,7 +103,7 @@ def judge(
     moves = list(_moved_folders(change))
     notes = [note for _, note in moves]
     notes += _left_behind(change, {claim for claim, _ in moves})
-    notes += [*_second_writers(change), *_stale_sources(change, copies)]
+    notes += [*_second_writers(change), *_foreign_folders(change), *_stale_sources(change, copies)]
     stop_first, awaited = set(), set()
     for user, other in _meetings(change):
         goes_on = any(each.is_writing and (each.claim, each.name) == (other.claim, other.name) for each in after)
@@ -115,7 +116,7 @@ def judge(
 
 
 def _users_after(converted: ConvertedProject) -> list[User]:
-    return users_in([workload.document for workload in converted.workloads])
+    return users_in([workload.document for workload in converted.workloads], new_claims(converted, ()))
 
 
 def _note(service: str, text: str, way_out: str, *, allowed: bool) -> Note:
@@ -276,6 +277,18 @@ def _second_writers(change: _Change) -> Iterator[Note]:
         had = [each for each in change.before if (each.claim, each.name) == (user.claim, user.name) and each.writes]
         if user.writes and user.pods > 1 and had and had[0].pods == 1:
             yield Note(user.container, "volumes", f"{user.pods} replicas write to the claim {user.claim}", Weight.DATA)
+
+
+def _foreign_folders(change: _Change) -> Iterator[Note]:
+    """Two projects in one namespace may each have a `./data`, and must not start on each other's data."""
+    converted, consent = change.converted, change.consent
+    for name, origin in sorted(converted.origins.items()):
+        claim = locate(change.facts, name).claim
+        owner = claim.metadata.labels.get(naming.PROJECT, converted.project) if claim else converted.project
+        if owner != converted.project and isinstance(origin, Path) and all(u.claim != name for u in change.before):
+            text = f"{origin} cannot be copied, because the volume {name} belongs to the project {owner}"
+            way_out = f"Use another namespace; with --share {name}, both projects use that volume"
+            yield _note("", text, way_out, allowed=consent.no_data or name in consent.share)
 
 
 # --- data that is out of date

@@ -96,7 +96,7 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
     # A mount of a single file cannot start without the file.
     paths = {c: path for c, path in origins.items() if isinstance(path, Path) and (with_data or path.is_file())}
     volumes = {claim: origin for claim, origin in origins.items() if isinstance(origin, DockerVolume) and with_data}
-    notes = list(_taken_claims(converted, state)) if with_data else []
+    notes: list[Note] = []
     for claim, path in paths.items():
         try:
             copies.append(Copy(claim, path, local_files.readable_size(path)))
@@ -157,16 +157,6 @@ def _blocker(text: str) -> Note:
     return Note("", "volumes", text, Weight.BLOCKS)
 
 
-def _taken_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:
-    """Two projects in one namespace may each have a `./data`, and must not start on each other's data."""
-    mounted = {claim for workload in state.workloads for claim in claims_of(workload)}
-    for claim in sorted((converted.origins.keys() & state.claims.keys()) - mounted):
-        owner = state.claims[claim]["metadata"].get("labels", {}).get(naming.PROJECT, state.project)
-        if owner != state.project and isinstance(origin := converted.origins[claim], Path):
-            problem = f"{origin} cannot be copied, because the volume {claim} belongs to the project {owner}"
-            yield _blocker(f"{problem}. Use another namespace; with --no-data, both projects share that volume")
-
-
 def _anonymous_volumes(project: str, wanted: set[str]) -> dict[str, DockerVolume]:
     """By claim, the volumes that the first container of each service has at the paths of these claims."""
     volumes: dict[str, DockerVolume] = {}
@@ -195,23 +185,36 @@ def _in_use(copies: Sequence[Copy]) -> Iterator[str]:
 
 
 async def fill(
-    client: ProjectClient, converted: ConvertedProject, copy: Copy, progress: Callable[[int], object]
+    client: ProjectClient,
+    converted: ConvertedProject,
+    copy: Copy,
+    progress: Callable[[int], object],
+    warn: Callable[[str], object],
 ) -> Sequence[str]:
     """Create a claim with its files, or leave no claim. `progress` gets the bytes sent. Returns warnings.
+
+    `warn` is told beforehand what the copy pushes out of the trash.
 
     Raises:
         UserError, StatusError: when the copy fails.
     """
+
+    def tell(line: str) -> None:
+        if line.startswith(f"{copy.claim}: warning: "):
+            warn(line)
+
     own = next((document for document in converted.shared if name_of(document) == (CLAIM, copy.claim)), None)
     # The claim of an external volume does not become the project's.
     document = claims.with_room_for(own or new_claim(copy.claim, ConvertOptions.volume_size), copy.size)
     manager = field_manager(client.project) if own else ""
-    requests = VolumeRequests(client.api, client.namespace, lambda _: None, manager=manager)
+    requests = VolumeRequests(client.api, client.namespace, tell, manager=manager)
     request = {"action": "import", "node": await _node_for(client, converted, document)}
     warnings: list[str] = []
     archive = _archive(copy, warnings.append)
     try:
-        results = await requests.run_together({copy.claim: request}, {copy.claim: document}, archive, progress)
+        results = await requests.run_together(
+            {copy.claim: request}, {copy.claim: document}, archive, progress, size=copy.size or None
+        )
     finally:
         # After an interruption, a thread may still be waiting for the next piece.
         with contextlib.suppress(ValueError):

@@ -7,6 +7,7 @@ import { useList } from "../lists.js";
 import { Age, Badge, Loading, Note, attempt } from "../parts/basics.js";
 import { Confirm, runCommand } from "../parts/command.js";
 import { ask } from "../parts/dialog.js";
+import { Stakes, stakesOf } from "../parts/stakes.js";
 import { remove } from "./delete.js";
 
 const PROJECT = "compose.kybern.io/project";
@@ -51,7 +52,7 @@ export function ProjectRollBack({ namespace, project }) {
   const start = () => runCommand(`Rolling back ${project}`, { action: "rollback", namespace, project });
   const content = ({ close }) => html`<${Confirm} verb="Roll back" act=${start} close=${close}>
     <p>All services of <strong>${project}</strong> in ${namespace} return to the previous apply, with its images, variables and files.</p>
-    <p>Services that the last apply has added are removed. The data in volumes stays as it is.</p>
+    <p>Services that the last apply has added are removed. The data in volumes stays as it is, and the rollback stops if a service would lose its claim to another.</p>
     <p>A second rollback can bring back the apply that the first has undone.</p>
   <//>`;
   return may && html`<button onClick=${() => ask(`Roll back ${project}?`, content)}>Roll back</button>`;
@@ -68,14 +69,21 @@ function Scale({ kind, object, close }) {
   const autoscalers = byId.value.get("horizontalpodautoscalers.autoscaling");
   const listed = useList(useAllowed("list", autoscalers, { namespace }) ? autoscalers : null, { namespace, whole: true });
   const autoscaler = listed.all.value.find(({ object: { spec } }) => spec.scaleTargetRef.kind === object.kind && spec.scaleTargetRef.name === name);
+  // The stakes that are shown, and the number that they are about.
+  const [shown, setShown] = useState({ stakes: [] });
   async function submit(event) {
     event.preventDefault();
     const replicas = Number(new FormData(event.currentTarget).get("replicas"));
+    if (shown.replicas !== replicas) {
+      const stakes = await stakesOf(kind, object, { action: "scale", replicas: String(replicas) });
+      if (stakes.length) return setShown({ replicas, stakes });
+    }
     if (await attempt(`${name} is scaled to ${replicas}.`, () => act.scale(kind, object, replicas))) close();
   }
   return html`<form onSubmit=${submit}>
     <label for="replicas">Replicas</label>
-    <input id="replicas" name="replicas" type="number" min="0" required autofocus defaultValue=${object.spec?.replicas ?? 1} />
+    <input id="replicas" name="replicas" type="number" min="0" required autofocus defaultValue=${object.spec?.replicas ?? 1} onInput=${() => setShown({ stakes: [] })} />
+    <${Stakes} toAccept stakes=${shown.stakes} />
     ${object.metadata.labels?.[PROJECT] && html`<${Note}>Put the same number into the Compose file, or the next apply stops at a conflict.<//>`}
     ${object.metadata.annotations?.[HELM_RELEASE] && html`<${Note}>Put the same number into the release’s values, or the next <code>helm upgrade</code> undoes it or stops at a conflict.<//>`}
     ${autoscaler && html`<${Note} tone="busy">The autoscaler ${autoscaler.name} will replace any number but 0 with its own.<//>`}
@@ -85,16 +93,22 @@ function Scale({ kind, object, close }) {
 
 function RollBack({ kind, object, close }) {
   const [kept, setKept] = useState(null);
+  const [risky, setRisky] = useState(null);
   const [failed, setFailed] = useState("");
   useEffect(() => {
     act.revisions(kind, object).then(setKept, (error) => setFailed(error.message));
   }, []);
   if (failed) return html`<${Note} tone="bad">${failed}<//>`;
   if (!kept) return html`<${Loading} />`;
-  const back = async (one) => {
+  const go = async (one) => {
     close();
     await attempt(`${object.metadata.name} is rolling back to revision ${one.revision}.`, one.back);
   };
+  const back = async (one) => {
+    const stakes = await stakesOf(kind, object, { action: "rollback", claims: one.claims.join(",") });
+    return stakes.length ? setRisky({ one, stakes }) : go(one);
+  };
+  if (risky) return html`<${Confirm} danger verb="Roll back to ${risky.one.revision}" act=${() => go(risky.one)} close=${close}><${Stakes} toAccept stakes=${risky.stakes} /><//>`;
   return html`<table class="plain">
     <thead><tr><th scope="col">Revision</th><th scope="col">Images</th><th scope="col">Age</th><th scope="col"><span class="hidden">Action</span></th></tr></thead>
     <tbody>${kept.map((one) => html`<tr key=${one.name}>

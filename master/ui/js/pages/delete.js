@@ -6,6 +6,7 @@ import { plural } from "../format.js";
 import { pathOf, title } from "../kinds.js";
 import { attempt, Note } from "../parts/basics.js";
 import { ask } from "../parts/dialog.js";
+import { Stakes, stakesOf } from "../parts/stakes.js";
 
 const SHOWN = 8;
 
@@ -17,7 +18,9 @@ function Delete({ kind, object, close }) {
   const { namespace = "", name, uid } = object.metadata;
   const [going, setGoing] = useState(null);
   const [failed, setFailed] = useState("");
+  const [stakes, setStakes] = useState(null);
   useEffect(() => {
+    stakesOf(kind, object, { action: "delete" }).then(setStakes);
     dependents(kind, object).then(setGoing, (error) => setFailed(error.message));
   }, []);
   const act = async () => {
@@ -30,9 +33,10 @@ function Delete({ kind, object, close }) {
       ${!going && !failed && html`<${Note}>Looking for dependents…<//>`}
       ${failed && html`<${Note} tone="bad">Its dependents could not be listed: ${failed}<//>`}
       ${going && html`<${Going} ...${going} />`}
+      ${stakes && html`<${Stakes} stakes=${stakes} />`}
       <${Remark} kind=${kind} object=${object} />
     </div>
-    <footer><button onClick=${close}>Cancel</button><button class="danger" onClick=${act}>Delete</button></footer>`;
+    <footer><button onClick=${close}>Cancel</button><button class="danger" disabled=${!stakes} onClick=${act}>Delete</button></footer>`;
 }
 
 function Going({ found, unseen }) {
@@ -46,12 +50,8 @@ function Going({ found, unseen }) {
 }
 
 function Remark({ kind, object }) {
-  if (kind.id === "statefulsets.apps" && object.spec.volumeClaimTemplates?.length) {
-    const goes = object.spec.persistentVolumeClaimRetentionPolicy?.whenDeleted === "Delete";
-    return html`<p>Its volume claims ${goes ? "and their data will be deleted too" : "and their data will be kept"}.</p>`;
-  }
-  if (kind.id === "persistentvolumeclaims" && object.spec.volumeName) {
-    return html`<p>This gives up the files of <strong>${object.metadata.namespace}/${object.metadata.name}</strong> (${object.spec.resources.requests.storage}), unless its volume’s reclaim policy is Retain.</p>`;
+  if (kind.id === "statefulsets.apps" && object.spec.volumeClaimTemplates?.length && object.spec.persistentVolumeClaimRetentionPolicy?.whenDeleted !== "Delete") {
+    return html`<p>Its volume claims and their data will be kept.</p>`;
   }
   const owner = object.metadata.ownerReferences?.find((one) => one.controller);
   return owner ? html`<p>${owner.kind} ${owner.name} may create a replacement.</p>` : null;

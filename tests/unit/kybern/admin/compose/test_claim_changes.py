@@ -119,7 +119,7 @@ class Cluster:
             self.store(Record(record.entries, record.filled))
 
     def mounts(self) -> dict[str, str]:
-        return {f"{user.container}:{user.path}": user.claim for user in users_in(self.facts().workloads)}
+        return {f"{user.container}:{user.path}": user.claim for user in users_in(self.facts().workloads, ())}
 
     def lose_namespace(self) -> None:
         self.trash += [

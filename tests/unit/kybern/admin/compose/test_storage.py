@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from kybern.admin.compose.applying.claim_changes import Consent, judge
@@ -25,7 +26,7 @@ from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import local_files
 from kybern.admin.compose.storage.local_files import Tree
-from kybern.api.helpers.volume_binding import SAME_NODE_AS
+from kybern.api.helpers.volume_binding import SAME_NODE_AS, StorageObject
 from kybern.claims.whereabouts import Facts
 from tests.unit.kybern.admin.compose.test_converting import converted, service
 
@@ -349,7 +350,14 @@ def test_another_projects_claim_does_not_stand_in_for_a_local_folder(tmp_path: P
     others = converted(tmp_path, "services: {db: {image: a, volumes: ['./data:/a']}}", name="blog")
     state = State("shop", {}, claims(others))
     result = project(tmp_path, "./data:/a", mounted=state.mounted())
-    assert "belongs to the project blog" in blockers(plan_copies(result, state, with_data=True)[1])
+    facts = Facts("shop", [msgspec.convert(claim, StorageObject) for claim in state.claims.values()])
+    for consent, is_stopped in (
+        (Consent(), True),
+        (Consent(no_data=True), False),
+        (Consent(share=["folder-data"]), False),
+    ):
+        verdict = judge(result, state.mounted(), facts, (), removed=(), consent=consent)
+        assert ("belongs to the project blog" in blockers(verdict.notes)) == is_stopped
 
 
 def test_a_volume_that_keeps_a_replicated_one_from_failing_over_is_reported(tmp_path: Path) -> None:

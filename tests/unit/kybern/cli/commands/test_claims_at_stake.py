@@ -1,27 +1,80 @@
 """Commands that destroy data name the claims first."""
 
 import asyncio
-from datetime import UTC, datetime
-from unittest.mock import AsyncMock
+from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
+import pytest
 
+from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.cli.commands import backup_volume, volume
+from kybern.bootstrap import settings_editor
+from kybern.cli.commands import backup_volume, config, volume
+from kybern.client.interface import ListResult
+
+SPEC = {"volumeName": "pv", "resources": {"requests": {"storage": "2Gi"}}}
+CLAIM = {"metadata": {"name": "db", "namespace": "shop"}, "spec": SPEC}
+ENTRY = {"name": "e", "node": "n1", "path": "/t", "claim": "shop/db", "time": datetime.now(UTC)}
+BACKUPS = [
+    Backup(c * 8, "db", ENTRY["time"] - timedelta(minutes=n + 1), claim_uid="u", own=True) for n, c in enumerate("ab")
+]
 
 
-def test_overwrite_names_the_size_and_the_last_backup(tmp_path, monkeypatch, capsys):
-    spec = {"volumeName": "pv", "resources": {"requests": {"storage": "2Gi"}}}
-    claim = {"metadata": {"name": "db", "namespace": "shop"}, "spec": spec}
-    requests = AsyncMock()
-    requests.find.return_value = msgspec.convert(claim, StorageObject)
-    requests.backups.return_value = [Backup("a" * 8, "other", datetime.now(UTC))]
+def api_with(*claims):
+    """An API that has these claims, an entry in the trash and two backups, and that shows no volumes."""
+
+    async def listed(resource, namespace=""):
+        if resource.kind == "PersistentVolume":
+            raise StatusError(403, Reason.FORBIDDEN, "no")
+        return ListResult(list(map(msgspec.json.encode, claims)) if resource.kind == "PersistentVolumeClaim" else [], 1)
+
+    async def get(path, query, seconds):
+        overview = {"destination": "/b", "cluster": "c", "owner": "c", "repositories": ["_cluster", "shop"]}
+        return {"items": [ENTRY]} if path == TRASH_PATH else msgspec.to_builtins(BACKUPS) if query else overview
+
+    return Mock(list=listed, get=get)
+
+
+@pytest.mark.parametrize(
+    ("claims", "line"),
+    [
+        ([CLAIM], "--overwrite replaces the files of shop/db (2Gi, no backup since its creation)\n"),
+        ([], "kybern volume import db --from-trash e -n shop --overwrite\n"),
+    ],
+)
+def test_a_restore_and_an_import_name_what_they_replace_or_pass_over(tmp_path, monkeypatch, capsys, claims, line):
+    requests = AsyncMock(api=api_with(*claims), namespace="shop")
+    requests.find.return_value = msgspec.convert(CLAIM, StorageObject) if claims else None
+    requests.backups.return_value = BACKUPS
     requests.run_together.return_value = {}
     for module in (backup_volume, volume):
         monkeypatch.setattr(module, "run_requests", lambda run, *_: asyncio.run(run(requests)))
     monkeypatch.setattr("kybern.admin.volumes.archives.pieces", lambda *_: iter([b"tar"]))
-    backup_volume.restore(["db"], source="other", overwrite=True)
+    backup_volume.restore(["db"], overwrite=True)
     volume.import_("db", str(tmp_path), overwrite=True)
-    line = "--overwrite replaces the files of shop/db (2Gi, no backup since its creation)\n"
-    assert capsys.readouterr().err == line * 2
+    assert capsys.readouterr().err.count(line) == 2
+
+
+@pytest.mark.parametrize(
+    ("setting", "line"),
+    [
+        ("volume_trash_ttl=0", "purges the files of claim shop/db"),
+        ("volume_backup.keep_last=1", "claim shop/db loses 1 backup"),
+        ("volume_trash_ttl=999999", ""),
+    ],
+)
+def test_a_setting_names_what_it_gives_up_before_it_is_stored(monkeypatch, capsys, setting, line):
+    async def update(*_, **__):
+        said = capsys.readouterr().err
+        assert line in said if line else not said
+        return []
+
+    file = {"volume_backup": {"destination": "/b", "keep_daily": 0, "keep_weekly": 0, "keep_monthly": 0}}
+    monkeypatch.setattr(config, "_api", lambda *_: api_with())
+    monkeypatch.setattr(settings_editor, "read", AsyncMock(return_value=settings_editor.StoredSettings(None, file)))
+    monkeypatch.setattr(settings_editor, "update", stored := AsyncMock(side_effect=update))
+    config.set_values([setting])
+    assert stored.await_count == 1

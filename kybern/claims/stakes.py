@@ -1,0 +1,163 @@
+"""What an action would do to the data of claims, in sentences that are shown before it is carried out. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from kybern.api.helpers.claims_at_stake import describe_claim
+from kybern.api.helpers.volume_binding import claim_key
+from kybern.backups import retention
+from kybern.claims.users import User
+from kybern.claims.whereabouts import Copy, Facts, Place, Whereabouts, locate, locate_all
+from kybern.formatting import ago, count, several
+from kybern.struct import Frozen
+
+
+class Stake(Frozen):
+    """One consequence for one claim."""
+
+    claim: str
+    text: str
+
+
+def of_filling(facts: Facts, name: str, incoming: Copy | None, now: datetime, *, overwrite: bool) -> Iterator[str]:
+    """What a restore or an import replaces or passes over. `incoming` is None for files from outside the cluster."""
+    found = locate(facts, name)
+    if found.claim is not None and found.has_volume:
+        if overwrite:
+            yield f"--overwrite replaces the files of {describe_claim(found.claim, now)}{_used_by(found.users)}"
+    elif (newest := found.newest) is not None and (incoming is None or newest.is_newer_than(incoming)):
+        way_back = newest.way_back(name, facts.namespace, overwrite=True)
+        yield f"warning: the newest data of claim {name} is in {newest}. To use that instead, afterwards: {way_back}"
+
+
+def of_namespace_restore(facts: Facts, time: datetime, target: str, reused: Collection[str]) -> Iterator[str]:
+    """The data of a namespace's claims that is newer than its backup. The `reused` volumes go back to their claims."""
+    for found in locate_all(facts):
+        newer = (copy for copy in found.copies if copy.place not in (Place.VOLUME, Place.BACKUP))
+        if (copy := next(newer, None)) and copy.name not in reused and (copy.time is None or copy.time > time):
+            yield (
+                f"warning: claim {facts.namespace}/{found.name} has newer data than the backup in {copy}. "
+                f"To use that data instead, after the restore: {copy.way_back(found.name, target, overwrite=True)}"
+            )
+    if Place.TRASH in facts.unseen:
+        yield f"note: the trash may have newer files: {facts.unseen[Place.TRASH]}"
+
+
+def of_scaling(facts: Facts, kind: str, name: str, replicas: int, now: datetime) -> Iterator[Stake]:
+    """The claims that another number of replicas deletes, or gives a second writer."""
+    spec = _spec_of(facts, kind, name)
+    present, first = spec.get("replicas", 1), (spec.get("ordinals") or {}).get("start", 0)
+    ordinals = _ordinals(facts, name, spec)
+    if (spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenScaled") == "Delete":
+        going = (claim for claim, ordinal in ordinals.items() if first + replicas <= ordinal < first + present)
+        yield from _deleted(facts, going, (kind, name), now)
+    for found in _written_by(facts, kind, name):
+        is_for_many = found.claim is not None and "ReadWriteMany" in found.claim.spec.get("accessModes", ())
+        if is_for_many or found.name in ordinals or replicas <= present:
+            continue
+        others = _names(user for user in found.writers if (user.kind, user.name) != (kind, name))
+        if present <= 1 < replicas:
+            yield Stake(found.name, f"{replicas} pods would write to the claim {found.name}, which ruins a database.")
+        elif not present and others:
+            yield Stake(found.name, f"It would write to the claim {found.name} beside {others}.")
+
+
+def of_new_template(facts: Facts, kind: str, name: str, claims: Collection[str]) -> Iterator[Stake]:
+    """What it means that a workload's pods name these claims in place of their present ones, as after a rollback."""
+    written = {found.name: found for found in _written_by(facts, kind, name)}
+    own = _ordinals(facts, name, _spec_of(facts, kind, name))
+    for found in written.values():
+        if found.has_volume and found.name not in (*claims, *own):
+            yield Stake(found.name, f"Its pods would start without the data in the claim {found.name}.")
+    for found in (locate(facts, claim) for claim in claims if claim not in written):
+        if others := _names(user for user in found.writers if (user.kind, user.name) != (kind, name)):
+            yield Stake(found.name, f"It would get the claim {found.name}, to which {others} can write.")
+
+
+def of_deletion(facts: Facts, kind: str, name: str, now: datetime) -> Iterator[Stake]:
+    """The claims whose data is given up together with an object of the namespace, a volume, or the namespace."""
+    spec = _spec_of(facts, kind, name)
+    policy = (spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenDeleted")
+    going = set(_ordinals(facts, name, spec)) if policy == "Delete" else set()
+    for claim in facts.claims:
+        owners = [(owner.kind, owner.name) for owner in claim.metadata.owner_references]
+        itself = [("PersistentVolumeClaim", claim.name), ("PersistentVolume", claim.spec.get("volumeName"))]
+        if (kind, name) in (("Namespace", facts.namespace), *itself, *owners):
+            going.add(claim.name)
+    yield from _deleted(facts, going, (kind, name), now)
+    for volume in (each for each in facts.volumes if ("PersistentVolume", each.name) == (kind, name)):
+        found = locate(facts, claim_key(volume).partition("/")[2])
+        if found.newest is not None and (found.newest.place, found.newest.name) == (Place.RETAINED, name):
+            yield Stake(found.name, f"This volume may have the newest data of the deleted claim {claim_key(volume)}.")
+
+
+def of_shorter_trash(facts: Facts, ttl: float, now: datetime) -> Iterator[Stake]:
+    """When each claim's newest entry in the trash is purged under a shorter time to live, in seconds."""
+    for found in locate_all(facts):
+        if (entry := next((copy for copy in found.copies if copy.place is Place.TRASH), None)) is None:
+            continue
+        end = (entry.time or now) + timedelta(seconds=ttl)
+        when = "at once" if end <= now or not ttl else f"in {ago(now, end)}"
+        text = f"this purges the files of claim {facts.namespace}/{found.name} in {entry}, {when}"
+        if found.newest is entry:
+            left = next((copy for copy in found.copies if copy.place is not Place.TRASH), None)
+            text += f". They are its newest data, and what is left is in {left}" if left else ". No other copy is known"
+        yield Stake(found.name, text)
+
+
+def of_shorter_retention(facts: Facts, before: Mapping[str, int], after: Mapping[str, int]) -> Iterator[Stake]:
+    """The backups that expire under a new retention policy, and would not under the present one."""
+    uids = [claim.uid for claim in facts.claims]
+    expired, anyway = ({each.id for each in retention.expired(facts.backups, keep, uids)} for keep in (after, before))
+    for found in locate_all(facts):
+        backups = [copy for copy in found.copies if copy.place is Place.BACKUP]
+        if going := [copy for copy in backups if copy.name in expired - anyway and copy.time]:
+            oldest = min(copy.time for copy in going if copy.time).astimezone(UTC)
+            left = count(sum(copy.name not in expired for copy in backups), "backup")
+            text = f"claim {facts.namespace}/{found.name} loses {count(len(going), 'backup')}"
+            yield Stake(found.name, f"{text}, the oldest from {oldest:%Y-%m-%d %H:%M} UTC, and keeps {left}")
+
+
+def _deleted(facts: Facts, names: Iterable[str], cause: tuple[str, str], now: datetime) -> Iterator[Stake]:
+    for found in (locate(facts, name) for name in sorted(names)):
+        if found.claim is None or not found.has_volume:
+            continue
+        volume = next((each for each in facts.volumes if each.name == found.claim.spec["volumeName"]), None)
+        described = describe_claim(found.claim, now)
+        if volume is None:
+            text = f"This gives up the files of {described}, unless its volume's reclaim policy is Retain"
+        elif volume.spec.get("persistentVolumeReclaimPolicy") == "Retain" and cause[0] != "PersistentVolume":
+            text = f"This deletes the claim {described}, whose files stay in the volume {volume.name}"
+        else:
+            text = f"This gives up the files of {described}"
+        yield Stake(found.name, f"{text}{_used_by(user for user in found.users if (user.kind, user.name) != cause)}.")
+
+
+def _spec_of(facts: Facts, kind: str, name: str) -> Mapping[str, Any]:
+    workloads = (each for each in facts.workloads if (each["kind"], each["metadata"]["name"]) == (kind, name))
+    spec: Mapping[str, Any] = next(workloads, {}).get("spec") or {}
+    return spec
+
+
+def _ordinals(facts: Facts, name: str, spec: Mapping[str, Any]) -> dict[str, int]:
+    """The existing claims of a StatefulSet's templates, each with the ordinal of its pod."""
+    stems = {f"{each.get('metadata', {}).get('name')}-{name}" for each in spec.get("volumeClaimTemplates") or ()}
+    parts = ((claim.name, *claim.name.rpartition("-")[::2]) for claim in facts.claims)
+    return {claim: int(ordinal) for claim, stem, ordinal in parts if stem in stems and ordinal.isdecimal()}
+
+
+def _written_by(facts: Facts, kind: str, name: str) -> Iterator[Whereabouts]:
+    for claim, users in facts.users.items():
+        if any(user.writes and (user.kind, user.name) == (kind, name) for user in users):
+            yield locate(facts, claim)
+
+
+def _names(users: Iterable[User]) -> str:
+    return several(sorted(set(map(str, users))))
+
+
+def _used_by(users: Iterable[User]) -> str:
+    return f". It is used by {names}" if (names := _names(user for user in users if user.pods)) else ""

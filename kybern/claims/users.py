@@ -87,7 +87,7 @@ def _workload_of(pod: _Document) -> tuple[str, str] | None:
 def _mounts(document: _Document, known: Mapping[str, Collection[int]]) -> Iterator[User]:
     kind, metadata, spec = document["kind"], document["metadata"], document.get("spec") or {}
     template = document if kind == "Pod" else spec.get("jobTemplate", {}).get("spec", spec).get("template") or {}
-    pod, pods = template.get("spec") or {}, _pods_of(document)
+    pod, pods = template.get("spec") or {}, pods_of(document)
     # By volume, each claim behind it, the number of its pods, and whether it is read-only.
     claims = {
         volume["name"]: [(source["claimName"], pods, bool(source.get("readOnly")))]
@@ -108,7 +108,8 @@ def _mounts(document: _Document, known: Mapping[str, Collection[int]]) -> Iterat
                 yield User(claim, kind, metadata["name"], container["name"], path, image, writes, number, project)
 
 
-def _pods_of(document: _Document) -> int:
+def pods_of(document: _Document) -> int:
+    """How many pods a workload has or is going to have. A pod counts as one until it has ended."""
     spec, status = document.get("spec") or {}, document.get("status") or {}
     match document["kind"]:
         case "Pod":

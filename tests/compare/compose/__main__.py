@@ -104,7 +104,8 @@ def main() -> int:
     except (UserError, LabError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    subjects = Counter(subject for match in (*matches, *stories) for subject in set(match.verdict.known.values()))
+    verdicts = [*(match.verdict for match in matches), *(story.verdict for story in stories)]
+    subjects = Counter(subject for verdict in verdicts for subject in set(verdict.known.values()))
     for subject, count in subjects.most_common():
         print(f"known, in {count} projects: {subject}")
     for key in impossible_keys():

@@ -6,20 +6,21 @@ Everything else that happens to a claim is only said.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.copying import Copy, new_claims
-from kybern.admin.compose.applying.objects import ObjectName
+from kybern.admin.compose.applying.objects import WORKLOADS, ObjectName, containers_of, name_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Location, Mounted, locations_of
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document, is_labelled
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.storage.model import DockerVolume
 from kybern.claims import whereabouts
-from kybern.claims.users import User, users_in
+from kybern.claims.users import User, pods_of, users_in
 from kybern.claims.whereabouts import Facts, Place, locate
 
 
@@ -75,7 +76,7 @@ class _Change:
         return [user for user in self.after if user.container == service and user.claim not in had]
 
 
-def changes_mounts(converted: ConvertedProject, present: Sequence[Mapping[str, object]]) -> bool:
+def changes_mounts(converted: ConvertedProject, present: Sequence[Document]) -> bool:
     """Whether the mounts of claims differ from those of the `present` workloads. If not, nobody else matters."""
 
     def mounts(users: Sequence[User]) -> set[tuple[object, ...]]:
@@ -103,7 +104,12 @@ def judge(
     moves = list(_moved_folders(change))
     notes = [note for _, note in moves]
     notes += _left_behind(change, {claim for claim, _ in moves})
-    notes += [*_second_writers(change), *_foreign_folders(change), *_stale_sources(change, copies)]
+    notes += [
+        *_second_writers(change),
+        *_second_writers_on_nodes(change),
+        *_foreign_folders(change),
+        *_stale_sources(change, copies),
+    ]
     stop_first, awaited = set(), set()
     for user, other in _meetings(change):
         goes_on = any(each.is_writing and (each.claim, each.name) == (other.claim, other.name) for each in after)
@@ -260,10 +266,7 @@ def _second_writers(change: _Change) -> Iterator[Note]:
                     user.container, "volumes", f"it shares the claim {claim} with {other.container}", Weight.DATA
                 )
         elif is_own:
-            way_out = (
-                f"If this is a rename, --rename {other.container}={user.container} stops {other.container} first, "
-                f"as --prune does; {share}"
-            )
+            way_out = f"{_as_rename(other.container, user.container)}; {share}"
             text = f"{text}, which is no longer in the file"
             yield _note(user.container, text, way_out, allowed=claim in consent.share)
         else:
@@ -277,6 +280,40 @@ def _second_writers(change: _Change) -> Iterator[Note]:
         had = [each for each in change.before if (each.claim, each.name) == (user.claim, user.name) and each.writes]
         if user.writes and user.pods > 1 and had and had[0].pods == 1:
             yield Note(user.container, "volumes", f"{user.pods} replicas write to the claim {user.claim}", Weight.DATA)
+
+
+def _second_writers_on_nodes(change: _Change) -> Iterator[Note]:
+    """As `_second_writers`, for a service that has left the file and writes to a folder of a node."""
+    converted = change.converted
+    own = [
+        each for each in change.facts.workloads if each["kind"] in WORKLOADS and is_labelled(each, converted.project)
+    ]
+    had = {mount for workload in own for mount in _written_folders(workload)}
+    orphans = {
+        folder: service
+        for workload in own
+        if name_of(workload) not in change.removed and pods_of(workload)
+        for service, folder in _written_folders(workload)
+        if service not in converted.services
+    }
+    for service, folder in (mount for each in converted.workloads for mount in _written_folders(each.document)):
+        if folder in orphans and (service, folder) not in had:
+            text = f"it would write to {folder} while {orphans[folder]} does, which is no longer in the file"
+            way_out = f"{_as_rename(orphans[folder], service)}; --share {folder} lets both write"
+            yield _note(service, text, way_out, allowed=folder in change.consent.share)
+
+
+def _written_folders(workload: Document) -> Iterator[tuple[str, str]]:
+    locations = locations_of(workload)
+    for container in containers_of(workload):
+        for mount in (mount for mount in container.get("volumeMounts", ()) if not mount.get("readOnly")):
+            location = locations[container["name"]].get(mount["mountPath"])
+            if location is not None and location.kind is Kind.NODE and location.path_type != "Socket":
+                yield container["name"], str(location)
+
+
+def _as_rename(old: str, new: str) -> str:
+    return f"If this is a rename, --rename {old}={new} stops {old} first, as --prune does"
 
 
 def _foreign_folders(change: _Change) -> Iterator[Note]:

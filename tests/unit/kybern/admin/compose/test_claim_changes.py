@@ -23,7 +23,7 @@ from kybern.admin.compose.applying.planning import removals
 from kybern.admin.compose.applying.state import State, record_name, record_object
 from kybern.admin.compose.converting import convert
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.mounted import Entry, Kind, Location, Record
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.project import LoadOptions, Project, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
@@ -311,6 +311,18 @@ def test_a_service_that_has_left_the_file_gets_company_only_on_request(
     cluster.apply({"reader": "db:/d:ro"}, "db: ")
     cluster.apply({"database": "db:/d"}, "db: ", **option)
     assert ("db:/d" in cluster.mounts()) == ("share" in option)
+
+
+@pytest.mark.parametrize("option", [{"rename": "db=database"}, {"share": ["n1:/srv/db"]}])
+def test_a_folder_of_a_node_gets_no_second_writer_either(cluster: Cluster, option: dict[str, Any]) -> None:
+    location = Location(Kind.NODE, node="n1", path="/srv/db")
+    cluster.store(Record((Entry(("data",), location, chosen=True),)))
+    cluster.apply({"db": "./data:/d"})
+    cluster.apply({"reader": "./data:/d:ro"})
+    with pytest.raises(StoppedError, match="write to n1:/srv/db while db does"):
+        cluster.apply({"database": "./data:/d"})
+    cluster.apply({"database": "./data:/d"}, **option)
+    cluster.apply({"database": "./data:/d"})
 
 
 def test_a_writer_of_another_project_stops_the_apply_unless_the_volume_is_meant_for_both(cluster: Cluster) -> None:

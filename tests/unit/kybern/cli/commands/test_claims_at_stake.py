@@ -17,10 +17,9 @@ from kybern.client.interface import ListResult
 
 SPEC = {"volumeName": "pv", "resources": {"requests": {"storage": "2Gi"}}}
 CLAIM = {"metadata": {"name": "db", "namespace": "shop"}, "spec": SPEC}
-ENTRY = {"name": "e", "node": "n1", "path": "/t", "claim": "shop/db", "time": datetime.now(UTC)}
-BACKUPS = [
-    Backup(c * 8, "db", ENTRY["time"] - timedelta(minutes=n + 1), claim_uid="u", own=True) for n, c in enumerate("ab")
-]
+NOW = datetime.now(UTC)
+ENTRY = {"name": "e", "node": "n1", "path": "/t", "claim": "shop/db", "time": NOW}
+BACKUPS = [Backup(c * 8, "db", NOW - timedelta(minutes=n + 1), claim_uid="u", own=True) for n, c in enumerate("ab")]
 
 
 def api_with(*claims):

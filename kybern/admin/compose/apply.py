@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol
@@ -40,6 +40,7 @@ from kybern.admin.compose.applying.objects import (
     references,
 )
 from kybern.admin.compose.applying.planning import Action, Plan, make_plan
+from kybern.admin.compose.applying.renames import Renames
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
 from kybern.admin.compose.applying.state import State, being_deleted, read_state, record_object
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
@@ -73,8 +74,8 @@ class ApplyOptions:
     wait: bool = False
     # Whether new claims get the data that this computer has for them.
     with_data: bool = True
-    # The new names of services, volumes and folders, by their old ones.
-    renames: Mapping[str, str] = field(default_factory=dict)
+    # The old and new names of services, volumes and folders.
+    renames: Renames = ()
     # The claims that may be left behind, get a second writer, or be filled from an old source.
     consent: Consent = field(default_factory=Consent)
 

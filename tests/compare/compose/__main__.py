@@ -16,7 +16,7 @@ from pathlib import Path
 
 from kybern.errors import UserError
 from lab.errors import LabError
-from tests.compare.compose import schema
+from tests.compare.compose import known, schema
 from tests.compare.compose.edits import EDITS, Story
 from tests.compare.compose.generator import features, generate
 from tests.compare.compose.match import Match
@@ -98,6 +98,8 @@ def main() -> int:
         missing = schema.uncovered(schema.schema_of(program), (generate(n).document for n in range(_COVERAGE_SEEDS)))
         for gap in missing:
             print(f"{gap}, and schema.py does not say why")
+        # Before the threads start, which would all decode the file at once.
+        known.entries()
         with two_sides(program, options.width) as sides, ThreadPoolExecutor(options.width) as pool:
             matches = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
             stories = list(pool.map(partial(tell, options, sides), range(options.seed, options.seed + options.stories)))

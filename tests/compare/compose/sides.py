@@ -155,6 +155,8 @@ class KybernSide(Side):
     def __init__(self, lab: Lab, commands: Pool) -> None:
         super().__init__(lab, _KYBERN_HOST, (POD_NAMESPACE, CONTAINER))
         self._commands = commands
+        # msgspec examines a type at its first use, and can crash if a second thread uses the type meanwhile.
+        msgspec.json.Decoder(Pod)
         files = lab.admin_files()
         context = ssl.create_default_context(cafile=files["ca"])
         context.load_cert_chain(files["cert"], files["key"])

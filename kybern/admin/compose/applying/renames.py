@@ -24,29 +24,28 @@ from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import claim_names
 
+# Old and new names. A mapping serves where no old name occurs twice.
+Renames = Mapping[str, str] | Sequence[tuple[str, str]]
+
 
 class _MismatchError(Exception):
     """Why a rename is not one of this kind."""
 
 
-def parse_flags(words: Sequence[str]) -> dict[str, str]:
-    """The new names by the old ones.
+def parse_flags(words: Sequence[str]) -> list[tuple[str, str]]:
+    """The old and the new name of each. A name may occur twice, because a service and a volume may both have it.
 
     Raises:
-        ComposeError: when a flag is malformed, or a name is given twice.
+        ComposeError: when a flag is malformed.
     """
-    pairs: dict[str, str] = {}
-    for word in words:
-        old, _, new = word.partition("=")
-        if not old or not new:
+    pairs = [word.partition("=")[::2] for word in words]
+    for word, pair in zip(words, pairs, strict=True):
+        if not all(pair):
             raise ComposeError(f"--rename must be OLD=NEW, not {word!r}")
-        if pairs.get(old, new) != new or (old not in pairs and new in pairs.values()):
-            raise ComposeError(f"--rename {word}: another --rename has one of these names already")
-        pairs[old] = new
     return pairs
 
 
-def on_top_of(settings: ConvertOptions, state: State, project: Project, pairs: Mapping[str, str]) -> ConvertOptions:
+def on_top_of(settings: ConvertOptions, state: State, project: Project, pairs: Renames) -> ConvertOptions:
     """The options of a conversion, with all that the cluster has of the project, under its new names.
 
     Raises:
@@ -63,7 +62,7 @@ def on_top_of(settings: ConvertOptions, state: State, project: Project, pairs: M
     return replace(settings, mounted=mounted, images=images, https=https, applied=state.owned)
 
 
-def renamed(mounted: Mounted, project: Project, pairs: Mapping[str, str]) -> Mounted:
+def renamed(mounted: Mounted, project: Project, pairs: Renames) -> Mounted:
     """The project's storage under its new names. A service and a volume of one name can be renamed at once.
 
     Repeating a rename changes nothing, so an interrupted apply can be typed again.
@@ -71,7 +70,7 @@ def renamed(mounted: Mounted, project: Project, pairs: Mapping[str, str]) -> Mou
     Raises:
         ComposeError: when a rename fits neither a service, nor a volume, nor a folder.
     """
-    for old, new in pairs.items():
+    for old, new in pairs.items() if isinstance(pairs, Mapping) else pairs:
         kinds = {_service: new in project.services, _volume: new in project.volumes, _folder: _is_path(new)}
         attempts, problems = [rename for rename, fits in kinds.items() if fits], []
         for rename in attempts:
@@ -93,6 +92,8 @@ def _service(mounted: Mounted, project: Project, old_name: str, new_name: str) -
     old, new = naming.label(old_name), naming.label(new_name)
     if old in map(naming.label, (*project.services, *project.inactive)):
         raise _MismatchError(f"the file still has the service {old_name}")
+    if mounted.renamed.get(old, new) != new:
+        raise _MismatchError(f"another --rename makes {mounted.renamed[old]} of the service {old_name}")
     if mounted.services and not mounted.services.keys() & {old, new}:
         raise _MismatchError(f"the project runs no service {old_name}")
     volumes = dict(mounted.record.volumes)

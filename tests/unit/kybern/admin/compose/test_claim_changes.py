@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -264,12 +265,17 @@ def test_a_new_service_with_a_renamed_services_name_gets_a_claim_of_its_own(clus
         assert cluster.mounts()["database:/d"] == claim != cluster.mounts()["db:/d"]
 
 
-def test_a_service_and_its_volume_are_renamed_at_once(cluster: Cluster) -> None:
-    cluster.apply(DB, "db: ")
-    with pytest.raises(StoppedError, match="--rename db=pg"):
-        cluster.apply({"pg": "pg:/d"}, "pg: ", prune=True)
-    cluster.apply({"pg": "pg:/d"}, "pg: ", "db=pg")
-    assert cluster.mounts() == {"pg:/d": "db"}
+@pytest.mark.parametrize(
+    ("before", "service", "after"), [("db", "pg", "pg"), ("data", "pg", "pg"), ("db", "pg", "data")]
+)
+def test_a_service_and_its_volume_are_renamed_at_once_as_the_message_says(
+    cluster: Cluster, before: str, service: str, after: str
+) -> None:
+    cluster.apply({"db": f"{before}:/d"}, f"{before}: ")
+    with pytest.raises(StoppedError) as stop:
+        cluster.apply({service: f"{after}:/d"}, f"{after}: ", prune=True)
+    cluster.apply({service: f"{after}:/d"}, f"{after}: ", " ".join(re.findall(r"--rename (\S+)", str(stop.value))))
+    assert cluster.mounts() == {f"{service}:/d": before}
 
 
 def test_another_program_at_the_same_path_is_no_rename(cluster: Cluster) -> None:
@@ -281,7 +287,6 @@ def test_another_program_at_the_same_path_is_no_rename(cluster: Cluster) -> None
     ("rename", "problem"),
     [
         ("db", "must be OLD=NEW"),
-        ("db=a db=b", "another --rename"),
         ("db=absent", "no service or volume absent"),
         ("db=web", "still has the service db"),
         ("typo=web", "runs no service typo"),

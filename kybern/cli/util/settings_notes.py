@@ -5,7 +5,7 @@ from __future__ import annotations
 import typer
 
 from kybern.admin import settings_trial
-from kybern.admin.volumes import shortening
+from kybern.admin.backups import shortening
 from kybern.cli.util.console import run_with_spinner
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document

@@ -81,7 +81,7 @@ PLANTS = {
     ),
     "renamed-service-writes-twice": Plant(
         "kybern.admin.compose.applying.claim_changes:judge",
-        "*_second_writers(change), ", "", COMPOSE, "two writers",
+        "*_second_writers(change),", "", COMPOSE, "two writers",
     ),
     "refill-from-moving-day": Plant(
         "kybern.admin.compose.applying.claim_changes:_stale_sources",

@@ -21,6 +21,10 @@ from kybern.daemon import StartupError
 
 ALGORITHM = "ES256"
 _CLAIMS = "kubernetes.io"
+# What the volume that every pod gets asks for. The odd seconds distinguish its tokens from explicitly requested ones.
+POD_TOKEN_SECONDS = 3607
+# Many programs read that token only once, so Kubernetes accepts it for a year, for as long as its pod exists.
+_EXTENDED_SECONDS = 365 * 24 * 3600
 
 SigningKey = ec.EllipticCurvePrivateKey
 
@@ -94,7 +98,9 @@ class TokenSigner:
         return self._keys().only_for_nodes
 
     def sign(self, subject: TokenSubject, audiences: Sequence[str], seconds: int) -> tuple[str, timedelta]:
-        """A token, and how long it is valid."""
+        """A token, and the time within which its holder should replace it."""
+        is_for_api = set(audiences) <= {self.issuer}
+        is_extended = seconds == POD_TOKEN_SECONDS and subject.pod is not None and is_for_api
         now = int(self._clock.now().timestamp())
         account = subject.account
         private_claims: dict[str, Any] = {
@@ -111,7 +117,7 @@ class TokenSigner:
             "aud": list(audiences) or [self.issuer],
             "iat": now,
             "nbf": now,
-            "exp": now + seconds,
+            "exp": now + (_EXTENDED_SECONDS if is_extended else seconds),
             "jti": str(uuid.uuid4()),
             _CLAIMS: private_claims,
         }

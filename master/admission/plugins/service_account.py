@@ -11,13 +11,12 @@ from kybern.api.metadata import NAME_ALPHABET
 from kybern.api.types.pods import MIRROR
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest, Operation
+from master.auth.service_account_tokens import POD_TOKEN_SECONDS
 from master.storage.lookup import Lookup
 
 MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 ROOT_CA = "kube-root-ca.crt"
 _VOLUME_PREFIX = "kube-api-access-"
-# The odd seconds distinguish this volume's tokens from explicitly requested ones.
-_TOKEN_SECONDS = 3607
 # A namespace's default account follows the namespace by a moment; pods made meanwhile wait for it.
 _MAX_ATTEMPTS = 10
 _RETRY_DELAY = 0.1
@@ -87,7 +86,7 @@ def _volume(name: str) -> dict[str, Any]:
         "name": name,
         "projected": {
             "sources": [
-                {"serviceAccountToken": {"expirationSeconds": _TOKEN_SECONDS, "path": "token"}},
+                {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
                 {"configMap": {"name": ROOT_CA, "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
                 {
                     "downwardAPI": {

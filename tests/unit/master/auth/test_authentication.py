@@ -95,3 +95,23 @@ async def test_a_finalizer_keeps_a_token_alive_for_one_minute_at_most(deleted, s
         else:
             with pytest.raises(StatusError, match="Unauthorized"):
                 await checking
+
+
+@pytest.mark.parametrize(
+    ("in_pod", "audiences", "seconds", "days"),
+    [
+        (True, ["https://api"], 3607, 365),
+        (True, ["https://api", "vault"], 3607, 0),
+        (True, ["https://api"], 3600, 0),
+        (False, ["https://api"], 3607, 0),
+    ],
+)
+def test_only_a_pods_default_token_lasts_a_year_and_is_still_replaced_hourly(in_pod, audiences, seconds, days) -> None:
+    clock = SystemClock()
+    signer, before = (
+        TokenSigner(ec.generate_private_key(ec.SECP256R1()), "https://api", clock),
+        int(clock.now().timestamp()),
+    )
+    subject = TokenSubject("default", BoundObject("a", "1"), BoundObject("p", "2") if in_pod else None)
+    token, lifetime = signer.sign(subject, audiences, seconds)
+    assert (timedelta(seconds=signer.read(token)[1] - before).days, lifetime.total_seconds()) == (days, seconds)

@@ -3,6 +3,7 @@
 import errno
 import os
 from dataclasses import dataclass
+from pathlib import Path
 
 from node.disk.space import Space
 from node.runtime.interface import Image
@@ -22,6 +23,7 @@ class Transfer:
     """A restore, move or import that writes to the disk. `newest_row` is that of a backup."""
 
     claim: str
+    directory: Path
     began: float
     newest_row: float
 

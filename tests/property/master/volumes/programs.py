@@ -23,7 +23,7 @@ def transfer_into(directory, names=None):
     """A transfer that begins now. A directory's name has its volume, its namespace and its claim."""
     claim = "/".join(directory.name.split("_")[1:3])
     newest = math.inf if names is None else max(map(number_of, rows_of(names)), default=0)
-    return Transfer(claim, asyncio.get_running_loop().time(), newest)
+    return Transfer(claim, directory, asyncio.get_running_loop().time(), newest)
 
 
 class FakeRestic:

@@ -37,6 +37,8 @@ class TrashPromises:
 
     def set_store_back(self):
         self._set_back_at = self._rig.clock.monotonic()
+        for machine in self._rig.machines.values():
+            machine.disk.last_growth = None
 
     def removing(self, path):
         """A daemon is about to delete a tree."""
@@ -82,7 +84,9 @@ class TrashPromises:
             self._violate(f"purged early: {data} had time left, and its disk had room")
         if disk.unused_images:
             self._violate(f"trash before images: {data} is purged, and unused images stay")
-        for transfer in filter(None, disk.transfers.values() or [disk.last_growth]):
+        # A transfer that has ended is to blame only while its files are in place.
+        ended = [disk.last_growth] if disk.last_growth and disk.last_growth.directory.exists() else []
+        for transfer in disk.transfers.values() or ended:
             newer = {row for row in rows if number_of(row) > transfer.newest_row}
             if transfer.claim == claim and (newer or deleted_at >= transfer.began):
                 self._violate(f"pushed out by its own restore: {data} with {listed(newer or rows)}")

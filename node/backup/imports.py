@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import os
 import tempfile
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from kybern import command
@@ -16,6 +18,7 @@ from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, PIECE_BYTES, reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.tasks import spawn
 from node.volumes.fs.confinement import Confinement
+from node.volumes.interface import MakeRoom
 
 # The client sends a piece every few seconds, even if the piece is empty.
 IDLE_TIMEOUT = 45.0
@@ -25,6 +28,8 @@ _SYNC_BYTES = 256 << 20
 _MAX_ERROR_LENGTH = 400
 # Pieces that wait for tar, so that the network and the disk work at the same time.
 _MAX_QUEUED = 4
+# Small files take more room on the disk than in the archive.
+_ROOM_FACTOR = 4
 _END_OF_ARCHIVE = bytes(1024)
 # tar restores only the attributes that a container could set itself. `--ignore-zeros` makes tar read all of its input.
 _TAR = (
@@ -62,7 +67,8 @@ class _Upload:
 class Imports:
     """Receives uploaded tar archives and unpacks them. Each upload is keyed by its target directory's identity."""
 
-    def __init__(self) -> None:
+    def __init__(self, make_room: MakeRoom | None = None) -> None:
+        self._make_room = make_room
         self._uploads: dict[str, _Upload] = {}
 
     async def receive(self, identity: str, piece: pb.ArchivePiece) -> None:
@@ -104,7 +110,7 @@ class Imports:
             upload = self._uploads[identity] = _Upload()
             syncing = spawn(_keep_syncing(upload, target.path), name="import-sync", expected=(OSError,))
             try:
-                whole = await _feed(upload, process, said.fileno())
+                whole = await _feed(upload, process, said.fileno(), partial(self._prepare, target.path))
                 async with asyncio.timeout(_DISK_TIMEOUT):
                     code = await process.wait()
                 # The kernel reports a failed write only once, so the result of every sync must be checked.
@@ -128,6 +134,11 @@ class Imports:
         if not whole:
             raise BackupError("the archive is cut off, or is no tar archive")
 
+    async def _prepare(self, path: Path, size: int) -> None:
+        """Make room for a piece that has arrived. The disks' owner looks too seldom for a small disk."""
+        if self._make_room is not None:
+            await self._make_room(path, size * _ROOM_FACTOR)
+
 
 async def _keep_syncing(upload: _Upload, path: Path) -> None:
     """Sync the file system periodically during an upload, so that the final sync need not write gigabytes."""
@@ -146,10 +157,12 @@ async def _keep_syncing(upload: _Upload, path: Path) -> None:
         await command.run_async(["sync", "--file-system", path], timeout=None)
 
 
-async def _feed(upload: _Upload, process: asyncio.subprocess.Process, output: int) -> bool:
+async def _feed(
+    upload: _Upload, process: asyncio.subprocess.Process, output: int, prepare: Callable[[int], Awaitable[None]]
+) -> bool:
     """Write the upload's pieces to tar. Return whether all were written, including the end-of-archive marker.
 
-    tar itself accepts an archive without that marker.
+    `prepare` is told the size of each piece first. tar itself accepts an archive without that marker.
     """
     if (pipe := process.stdin) is None:
         return False
@@ -162,6 +175,7 @@ async def _feed(upload: _Upload, process: asyncio.subprocess.Process, output: in
                     data, last = await upload.pieces.get()
             except TimeoutError:
                 raise BackupError(f"nothing of the archive has arrived for {IDLE_TIMEOUT:g} s") from None
+            await prepare(len(data))
             if pipe.is_closing():
                 break
             await upload.notify()

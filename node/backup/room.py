@@ -46,9 +46,9 @@ class Room:
         if size:
             await self._forecast(holds, size)
         async with self._keeper.receiving(holds):
-            await self._disk.make_room(path.parent, size)
-            # The size of an import is an estimate, and so no reason not to try.
+            # The size of an import is only its sender's word, so nothing gives way until the files arrive.
             if snapshot.id:
+                await self._disk.make_room(path.parent, size)
                 _check_fit(path, size, (await self._disk.space(path.parent)).free_bytes, ())
             yield
 

@@ -65,7 +65,7 @@ class VolumeSteps:
         self._keeper = keeper
         self._data_dir = data_dir
         self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses(), keeper.disk if keeper else None)
-        self._imports = Imports()
+        self._imports = Imports(keeper.disk.make_room if keeper else None)
         self._room = Room(keeper) if keeper else None
         # By the identity of its directory, where a running import waits for an entry of the trash to take instead.
         self._undeletes: dict[str, asyncio.Future[Entry]] = {}

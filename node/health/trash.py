@@ -84,8 +84,12 @@ async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
         why = "a restore or import has replaced them, or they may be newer than what it has brought"
         why = f"it cannot compare them with the cluster's records: {keeper.closed}" if keeper.closed else why
         cause = f"A disk is short of room, but the node keeps the deleted files of {several(claims)}, because {why}."
-        command = f"kybern volume purge {argument(kept[0].folder.name)}"
-        findings.append(warning(reasons.TRASH_HELD, cause, Next("Import what you still need, then purge it", command)))
+        step = Next("Import what you still need, then purge it", f"kybern volume purge {argument(kept[0].folder.name)}")
+        if keeper.closed:
+            # A purge goes through a master, which may be down because this very disk is full.
+            text = "delete an entry by hand if no master can run without the room, and nobody needs its files"
+            step = on_node(text, shlex.join(["sudo", "rm", "-rf", "--one-file-system", str(kept[0].folder)]))
+        findings.append(warning(reasons.TRASH_HELD, cause, step))
     return findings
 
 

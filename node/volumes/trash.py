@@ -181,8 +181,9 @@ class Trash:
         """The trash folders that this node has used. Blocks."""
         return indexed_folders(self._data_dir)
 
-    def tidy(self, folder: Path, retention: float) -> None:
-        """Finish the interrupted purges in a trash folder, and forget undeleted entries after their time. Blocks."""
+    def tidy(self, folder: Path, retention: float) -> list[Path]:
+        """Finish the interrupted purges in a trash folder, and return the undeleted entries that it drops. Blocks."""
+        dropped = []
         for mark in list(folder.glob(f"*/{PURGING}")):
             try:
                 purge(mark.parent)
@@ -194,6 +195,8 @@ class Trash:
             # The data can come back only while its directory is unconfirmed.
             if is_over and identity.is_confirmed(target) and not entry.data.exists():
                 purge(entry.folder)
+                dropped.append(entry.folder)
+        return dropped
 
     def note_loss(self, claim: str) -> None:
         """Note that the deleted files of a claim have gone before their time. Blocks, and raises nothing."""

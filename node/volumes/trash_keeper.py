@@ -162,6 +162,7 @@ class TrashKeeper(Holder):
     @asynccontextmanager
     async def receiving(self, holds: Holds) -> AsyncIterator[None]:
         """Hold entries while the block fills a directory, and afterwards for the rest of their time."""
+        self._forget_transfers()
         transfer = self._transfers[holds.path] = _Transfer(holds)
         try:
             for folder in holds.held:
@@ -200,6 +201,13 @@ class TrashKeeper(Holder):
                     total += await self.measure(other)
         return total
 
+    def _forget_transfers(self) -> None:
+        # The master stops the claim's pods before it has the replaced files moved to the trash.
+        since = self._clock.monotonic() - HOLD_TIMEOUT
+        self._transfers = {
+            path: one for path, one in self._transfers.items() if one.ended_at is None or one.ended_at > since
+        }
+
     async def _set_hold(self, folder: Path, hold: Hold) -> None:
         with _logging_failure(folder), suppress(FileNotFoundError):
             await self._prober.run(folder, partial(trash.set_hold, folder, hold))
@@ -224,10 +232,7 @@ class TrashKeeper(Holder):
             age = now - self._deleted_at.get(entry.folder, now) - rank * _TIE_BREAK
             amount = await self.usage(entry)
             items.append(Item(Kind.TRASH, str(entry.folder), amount, age, namespace_of(entry), holds[entry]))
-        # The master stops the claim's pods before it has the replaced files moved to the trash.
-        self._transfers = {
-            path: one for path, one in self._transfers.items() if now - (one.ended_at or now) < HOLD_TIMEOUT
-        }
+        self._forget_transfers()
         for path, transfer in list(self._transfers.items()):
             runs = transfer.ended_at is None
             items = transfer.holds.applied_to(items) if runs else items
@@ -284,8 +289,11 @@ class TrashKeeper(Holder):
     async def _purge(self, entry: Entry, why: str) -> None:
         log.info("purging %s: %s", entry.data, why)
         await self._slow_prober.run(entry.folder, partial(trash.purge, entry.folder))
+        self._forget(entry.folder)
+
+    def _forget(self, folder: Path) -> None:
         for table in (self._deleted_at, self._read_at, self._usage, self._turns):
-            table.pop(entry.folder, None)
+            table.pop(folder, None)
 
     async def _deleted(self, folder: Path) -> dict[Entry, Hold]:
         """What users have deleted in a trash folder, the oldest first, each with the hold that is on the disk."""
@@ -306,7 +314,8 @@ class TrashKeeper(Holder):
     async def _expire(self, *, saves: bool) -> None:
         for folder in await self.folders():
             with _logging_failure(folder):
-                await self._slow_prober.run(folder, partial(self.trash.tidy, folder, self.retention))
+                for gone in await self._slow_prober.run(folder, partial(self.trash.tidy, folder, self.retention)):
+                    self._forget(gone)
             with _logging_failure(folder):
                 entries, now = await self._deleted(folder), self._clock.monotonic()
                 for entry, age in [(entry, now - self._deleted_at.get(entry.folder, now)) for entry in entries]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import tarfile
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -12,6 +13,7 @@ from kybern.backups.errors import BackupError
 from kybern.clock import LoopClock
 from kybern.formats.trash import FOLDER, Claim, Removal, entries_in, undeleted_in
 from kybern.pb.v1 import node_agent_pb2 as pb
+from node.backup.imports import Imports
 from node.backup.room import Room
 from node.backup.steps import VolumeSteps
 from node.health.trash import shortages
@@ -175,6 +177,47 @@ async def test_an_overwrite_for_which_a_smaller_namespace_would_pay_is_refused(d
     assert (keys(disk), disk.usage(disk.root)[0]) == (["a/ledger"], 56)
 
 
+@virtual
+async def test_the_size_that_an_import_announces_pushes_nothing_out_by_itself(disk):
+    delete(disk, "a/ledger", 30)
+    directory = pb.VolumeDirectory(path=str(disk.root / "pvc-s_b_seed_0"), identity="i")
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(
+            steps_of(disk, disk.keeper()).run(Step(step=Step.IMPORT, directory=directory, size=90)), 9
+        )
+    assert keys(disk) == ["a/ledger"]
+
+
+async def test_an_import_gets_room_for_each_piece_that_has_arrived(tmp_path):
+    async def make_room(path, size):
+        asked.append((path, size >= len(archive), list(path.iterdir())))
+
+    asked, imports, archive = [], Imports(make_room), tarfile.TarInfo("rows").tobuf() + bytes(1024)
+    unpacking = asyncio.create_task(imports.unpack("i", SimpleNamespace(path=tmp_path, wrapper=(), namespace=1)))
+    while not imports._uploads and not unpacking.done():  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    await imports.receive("i", pb.ArchivePiece(data=archive, last=True))
+    await unpacking
+    assert (asked, (tmp_path / "rows").exists()) == ([(tmp_path, True, [])], True)
+
+
+@virtual
+async def test_a_node_whose_disk_is_never_short_forgets_its_transfers(disk):
+    keeper = disk.keeper()
+    for number in range(3):
+        await restore(disk, keeper, f"shop/db{number}", 1)
+        await asyncio.sleep(TTL)
+    assert len(keeper._transfers) == 1
+
+
+@virtual
+async def test_a_short_disk_without_a_master_gets_advice_that_needs_none(disk):
+    entry, keeper, disk.volumes = delete(disk, "shop/db", 95), disk.keeper(), None
+    await run_for(keeper, 60)
+    (finding,) = await shortages(keeper, run_inline)
+    assert finding.next.command == f"sudo rm -rf --one-file-system {entry}"
+
+
 async def undelete(disk, steps, entry):
     directory = pb.VolumeDirectory(path=str(disk.root / "pvc-new_shop_db_0"), identity="new")
     importing = asyncio.create_task(steps.run(Step(step=Step.IMPORT, directory=directory, size=0)))
@@ -195,6 +238,7 @@ async def test_an_undelete_takes_the_very_files_and_leaves_nothing_behind(disk):
     await run_for(keeper, TTL + 100)
     assert [file.stat().st_ino for file in disk.root.rglob("rows")] == [inode]
     assert not entry.exists()
+    assert not [table for table in vars(keeper).values() if isinstance(table, dict) and entry in table]
 
 
 @pytest.mark.parametrize("step", [Step.REMOVE, Step.SET_ASIDE])

@@ -37,6 +37,7 @@ ALLOWED = {
     "backup/scratch.py": ("tree.remove tree.remove unlink", "a backup's temporary copy, and the note of it"),
     "backup/reading.py": ("unlink", "the note of mapped files"),
     "backup/single_files.py": ("rename unlink", "a user's file replaces the version that the user has named"),
+    "health/trash.py": ("rm", "a command that a finding shows to the administrator"),
     "proxy/ingress/launcher.py": ("rmtree", "the Ingress proxy's configuration"),
     "runtime/cri/log_rotation.py": ("rmtree", "containers' logs"),
     "runtime/interface.py": ("rm", "the permissions of a device, not the program"),

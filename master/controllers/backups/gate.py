@@ -8,6 +8,7 @@ has last been told.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
@@ -30,6 +31,8 @@ from master.controllers.backups.agents import TOO_OLD, AskNode
 # A node that stays away must not fill the backups' destination.
 MAX_WAIT = 24 * 3600.0
 _ASK_TIMEOUT = 45.0
+# Every backup waits for the gate, so a node is left alone for this multiple of the time that it took to fail.
+_RETRY_FACTOR = 20
 _MAX_PARALLEL_NODES = 32
 # Nodes take a moment to reach a master that has just started.
 _FINDING_DELAY = 60.0
@@ -60,6 +63,8 @@ class PurgeGate:
         # When the gate was closed, and the nodes that have been compared since; None while it is open.
         self._closed_at: float | None = None
         self._compared: set[str] = set()
+        # For each node that has failed to answer, the monotonic time before which it is not asked again.
+        self._retry_at: dict[str, float] = {}
         self._turn = asyncio.Lock()
         self._limit = asyncio.Semaphore(_MAX_PARALLEL_NODES)
 
@@ -88,7 +93,7 @@ class PurgeGate:
             if silent and self._clock.monotonic() - self._closed_at < MAX_WAIT:
                 problems().report(_waiting_for(silent), after=_FINDING_DELAY, ttl=_FINDING_TTL, again=True)
                 return False
-            self._closed_at = None
+            self._closed_at, self._retry_at = None, {}
             problems().resolve(reasons.PURGES_WAITING)
             return True
 
@@ -99,18 +104,27 @@ class PurgeGate:
             self.retention.remember(retention.decode(text, latest_stamp))
 
     async def _compare(self, node: Node) -> None:
-        if not node.ready:
+        now = self._clock.monotonic
+        if not node.ready or now() < self._retry_at.get(node.name, -math.inf):
             return
+        async with self._limit:
+            began = now()
+            if await self._answers(node):
+                self._compared.add(node.name)
+            else:
+                self._retry_at[node.name] = now() + _RETRY_FACTOR * (now() - began)
+
+    async def _answers(self, node: Node) -> bool:
+        """Have a node compare its trash with the records, and return whether it has."""
         try:
-            async with self._limit, asyncio.timeout(_ASK_TIMEOUT):
+            async with asyncio.timeout(_ASK_TIMEOUT):
                 self.learn([(await self._ask(node, pb.VolumeRequest(step=pb.VolumeRequest.COMPARE))).retention])
         except TimeoutError:
-            return
+            return False
         except StatusError as error:
             # Legacy (0.3.0): its agents compare by themselves, and remember no retention.
-            if UNKNOWN_STEP not in error.message and error.message != TOO_OLD:
-                return
-        self._compared.add(node.name)
+            return UNKNOWN_STEP in error.message or error.message == TOO_OLD
+        return True
 
 
 def _waiting_for(nodes: Sequence[str]) -> Finding:

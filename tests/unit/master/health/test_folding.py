@@ -26,3 +26,9 @@ def evicted(resource):
 )
 def test_a_pod_that_outgrows_its_node_has_one_finding_whoever_ends_it(found, left):
     assert [f"{finding.severity} {finding.reason}" for finding in folded(found, [], {}, {})] == left
+
+
+def test_daemons_that_wait_for_the_same_confirmation_have_one_finding():
+    causes = {"n1": "It keeps 10.", "n2": "It keeps 10.", "n3": "It keeps 7."}
+    found = [Finding(reasons.RETENTION_UNCONFIRMED, cause, STEP, Ref("Node", name)) for name, cause in causes.items()]
+    assert sorted(finding.cause for finding in folded(found, [], {}, {})) == ["It keeps 10.", "It keeps 7."]

@@ -1,6 +1,7 @@
 """After a restore of the store, backups expire only when the nodes are compared and a person has had a say."""
 
 import asyncio
+from functools import partial
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node, decode
@@ -73,4 +74,19 @@ async def test_the_gate_learns_from_nodes_does_not_wait_for_old_agents_and_gives
     revision += 10**9
     assert not await gate.is_open()
     await asyncio.sleep(MAX_WAIT)
+    assert await gate.is_open()
+
+
+@virtual
+async def test_a_node_that_hangs_holds_up_one_backup_and_not_each():
+    async def ask(*_):
+        asked.append(True)
+        await asyncio.sleep(0 if len(asked) > 1 else MAX_WAIT)
+        return pb.VolumeResponse()
+
+    asked, nodes = [], [decode(_READY % b"slow", Node)]
+    reads = (partial(asyncio.sleep, 0, value) for value in (10**15, nodes))
+    gate = PurgeGate(LiveSettings(Cluster()), LoopClock(), ask, *reads)
+    assert ([await gate.is_open() for _ in range(3)], len(asked)) == ([False] * 3, 1)
+    await asyncio.sleep(3600)
     assert await gate.is_open()

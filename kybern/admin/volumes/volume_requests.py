@@ -358,7 +358,9 @@ class VolumeRequests:
             await self._with_retries(name, request, send)
         except StatusError as error:
             if _is_pending(await self.claim(name), request):
-                self._tell(f"{name}: copying the files, because they cannot be renamed: {error.message}")
+                # Legacy (0.3.0): its masters answer with the parameters of an upload.
+                why = "the master is too old for that" if "offset (a number)" in error.message else error.message
+                self._tell(f"{name}: copying the files, because they cannot be renamed: {why}")
                 return await undelete.copy()
         return None
 

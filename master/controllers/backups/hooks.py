@@ -125,7 +125,14 @@ def _transient_containers(pod: Pod) -> list[Container]:
 
 def would_pause(pods: Sequence[Pod], claims: Collection[str]) -> bool:
     """Whether the setting `volume_backup_pause` decides about the pause of any pod that writes to these claims."""
-    return any(hook.may_pause for pod in pods for hook in hooks_of(pod, *claims, automatic=True))
+    for pod in pods:
+        try:
+            if any(hook.may_pause for hook in hooks_of(pod, *claims, automatic=True)):
+                return True
+        except BackupError:
+            # An annotation that only matters for a pause must not fail a backup while the pause is off.
+            return True
+    return False
 
 
 def warnings_of(response: pb.VolumeResponse, hooks: Sequence[pb.BackupHook], *, pause_is_off: bool) -> list[str]:

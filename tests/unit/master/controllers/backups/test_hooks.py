@@ -94,3 +94,9 @@ def test_a_restored_claim_has_the_labels_and_annotations_of_its_user_only():
     backup = Backup("1", "data", NOW, storage="5Gi", labels={"app": "db"}, annotations=annotations)
     document = volume_transfers.claim_document("data", backup)
     assert document["metadata"] == {"name": "data", "labels": {"app": "db"}, "annotations": own}
+
+
+@pytest.mark.parametrize("key", [volume_transfers.HOOK_TIMEOUT, volume_transfers.HOOK_CONTAINER])
+def test_a_wrong_annotation_that_nothing_uses_fails_no_backup_while_the_pause_is_off(key):
+    pod = writer("p", ["data"], {key: "2h"})
+    assert (list(hooks.hooks_of(pod, "data")), hooks.would_pause([pod], ["data"])) == ([], True)

@@ -13,8 +13,11 @@ import secrets
 import threading
 import time
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Protocol
+
+from typing_extensions import override
 
 from kybern import atomic_file
 from kybern.api.helpers.replication import is_replicated
@@ -23,7 +26,10 @@ from kybern.tasks import spawn
 from node.backup import contents, processes
 from node.backup.contents import Contents, Tick
 from node.backup.mirror import Mirror
+from node.disk.owner import Holder
+from node.disk.policy import Amount, Item, Kind
 from node.volumes.fs import tree
+from node.volumes.fs.prober import PathProber, as_os_error
 from node.volumes.interface import run_in_thread
 
 log = logging.getLogger(__name__)
@@ -36,10 +42,16 @@ _BLOCK = 4096
 # The agent remembers about 100 bytes for each file, and more files could not be scanned within a pause anyway.
 _MAX_ENTRIES = 1_000_000
 _ROOM_INTERVAL = 0.5
+# The agent's start waits this long for the removal of old copies, which may be large or on a disk that hangs.
+_RECOVERY_WAIT = 5.0
 
 
 class Disks(Protocol):
     """What a copy needs from the owner of the node's disks. The methods raise OSError."""
+
+    def add(self, holder: Holder) -> None:
+        """Let a holder's things give way from now on."""
+        ...
 
     def scratch(self, path: Path, size: int) -> contextlib.AbstractAsyncContextManager[bool]:
         """Reserve room on the disk of a path during a block. Yields False if anything would have to give way."""
@@ -82,18 +94,22 @@ class Copy:
         if self._is_given_up:
             raise NoCopyError("its copy was given up, because the disk became short of room")
 
-    async def give_way(self, disks: Disks) -> None:
+    async def watch(self, disks: Disks) -> None:
         """Wait until the copy's disk is short of room, and then remove the copy, before anything else has to go."""
         while True:
             await asyncio.sleep(_ROOM_INTERVAL)
             with contextlib.suppress(OSError):
                 if await disks.is_short(self._folder.parent):
                     break
-        self._is_given_up = True
-        if self._use is not None:
-            self._use.reschedule(asyncio.get_running_loop().time())
+        self.give_up()
         with contextlib.suppress(OSError):
             await run_in_thread(self.remove)
+
+    def give_up(self) -> None:
+        """Interrupt the copy's user and refuse further ones, so that the copy can be removed."""
+        if self._use is not None and not self._is_given_up:
+            self._use.reschedule(asyncio.get_running_loop().time())
+        self._is_given_up = True
 
     async def update(self, volume: int) -> None:
         """Make the copy equal to the volume with this descriptor. Raises NoCopyError."""
@@ -118,17 +134,47 @@ class Copy:
             tree.remove(self._folder)
 
 
-class Scratch:
-    """Makes the temporary copies of this node's volumes. `folder` holds their records."""
+class Scratch(Holder):
+    """Makes the temporary copies of this node's volumes, and offers them to the disks' owner.
+
+    `folder` holds their records.
+    """
 
     def __init__(self, folder: Path, disks: Disks | None) -> None:
         self._folder = folder
         self._disks = disks
+        # The copies of the running backups, by their folders.
+        self._copies: dict[Path, Copy] = {}
+        self._prober = PathProber(run_in_thread)
+        if disks is not None:
+            disks.add(self)
+
+    @override
+    async def folders(self) -> set[Path]:
+        return {folder.parent for folder in self._copies}
+
+    @override
+    async def offers(self, folder: Path) -> list[Item]:
+        items = []
+        for path in [path for path in self._copies if path.parent == folder]:
+            with as_os_error():
+                usage = await self._prober.run(path, partial(tree.usage, path))
+            items.append(Item(Kind.SCRATCH, str(path), Amount(*usage)))
+        return items
+
+    @override
+    async def remove(self, item: Item) -> bool:
+        if (copy := self._copies.get(path := Path(item.key))) is not None:
+            copy.give_up()
+            with as_os_error():
+                await self._prober.run(path, copy.remove)
+        return True
 
     async def recover(self) -> None:
-        """Remove the copies that a previous run of the agent has left."""
-        for record in await run_in_thread(lambda: list(self._folder.glob(f"*{_SUFFIX}"))):
-            await _remove(record)
+        """Remove the copies that a previous run of the agent has left. What takes long goes on in the background."""
+        records = await run_in_thread(lambda: list(self._folder.glob(f"*{_SUFFIX}")))
+        if removals := [spawn(_remove(record), name="removal of a backup's copy") for record in records]:
+            await asyncio.wait(removals, timeout=_RECOVERY_WAIT)
 
     @contextlib.asynccontextmanager
     async def copy_of(self, volume: Path, size: Contents) -> AsyncIterator[Copy]:
@@ -155,7 +201,7 @@ class Scratch:
         """Yield an empty copy in a directory, and remove it after the block. Raises OSError."""
         name = f"{secrets.token_hex(8)}{_SUFFIX}"
         record, folder = self._folder / name, parent / f".{name}"
-        copy = Copy(folder, max_bytes)
+        copy = self._copies[folder] = Copy(folder, max_bytes)
 
         def create() -> None:
             """Write the record, and then create the folder."""
@@ -163,13 +209,14 @@ class Scratch:
             folder.mkdir(mode=0o700)
 
         creating = spawn(run_in_thread(create), name="backup's copy", expected=(OSError,))
-        watching = spawn(copy.give_way(disks), name="room for a backup's copy")
+        watching = spawn(copy.watch(disks), name="room for a backup's copy")
 
         async def remove() -> None:
             """Remove the copy, but not while a thread may still create it."""
             watching.cancel()
             await asyncio.wait([creating, watching])
             await _remove(record, copy)
+            del self._copies[folder]
 
         try:
             await asyncio.shield(creating)

@@ -56,6 +56,8 @@ class Levels:
 class Kind(IntEnum):
     """What can give way, in the order in which it does."""
 
+    # A backup's temporary copy of a volume.
+    SCRATCH = auto()
     CACHE = auto()
     IMAGE = auto()
     # An image that has just come or has just been used, and so may be needed in a moment.

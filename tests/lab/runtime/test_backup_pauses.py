@@ -38,6 +38,9 @@ for turn in itertools.count():
 class Disks:
     has_room = True
 
+    def add(self, holder):
+        pass
+
     @contextlib.asynccontextmanager
     async def scratch(self, path, size):
         yield self.has_room

@@ -5,14 +5,17 @@ import contextlib
 import mmap
 import os
 import random
+import threading
 import time
 
 import pytest
 
+from kybern.formats.trash import FOLDER, entries_in
 from node.backup import contents, scratch
 from node.backup.mirror import Mirror
 from node.backup.scratch import NoCopyError, Scratch
 from node.volumes.fs import tree
+from tests.unit.node.volumes.small_disk import Disk
 
 
 @contextlib.contextmanager
@@ -121,6 +124,9 @@ class Disks:
     def __init__(self, *roomy):
         self.roomy = set(roomy)
 
+    def add(self, holder):
+        pass
+
     @contextlib.asynccontextmanager
     async def scratch(self, path, size):
         yield path in self.roomy
@@ -164,3 +170,30 @@ async def test_the_next_agent_removes_the_copy_that_a_crash_has_left(volume, tmp
         assert len(leftovers(tmp_path)) == 2
         await Scratch(tmp_path / "state", None).recover()
         assert (leftovers(tmp_path), (volume / "rows").read_text()) == ([], "1")
+
+
+async def test_a_disk_that_hangs_with_an_old_copy_does_not_keep_the_agent_from_starting(tmp_path, monkeypatch):
+    (record := tmp_path / "1.reading").write_text(str(tmp_path / ".1.reading"))
+    answers = threading.Event()
+    monkeypatch.setattr(scratch, "_RECOVERY_WAIT", 0.001)
+    monkeypatch.setattr(tree, "remove", lambda _: answers.wait(5))
+    await Scratch(tmp_path, None).recover()
+    assert record.exists()
+    answers.set()
+    while record.exists():  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+
+
+async def test_a_copy_makes_room_for_a_restore_before_the_trash_does(volume, tmp_path, monkeypatch):
+    (disk := Disk(volume.parent)).discard("ledger", content=bytes(30))
+    (volume / "rows").write_bytes(bytes(20))
+    monkeypatch.setattr(scratch, "_GROWTH_BYTES", 0)
+    monkeypatch.setattr(tree, "usage", disk.usage)
+    owner = disk.keeper().disk
+    async with Scratch(tmp_path / "state", owner).copy_of(volume, contents.Contents(0, room=20)) as copy:
+        copy.path.mkdir()
+        (copy.path / "rows").write_bytes(bytes(20))
+        await owner.make_room(volume.parent, 45)
+        assert (len(entries_in(disk.root / FOLDER)), copy.path.exists()) == (1, False)
+        with pytest.raises(NoCopyError, match="short of room"):
+            await copy.update(0)

@@ -15,6 +15,7 @@ from kybern.api import resources
 from kybern.api.helpers import replication
 from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_NAMESPACE
 from kybern.api.helpers.ingress_annotations import auth_secret
+from kybern.api.helpers.volume_binding import BOUND_ELSEWHERE
 from kybern.api.kinds.certificates import POD_CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import CSI_DRIVERS
@@ -166,7 +167,10 @@ class NodeAuthorizer:
         if access.resource.qualified == _ATTACHMENTS:
             return ALLOWED if spec.get("nodeName") == node else no_opinion(_UNRELATED.format(node))
         claim = spec.get("claimRef") or {}
-        return self._related(node, claim.get("namespace", ""), (_CLAIMS, claim.get("name", "")))
+        if self._refers(node, claim.get("namespace", ""), (_CLAIMS, claim.get("name", ""))):
+            return ALLOWED
+        is_bound = entry is not None and (entry.document().get("status") or {}).get("phase") == "Bound"
+        return no_opinion(_UNRELATED.format(node) + (f", {BOUND_ELSEWHERE}" if is_bound else ""))
 
     def _related(self, node: str, namespace: str, reference: tuple[str, str]) -> AuthorizationResult:
         return ALLOWED if self._refers(node, namespace, reference) else no_opinion(_UNRELATED.format(node))

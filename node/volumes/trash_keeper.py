@@ -257,13 +257,15 @@ class TrashKeeper(Holder):
 
     # --- purging
 
-    async def _through_gate(self, entries: Sequence[Entry]) -> list[Entry]:
+    async def _through_gate(self, entries: Sequence[Entry], *, everywhere: bool = False) -> list[Entry]:
         """The deleted entries that the records allow to go. The others are set aside. Raises OSError.
 
         The entries must have been listed first, or the records could be from before a volume gave its directory up.
+        With `everywhere`, the volumes of other nodes count too, which takes a request for each entry.
         """
+        names = [name for entry in entries if everywhere and (name := trash_gate.volume_of(entry))]
         try:
-            volumes = await self._records() if entries else []
+            volumes = await self._records(names) if entries else []
         except StatusError as error:
             self.closed = error.message
             raise OSError(errno.EAGAIN, f"the cluster's records cannot be read: {error.message}") from error
@@ -276,7 +278,7 @@ class TrashKeeper(Holder):
     async def _purge_if_free(self, entry: Entry, why: str, hold: Hold | None = None) -> bool:
         """Purge an entry unless the gate keeps it, or a transfer has got to it since it was chosen with `hold`."""
         async with self._turns[entry.folder]:
-            if not await self._through_gate([entry]):
+            if not await self._through_gate([entry], everywhere=True):
                 return False
             running = [one.holds for one in self._transfers.values() if one.ended_at is None]
             now = await self._prober.run(entry.folder, partial(trash.hold_of, entry))

@@ -13,6 +13,8 @@ BOUND_BY_CONTROLLER = "pv.kubernetes.io/bound-by-controller"
 # On a claim: other claims of its namespace, separated by commas. A built-in class makes its volume where theirs are.
 SAME_NODE_AS = "kybern.io/same-node-as"
 _MAX_SAME_NODE = 128
+# A master adds this when it refuses a node a bound volume. The node then keeps what its trash has of that volume.
+BOUND_ELSEWHERE = "which is a bound volume"
 
 
 class StorageObject(Object):

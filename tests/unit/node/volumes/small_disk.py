@@ -43,7 +43,7 @@ class Disk:
         size, inodes = self.usage(self.root)
         return Space(1, self.free_bytes - size, 100, self.free_inodes - inodes, 100)
 
-    async def records(self):
+    async def records(self, _):
         if self.volumes is None:
             raise errors.unavailable("no master answers")
         return self.volumes

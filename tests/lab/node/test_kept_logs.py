@@ -10,8 +10,10 @@ import sys
 from pathlib import Path
 from typing import IO
 
+from kybern.host import example_images
+from lab.cluster import daemons
 from lab.environment import environment
-from tests.lab.node.nodes import WAIT, OneNode, document, pod_spec
+from tests.lab.node.nodes import NODE, WAIT, OneNode, document, pod_spec
 from tests.manual import typed
 
 
@@ -62,4 +64,6 @@ def test_logs_of_deleted_pods_outlive_the_agent_and_give_way_to_disk_pressure(no
         node.until(lambda: not list((node.config.data_dir / "logs").glob("*.log")), "the logs have given way")
     finally:
         node.configure(eviction=thresholds)
+        # Unused images give way before logs, and the other tests of this node have no registry to fetch them from.
+        example_images.load_into(daemons.socket_path(node.lab, NODE, node.lab.file.runtime))
     node.until(lambda: not node.get("node/n1")["spec"].get("taints"), "the node takes pods again")

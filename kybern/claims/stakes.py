@@ -28,6 +28,12 @@ def of_filling(facts: Facts, name: str, incoming: Copy | None, now: datetime, *,
     if found.claim is not None and found.has_volume:
         if overwrite:
             yield f"--overwrite replaces the files of {describe_claim(found.claim, now)}{_used_by(found.users)}"
+        # A StatefulSet replaces a deleted claim at once, so the claim's present files may be those of a fresh start.
+        if overwrite and incoming and (earlier := found.given_up) and earlier.is_newer_than(incoming):
+            yield (
+                f"warning: claim {name} has earlier files in {earlier}, which are newer than those that it gets. "
+                f"To use those instead, afterwards: {earlier.way_back(name, facts.namespace, overwrite=True)}"
+            )
     elif (newest := found.newest) is not None and (incoming is None or newest.is_newer_than(incoming)):
         way_back = newest.way_back(name, facts.namespace, overwrite=True)
         yield f"warning: the newest data of claim {name} is in {newest}. To use that instead, afterwards: {way_back}"
@@ -36,11 +42,18 @@ def of_filling(facts: Facts, name: str, incoming: Copy | None, now: datetime, *,
 def of_namespace_restore(facts: Facts, time: datetime, target: str, reused: Collection[str]) -> Iterator[str]:
     """The data of a namespace's claims that is newer than its backup. The `reused` volumes go back to their claims."""
     for found in locate_all(facts):
-        newer = (copy for copy in found.copies if copy.place not in (Place.VOLUME, Place.BACKUP))
-        if (copy := next(newer, None)) and copy.name not in reused and (copy.time is None or copy.time > time):
+        if (copy := found.given_up) is None or copy.name in reused or (copy.time and copy.time <= time):
+            continue
+        key, way_back = f"{facts.namespace}/{found.name}", copy.way_back(found.name, target, overwrite=True)
+        if found.has_volume:
             yield (
-                f"warning: claim {facts.namespace}/{found.name} has newer data than the backup in {copy}. "
-                f"To use that data instead, after the restore: {copy.way_back(found.name, target, overwrite=True)}"
+                f"note: claim {key} exists, and may have newer data than its earlier files in {copy}. "
+                f"Only if you want those earlier files: {way_back}"
+            )
+        else:
+            yield (
+                f"warning: claim {key} has newer data than the backup in {copy}. "
+                f"To use that data instead, after the restore: {way_back}"
             )
     if Place.TRASH in facts.unseen:
         yield f"note: the trash may have newer files: {facts.unseen[Place.TRASH]}"

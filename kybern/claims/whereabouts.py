@@ -48,6 +48,8 @@ class Facts:
     sources: Mapping[str, str] = field(default_factory=dict)
     # Why a place could not be searched completely. What is not found may be there.
     unseen: Mapping[Place, str] = field(default_factory=dict)
+    # Data outlives its namespace, but no claim can be created for it until that exists again.
+    has_namespace: bool = True
 
     @cached_property
     def users(self) -> Mapping[str, Sequence[User]]:
@@ -119,6 +121,11 @@ class Whereabouts:
     def newest(self) -> Copy | None:
         """Where the newest data is; None if no data is known."""
         return self.copies[0] if self.copies else None
+
+    @property
+    def given_up(self) -> Copy | None:
+        """The last files that the claim had before it was deleted or overwritten, if they are still somewhere."""
+        return next((copy for copy in self.copies if copy.place in (Place.RETAINED, Place.RELEASED, Place.TRASH)), None)
 
     @property
     def has_volume(self) -> bool:

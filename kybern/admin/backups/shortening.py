@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+from collections.abc import Collection
 from datetime import UTC, datetime
 
 import msgspec
@@ -14,21 +16,29 @@ from kybern.claims import gathering, stakes
 from kybern.claims.whereabouts import Facts, Place
 from kybern.client.objects import ObjectsClient
 from kybern.config.models import Cluster
+from kybern.config.retention import KEEP, TRASH_TTL
 from kybern.document import Document
 
 _KEPT = ("volume_trash_ttl", "volume_backup")
 _MAX_PARALLEL_NAMESPACES = 4
 
 
-async def consequences(api: ObjectsClient, before: Document, after: Document) -> list[str]:
-    """A line for each claim that loses files in the trash, or backups. What cannot be read gets a line too."""
+async def consequences(
+    api: ObjectsClient, before: Document, after: Document, confirmed: Collection[str] = ()
+) -> list[str]:
+    """A line for each claim that loses files in the trash, or backups. What cannot be read gets a line too.
+
+    After a restore of the store, a longer value than the stored one may be in force until the setting is `confirmed`.
+    """
     try:
         old, new = (msgspec.convert({k: each[k] for k in _KEPT if k in each}, Cluster) for each in (before, after))
     except msgspec.ValidationError:
         # The API refuses such settings, and says why.
         return []
     had, keeps = retention.policy_of(old.volume_backup), retention.policy_of(new.volume_backup)
-    purges = new.volume_trash_ttl < old.volume_trash_ttl
+    had |= {period: sys.maxsize for period in had if KEEP[period] in confirmed and keeps[period] == had[period]}
+    is_confirmed = TRASH_TTL in confirmed and new.volume_trash_ttl == old.volume_trash_ttl
+    purges = is_confirmed or new.volume_trash_ttl < old.volume_trash_ttl
     expires = bool(old.volume_backup.destination) and any(keeps[period] < had[period] for period in had)
     if not purges and not expires:
         return []

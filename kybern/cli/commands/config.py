@@ -121,7 +121,7 @@ def _update(
 ) -> None:
     before = _call(settings_editor.read(api))
     after = settings.merge(before.file, change(settings.parse(before.text)))
-    tell_losses(api, before.effective(), after)
+    tell_losses(api, before.effective(), after, named)
     changed = _call(settings_editor.update(api, change, dry_run=dry_run, confirmed=named))
     _report(changed, dry_run=dry_run)
     if not changed and not dry_run and (confirmed := [name for name in named if name in retention.NAMES]):

@@ -92,7 +92,8 @@ async def tell_stakes(
     if all(claim is not None and claim.spec.get("volumeName") for claim in claims):
         if not overwrite:
             return
-        trash, backups = (), ()
+        # Only files of a known age can be compared with those in the trash.
+        trash, backups = trash if any(incoming.values()) else (), ()
     facts = await gathering.gather(
         requests.api, requests.namespace, trash=trash, backups=backups, patience=gathering.BRIEF
     )

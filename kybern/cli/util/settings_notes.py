@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import typer
 
 from kybern.admin import settings_trial
@@ -12,9 +14,10 @@ from kybern.document import Document
 from kybern.formatting import printable
 
 
-def tell_losses(api: ObjectsClient, before: Document, after: Document) -> None:
+def tell_losses(api: ObjectsClient, before: Document, after: Document, confirmed: Collection[str] = ()) -> None:
     """Print a warning for each claim whose data the new settings keep for a shorter time, and so give up."""
-    for line in run_with_spinner("looking at the claims' data", shortening.consequences(api, before, after)):
+    looking = shortening.consequences(api, before, after, confirmed)
+    for line in run_with_spinner("looking at the claims' data", looking):
         typer.echo(printable(f"warning: {line}"), err=True)
 
 

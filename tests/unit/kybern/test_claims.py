@@ -110,7 +110,16 @@ def test_a_restore_or_import_names_newer_data_and_what_it_replaces() -> None:
         assert "kybern volume import db --from-trash e -n shop --overwrite" in said(facts, incoming)
     assert not said(facts, in_trash) + said(facts, Copy(Place.BACKUP, "other", "c", NOW))
     live = replace(facts, claims=[claim("db")])
-    assert said(live, in_backup, overwrite=True).endswith("(1Gi, no backup since its creation). It is used by pod/p")
+    assert said(live, in_trash, overwrite=True).endswith("(1Gi, no backup since its creation). It is used by pod/p")
+    assert said(live, in_backup, overwrite=True).endswith("kybern volume import db --from-trash e -n shop --overwrite")
+
+
+def test_the_restore_of_a_namespace_does_not_take_earlier_files_for_the_newest() -> None:
+    facts = Facts("shop", trash=[entry("e", 1)])
+    (gone,) = stakes.of_namespace_restore(facts, NOW - timedelta(2), "shop", ())
+    (live,) = stakes.of_namespace_restore(replace(facts, claims=[claim("db")]), NOW - timedelta(2), "shop", ())
+    assert gone.startswith("warning: claim shop/db has newer data than the backup in the trash")
+    assert live.startswith("note: claim shop/db exists, and may have newer data than its earlier files in the trash")
 
 
 @pytest.mark.parametrize(

@@ -54,7 +54,9 @@ def test_a_restore_and_an_import_name_what_they_replace_or_pass_over(tmp_path, m
     monkeypatch.setattr("kybern.admin.volumes.archives.pieces", lambda *_: iter([b"tar"]))
     backup_volume.restore(["db"], overwrite=True)
     volume.import_("db", str(tmp_path), overwrite=True)
-    assert capsys.readouterr().err.count(line) == 2
+    said = capsys.readouterr().err
+    assert said.count(line) == 2
+    assert "--from-trash e" in said
 
 
 @pytest.mark.parametrize(
@@ -63,6 +65,9 @@ def test_a_restore_and_an_import_name_what_they_replace_or_pass_over(tmp_path, m
         ("volume_trash_ttl=0", "purges the files of claim shop/db"),
         ("volume_backup.keep_last=1", "claim shop/db loses 1 backup"),
         ("volume_trash_ttl=999999", ""),
+        # This confirms the stored value, which after a restore of the store is not in force yet.
+        ("volume_trash_ttl=259200", "purges the files of claim shop/db"),
+        ("volume_backup.keep_last=5", ""),
     ],
 )
 def test_a_setting_names_what_it_gives_up_before_it_is_stored(monkeypatch, capsys, setting, line):

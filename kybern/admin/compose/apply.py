@@ -213,7 +213,8 @@ class Applier:
         # What keeps a source from being read also hides whether this computer has it.
         is_hidden = any(note.weight is Weight.BLOCKS for note in notes)
         consent = replace(options.consent, force=options.force, no_data=is_hidden or not options.with_data)
-        facts = await self._facts(converted, state, copies)
+        is_new = any(kind == "Namespace" and step.action is Action.CREATE for (kind, _), step in plan.steps.items())
+        facts = replace(await self._facts(converted, state, copies), has_namespace=not is_new)
         verdict = claim_changes.judge(converted, mounted, facts, copies, removed=plan.outdated, consent=consent)
         plan.stop_first, plan.awaited = verdict.stop_first, verdict.awaited
         plan.notes = [*notes, *verdict.notes, *converted.notes, *plan.notes]

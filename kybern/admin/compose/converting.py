@@ -69,6 +69,8 @@ class ConvertedProject:
     spellings: Mapping[str, Sequence[str]] = field(default_factory=dict)
     # The claims of volumes that are external or have a `name`, which is how projects share a volume.
     shared_volumes: frozenset[str] = frozenset()
+    # As `Record.renamed`.
+    renamed: tuple[str, ...] = ()
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
@@ -151,6 +153,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         names=building.volumes,
         spellings={claim: claim_names.spellings(project, key) for key, claim in named.items()},
         shared_volumes=frozenset(claim for key, claim in named.items() if claim_names.is_named(project, key)),
+        renamed=claim_names.renamed(project, building.volumes),
     )
 
 

@@ -85,6 +85,13 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     copied: dict[str, str] = {}
     # The claims that `kybern delete --volumes` has deleted, and that no apply has created since.
     deleted: tuple[str, ...] = ()
+    # The claims in `volumes` whose names do not follow from the file alone.
+    renamed: tuple[str, ...] = ()
+
+    @property
+    def claims(self) -> set[str]:
+        """The claims of the project's folders and volumes, except for external ones."""
+        return {*self.volumes, *(entry.location.claim for entry in self.entries)} - {"", *self.external}
 
     def find(self, paths: tuple[str, ...]) -> Entry | None:
         """The entry that has one of these spellings, preferring the earlier ones."""
@@ -101,6 +108,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
             tuple(sorted({*self.external} - newer.volumes.keys() | {*newer.external})),
             self.copied | newer.copied,
             tuple(sorted({*self.deleted, *newer.deleted})),
+            tuple(sorted((volumes.keys() - newer.volumes.keys()) & {*self.renamed} | {*newer.renamed})),
         )
 
 

@@ -22,6 +22,7 @@ from kybern.admin.compose.storage.model import DockerVolume
 from kybern.claims import whereabouts
 from kybern.claims.users import User, pods_of, users_in
 from kybern.claims.whereabouts import Facts, Place, locate
+from kybern.formatting import kubectl
 
 
 @dataclass(frozen=True)
@@ -105,10 +106,12 @@ def judge(
     notes = [note for _, note in moves]
     notes += _left_behind(change, {claim for claim, _ in moves})
     notes += [
+        *_displaced(change),
         *_second_writers(change),
         *_second_writers_on_nodes(change),
         *_foreign_folders(change),
         *_stale_sources(change, copies),
+        *_forgotten_claims(change),
     ]
     stop_first, awaited = set(), set()
     for user, other in _meetings(change):
@@ -172,7 +175,10 @@ def _left_behind(change: _Change, reported: Collection[str]) -> Iterator[Note]:
         losers = [user for user in had if all(each.container != change.service_of(user) for each in has)]
         successor = next(filter(None, (_successor(change, user, has) for user in losers if user.writes)), None)
         if not found.users and not has and found.claim is not None:
-            successor = _successor_after_delete(change, claim, found.claim.metadata.labels.get(naming.PROJECT, ""))
+            # An undelete creates the claim without labels.
+            recorded = change.converted.project if claim in change.mounted.record.claims else ""
+            owner = found.claim.metadata.labels.get(naming.PROJECT, recorded)
+            successor = _successor_after_delete(change, claim, owner)
         if successor is not None:
             user, rename = successor
             text = f"{user.path} would get the claim {user.claim}, and the data in {claim} would be left behind"
@@ -184,6 +190,17 @@ def _left_behind(change: _Change, reported: Collection[str]) -> Iterator[Note]:
             if not has and (change.is_applied(user) or (user.kind, user.name) in change.removed):
                 text = f"it no longer gets the claim {claim}, which stays with its data"
                 yield Note(user.container, "volumes", text, Weight.DATA)
+
+
+def _displaced(change: _Change) -> Iterator[Note]:
+    """The claims that move to another path of their service, while a new claim takes the path that the data was at."""
+    for old in (user for user in change.before if user.writes and locate(change.facts, user.claim).has_volume):
+        service = change.service_of(old)
+        paths = [user.path for user in change.after if (user.container, user.claim) == (service, old.claim)]
+        for new in (user for user in change.gained(service) if paths and user.writes and user.path == old.path):
+            text = f"{old.path} would get the claim {new.claim}, while its data in {old.claim} moves to {paths[0]}"
+            way_out = f"The earlier path keeps it; --leave-behind {old.claim} makes the change, and deletes nothing"
+            yield _note(service, text, way_out, allowed=old.claim in change.consent.leave_behind)
 
 
 def _successor(change: _Change, old: User, remaining: Sequence[User]) -> tuple[User, str] | None:
@@ -228,7 +245,7 @@ def _volume_rename(change: _Change, claim: str, new: User) -> str:
     converted = change.converted
     names = [key for key, each in converted.volumes.items() if each == new.claim]
     names += [folder.shown for each, folder in converted.folders.items() if each == new.claim]
-    return f"{claim}={names[0]}" if names else ""
+    return f"{claim}={names[0]}" if names and names[0] != claim else ""
 
 
 def _program(user: User) -> str:
@@ -342,6 +359,8 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
         newest = next(iter(_earlier_data(change, claim, copy)), None)
         kept = f"its newest data is in {newest}" if newest and newest.place is not Place.SOURCE else ""
         way_back = newest.way_back(claim, facts.namespace) if newest else ""
+        if way_back and not facts.has_namespace:
+            way_back = f"{kubectl('', 'create', 'namespace', facts.namespace)}; {way_back}"
         if copy is not None and newest is not None:
             is_deleted = claim in record.deleted or newest.claim in record.deleted
             text = f"the claim {claim} would be filled from {copy.source}, "
@@ -356,13 +375,29 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
             yield Note("", "volumes", text, Weight.DATA)
         elif copy is None and claim in record.filled and not consent.no_data:
             text = f"the volume {claim} is missing, and this computer does not have its data"
-            way_out = (
-                f"Its newest data is in {newest}: {way_back}" if way_back else "Apply where the data is, or restore it"
-            )
-            yield _note("", text, f"{way_out}; --no-data starts without it", allowed=False)
+            way_out = "Apply where the data is, or restore it; --no-data starts without it"
+            if way_back:
+                way_out = f"--no-data starts without it. To go on with its newest data in {newest}, first: {way_back}"
+            yield _note("", text, way_out, allowed=False)
         elif newest is not None and way_back:
             command = newest.way_back(claim, facts.namespace, overwrite=True)
             yield Note("", "volumes", f"the claim {claim} starts anew, and {kept}. To use that: {command}", Weight.DATA)
+
+
+def _forgotten_claims(change: _Change) -> Iterator[Note]:
+    """The namespace's deleted claims that a new claim may stand for. What --rename had recorded goes with a project."""
+    facts, converted = change.facts, change.converted
+    new = sorted(claim for claim in new_claims(converted, change.mounted.present) if not claim.startswith(COPY_PREFIX))
+    unknown = [claim for claim in new if not _earlier_data(change, claim, None)]
+    if change.mounted.services or not unknown:
+        return
+    known = {name for claim in new for name in (claim, *converted.spellings.get(claim, ()))}
+    for found in whereabouts.locate_all(facts):
+        if found.claim is None and found.newest and found.name not in known and not found.name.startswith(COPY_PREFIX):
+            claim = unknown[0] if len(unknown) == 1 else "CLAIM"
+            text = f"the namespace has had the claim {found.name}, whose newest data is in {found.newest}"
+            command = found.newest.way_back(claim, facts.namespace, overwrite=True)
+            yield Note("", "volumes", f"{text}. If that belongs in {claim}, afterwards: {command}", Weight.DATA)
 
 
 def _earlier_data(change: _Change, claim: str, copy: Copy | None) -> list[whereabouts.Copy]:

@@ -83,6 +83,7 @@ def record_after(before: Record, converted: ConvertedProject, copies: Sequence[C
         dict(converted.names),
         tuple(claim for claim in converted.names if (CLAIM, claim) in converted.external),
         {copy.claim: copy.source if isinstance(copy.origin, DockerVolume) else "" for copy in data if done},
+        renamed=converted.renamed,
     )
     created = new_claims(converted, ()) if done else set()
     return msgspec.structs.replace(before.updated(newer), deleted=tuple(sorted(set(before.deleted) - created)))

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.applying import following, saved_records
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, references
 from kybern.admin.compose.applying.state import State, record_name, record_object
@@ -81,8 +82,13 @@ def plan_deletion(
         elif found.claim is not None:
             also = f" It is also used by {several(sorted(set(map(str, others))))}." if others else ""
             warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.{also}")
+    borrowed = _borrowed(name, owned, record, facts)
+    for claim in borrowed:
+        spared.append((CLAIM, claim))
+        command = f"kubectl delete pvc {claim} -n {facts.namespace}"
+        remarks.append(f"Kept: the volume {claim}, which no apply has created. `{command}` deletes it.")
     # The next apply finds the data through the record.
-    keeps_data = bool(claims or folders) and not volumes
+    keeps_data = bool(claims or folders or borrowed) and not volumes
     kept = [*spared, *claims, *(following.record_name(name, claim) for _, claim in claims)] if keeps_data else spared
     if not keeps_data:
         record = _remainder(record, {claim for _, claim in set(claims) - set(spared)}, spared)
@@ -97,14 +103,27 @@ def plan_deletion(
     return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
 
 
+def _borrowed(project: str, owned: Collection[ObjectName], record: Record, facts: Facts) -> list[str]:
+    """The claims that have the project's data although no apply has created them, as after an undelete or a restore."""
+    return [
+        claim.name
+        for claim in facts.claims
+        if claim.name in record.claims
+        and (CLAIM, claim.name) not in owned
+        and claim.metadata.labels.get(naming.PROJECT, project) == project
+    ]
+
+
 def _remainder(record: Record, deleted: Collection[str], spared: Collection[ObjectName]) -> Record:
-    """What must outlast a project: which sources are out of date, and which volumes the remaining claims stand for."""
+    """What must outlast a project: which sources are out of date, and what the remaining claims stand for."""
     gone = {*record.deleted, *deleted}.intersection(record.copied)
     volumes = {claim: name for claim, name in record.volumes.items() if (CLAIM, claim) in spared}
-    if not gone and not volumes:
+    entries = tuple(entry for entry in record.entries if (CLAIM, entry.location.claim) in spared)
+    if not gone and not volumes and not entries:
         return Record()
     external = tuple(claim for claim in record.external if claim in volumes)
-    return Record(volumes=volumes, external=external, copied=record.copied, deleted=tuple(sorted(gone)))
+    renamed = tuple(claim for claim in record.renamed if claim in volumes)
+    return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed)
 
 
 async def delete_project(
@@ -116,8 +135,7 @@ async def delete_project(
         StatusError: the API refuses, or cannot be reached.
     """
     owned = await client.owned()
-    has_data = volumes and any(kind == CLAIM for kind, _ in owned)
-    facts = await gathering.gather_live(client.api, client.namespace) if has_data else None
+    facts = await gathering.gather_live(client.api, client.namespace) if owned else None
     deletion = plan_deletion(client.project, owned, volumes=volumes, project=project, facts=facts)
     for line in deletion.warnings:
         report(line)

@@ -19,6 +19,11 @@ from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.errors import UserError
 
 _KEY = "mounts.json"
+# Legacy (0.3.0): it knows no renames, and would start a service on a new claim. So a record that has one goes under
+# another key. Under the usual key, that release finds a value that it refuses, and quotes it in its error.
+_KEY_WITH_RENAMES = "renamed-mounts.json"
+_ADVICE = "a volume was renamed, so DO NOT DELETE this ConfigMap, but upgrade kybern on this computer"
+_REFUSAL = {"entries": [{"paths": [], "location": {"kind": _ADVICE}}]}
 
 
 @dataclass(frozen=True)
@@ -105,8 +110,9 @@ def record_in(stored: Document | None) -> Record:
     """
     if stored is None:
         return Record()
+    data = stored.get("data", {})
     try:
-        return msgspec.json.decode(stored.get("data", {}).get(_KEY, ""), type=Record)
+        return msgspec.json.decode(data.get(_KEY_WITH_RENAMES) or data.get(_KEY, ""), type=Record)
     except msgspec.MsgspecError as error:
         name = format_name(("ConfigMap", stored["metadata"]["name"]))
         hint = "delete it, and apply with the options for mounts that the first apply had"
@@ -115,6 +121,8 @@ def record_in(stored: Document | None) -> Record:
 
 def record_object(project: str, record: Record) -> Document:
     """The ConfigMap for a record."""
-    document = content_object(*record_name(project), {_KEY: msgspec.json.format(msgspec.json.encode(record))})
+    text = msgspec.json.format(msgspec.json.encode(record))
+    data = {_KEY: msgspec.json.encode(_REFUSAL), _KEY_WITH_RENAMES: text} if record.renamed else {_KEY: text}
+    document = content_object(*record_name(project), data)
     document["metadata"]["labels"] = {naming.PROJECT: project, ROLE: RECORD}
     return document

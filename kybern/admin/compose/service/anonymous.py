@@ -39,7 +39,7 @@ def _claim_of(building: ProjectBuilder, label: str, target: str) -> str:
     """As `claim_name`, unless a rename has given the service another claim, or has given that claim to another."""
     name, recorded = claim_name(label, target), building.settings.mounted.record.volumes
     services = {*building.labels.values(), *map(naming.label, building.project.inactive)}
-    is_taken = service_at(recorded.get(name, ""), target) in services
+    is_taken = service_at(recorded.get(name, ""), target) in services or name in building.claims.values()
     claim = next((claim for claim, holder in recorded.items() if holder == name), f"{name}-new" if is_taken else name)
     if claim != name or claim in recorded:
         building.volumes[claim] = name

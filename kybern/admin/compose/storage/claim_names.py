@@ -7,6 +7,7 @@ volume with its claim, whatever the spelling.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Mapping
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.fields import Fields
@@ -68,6 +69,12 @@ def of_volumes(project: Project, mounted: Mounted) -> dict[str, str]:
             unclaimed = mounted.claims.keys() - recorded.keys() - set(labels.values())
             claims[key] = next((claim for claim in spellings(project, key) if claim in unclaimed), usual)
     return claims
+
+
+def renamed(project: Project, names: Mapping[str, str]) -> tuple[str, ...]:
+    """The claims that the file would not lead to without the record. `names` is as `Record.volumes`."""
+    usual = {(claim, docker_name(project, key)) for key, claim in of_volumes(project, Mounted()).items()}
+    return tuple(sorted(claim for claim, name in names.items() if claim != name and (claim, name) not in usual))
 
 
 def _prefix(project: Project) -> str:

@@ -52,6 +52,9 @@ class Cluster:
     foreign: list[Document] = field(default_factory=list)
     trash: list[Item] = field(default_factory=list)
     copied: list[str] = field(default_factory=list)
+    # The claims that no apply has created.
+    borrowed: dict[str, Any] = field(default_factory=dict)
+    has_namespace: bool = True
 
     def load(self, services: Mapping[str, str], volumes: str) -> Project:
         """Each service is given as its mounts, which `;` and further fields may follow."""
@@ -69,16 +72,20 @@ class Cluster:
         file.write_text(json.dumps({"services": documents, "volumes": yaml.safe_load(f"{{{volumes}}}")}))
         return load(LoadOptions([file], name="shop"))
 
+    def claims(self) -> dict[str, Any]:
+        return {name: each for (kind, name), each in self.owned.items() if kind == CLAIM} | self.borrowed
+
     def facts(self) -> Facts:
-        claims = [msgspec.convert(each, StorageObject) for (kind, _), each in self.owned.items() if kind == CLAIM]
+        claims = [msgspec.convert(each, StorageObject) for each in self.claims().values()]
         workloads = [each for (kind, _), each in self.owned.items() if kind in WORKLOAD_KINDS]
-        return Facts("shop", claims, workloads=[*workloads, *self.foreign], trash=self.trash)
+        facts = Facts("shop", claims, workloads=[*workloads, *self.foreign], trash=self.trash)
+        return facts if self.has_namespace else replace(facts, has_namespace=False)
 
     def apply(
         self, services: Mapping[str, str], volumes: str = "", rename: str = "", *, prune: bool = False, **consent: Any
     ) -> Verdict:
         project = self.load(services, volumes)
-        state = State("shop", self.owned, {name: each for (kind, name), each in self.owned.items() if kind == CLAIM})
+        state = State("shop", self.owned, self.claims())
         settings = renames.on_top_of(ConvertOptions(), state, project, renames.parse_flags(rename.split()))
         converted, mounted = convert(project, settings, "shop"), settings.mounted
         copies = [
@@ -98,7 +105,8 @@ class Cluster:
             del self.owned[name]
         for document in converted.manifests():
             bound = {"spec": {**document["spec"], "volumeName": "v"}} if document["kind"] == CLAIM else {}
-            self.owned[name_of(document)] = {**document, **bound}
+            if not (bound and name_of(document)[1] in self.borrowed):
+                self.owned[name_of(document)] = {**document, **bound}
         return verdict
 
     def delete(self, *, volumes: bool, project: Project | None = None) -> Deletion:
@@ -121,6 +129,9 @@ class Cluster:
 
     def mounts(self) -> dict[str, str]:
         return {f"{user.container}:{user.path}": user.claim for user in users_in(self.facts().workloads, ())}
+
+    def undelete(self, claim: str) -> None:
+        self.borrowed[claim] = {**self.owned.pop((CLAIM, claim)), "metadata": {"name": claim}}
 
     def lose_namespace(self) -> None:
         self.trash += [
@@ -378,6 +389,78 @@ def test_a_folder_is_copied_again_only_if_its_claim_was_deleted_with_the_project
     del cluster.owned[CLAIM, "folder-data"]
     with pytest.raises(StoppedError, match="--copy-again folder-data"):
         cluster.apply(service)
+
+
+@pytest.mark.parametrize("volumes", [False, True])
+@pytest.mark.parametrize(("mount", "rename"), [("new:/d", "db=new"), ("./moved:/d", "db=./moved")])
+def test_an_undeleted_claim_stays_the_projects_through_a_delete(
+    cluster: Cluster, mount: str, rename: str, volumes: bool
+) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.apply({"db": mount}, "new: ", rename)
+    cluster.undelete("db")
+    assert "`kubectl delete pvc db -n shop`" in cluster.delete(volumes=volumes).remarks[0]
+    with pytest.raises(StoppedError, match="the data in db would be left behind"):
+        cluster.apply({"db": "third:/d"}, "third: ")
+    cluster.apply({"db": mount}, "new: ")
+    assert cluster.mounts() == {"db:/d": "db"}
+
+
+def test_the_way_back_begins_with_a_namespace_that_is_gone(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.lose_namespace()
+    cluster.has_namespace = False
+    with pytest.raises(StoppedError, match=r"first: kubectl create namespace shop; kybern volume import db .* shop$"):
+        cluster.apply(DB, "db: ")
+
+
+def test_a_renamed_volume_names_its_data_after_the_record_is_lost(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.apply({"db": "new:/d"}, "new: ", "db=new")
+    cluster.lose_namespace()
+    verdict = cluster.apply({"db": "new:/d"}, "new: ")
+    assert "kybern volume import new --from-trash e-db -n shop --overwrite" in said(verdict)
+    assert not cluster.apply({"db": "new:/d more:/m"}, "new: , more: ").notes
+
+
+def test_a_new_claim_does_not_take_the_path_of_one_that_moves(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    with pytest.raises(StoppedError, match=r"its data in db moves to /e.*--leave-behind db "):
+        cluster.apply({"db": "db:/e /d"}, "db: ")
+    cluster.apply({"db": "db:/e /d"}, "db: ", leave_behind=["db"])
+    assert not cluster.apply({"db": "db:/f /d"}, "db: ").notes
+
+
+def test_an_anonymous_volume_does_not_take_back_a_claim_that_has_got_a_name(cluster: Cluster) -> None:
+    cluster.apply({"db": "/d"})
+    (claim,) = cluster.mounts().values()
+    cluster.apply({"db": "new:/d"}, "new: ", f"{claim}=new")
+    for _ in range(2):
+        cluster.apply({"db": "new:/e /d"}, "new: ", leave_behind=[claim])
+        assert cluster.mounts()["db:/e"] == claim != cluster.mounts()["db:/d"]
+
+
+@pytest.mark.parametrize(("key", "volumes", "rename"), [("new", "new: ", "db=new"), ("db", "db: {name: shop_db}", "")])
+def test_earlier_releases_cannot_read_the_record_while_they_would_choose_another_claim(
+    cluster: Cluster, key: str, volumes: str, rename: str
+) -> None:
+    def read_as_released() -> Record:
+        return msgspec.json.decode(cluster.owned[record_name("shop")]["data"]["mounts.json"], type=Record)
+
+    cluster.apply(DB, "db: ")
+    read_as_released()
+    cluster.apply({"db": f"{key}:/d"}, volumes, rename)
+    with pytest.raises(msgspec.ValidationError, match="upgrade kybern"):
+        read_as_released()
+    cluster.apply(DB, "db: ")
+    assert read_as_released().volumes == {"db": "shop_db"}
+
+
+def test_no_rename_to_the_same_name_is_advised(cluster: Cluster) -> None:
+    cluster.apply({"db": "new:/d"}, "new: ")
+    cluster.store(Record(volumes={"db": "shop_new"}))
+    with pytest.raises(StoppedError, match=r"left behind\. --leave-behind new "):
+        cluster.apply({"db": "new:/d"}, "new: ")
 
 
 def test_a_copy_that_has_failed_is_made_again(cluster: Cluster) -> None:

@@ -29,9 +29,11 @@ def of_filling(facts: Facts, name: str, incoming: Copy | None, now: datetime, *,
         if overwrite:
             yield f"--overwrite replaces the files of {describe_claim(found.claim, now)}{_used_by(found.users)}"
         # A StatefulSet replaces a deleted claim at once, so the claim's present files may be those of a fresh start.
-        if overwrite and incoming and (earlier := found.given_up) and earlier.is_newer_than(incoming):
+        # Whoever names an entry of the trash has chosen among the entries already.
+        backup = incoming if overwrite and incoming and incoming.place is Place.BACKUP else None
+        if backup and (earlier := found.given_up) and earlier.is_newer_than(backup):
             yield (
-                f"warning: claim {name} has earlier files in {earlier}, which are newer than those that it gets. "
+                f"warning: claim {name} has earlier files in {earlier}, which are newer than the backup. "
                 f"To use those instead, afterwards: {earlier.way_back(name, facts.namespace, overwrite=True)}"
             )
     elif (newest := found.newest) is not None and (incoming is None or newest.is_newer_than(incoming)):

@@ -111,6 +111,7 @@ def test_a_restore_or_import_names_newer_data_and_what_it_replaces() -> None:
     assert not said(facts, in_trash) + said(facts, Copy(Place.BACKUP, "other", "c", NOW))
     live = replace(facts, claims=[claim("db")])
     assert said(live, in_trash, overwrite=True).endswith("(1Gi, no backup since its creation). It is used by pod/p")
+    assert "warning" not in said(live, Copy(Place.TRASH, "db", "older", NOW - timedelta(3)), overwrite=True)
     assert said(live, in_backup, overwrite=True).endswith("kybern volume import db --from-trash e -n shop --overwrite")
 
 

@@ -29,7 +29,7 @@ def say(text: str) -> None:
 
 def kybern(cluster: Cluster, *words: str) -> subprocess.CompletedProcess[str]:
     """Run a command, which must succeed."""
-    command, variables = [Path(sys.executable).with_name("kybern"), *words], os.environ | environment(cluster.lab)
+    command, variables = [str(Path(sys.executable).with_name("kybern")), *words], os.environ | environment(cluster.lab)
     done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False, timeout=1800)
     assert done.returncode == 0, f"kybern {' '.join(words)}: {done.stderr}"
     return done
@@ -103,7 +103,7 @@ class Trial:
             "name": "db", "image": "kybern/busybox:1", "command": ["/bin/sh", "-c", self.bank.script(self._rows)],
             "env": [{"name": "PATH", "value": "/bin"}], "volumeMounts": mounts,
         }  # fmt: skip
-        pod = {"restartPolicy": "Never", "securityContext": {"runAsUser": USER, "runAsGroup": USER}}
+        pod: dict = {"restartPolicy": "Never", "securityContext": {"runAsUser": USER, "runAsGroup": USER}}
         pod |= {"terminationGracePeriodSeconds": 1, "containers": [container], "volumes": volumes}
         objects = [*(("PersistentVolumeClaim", name, claim) for name in self.bank.volumes), ("Pod", "db", pod)]
         return [{"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": s} for kind, name, s in objects]

@@ -117,7 +117,7 @@ async def test_copied_files_are_not_replaced_by_an_empty_volume(shop: Shop) -> N
 
 
 async def test_dry_run_shows_the_difference_and_rollback_undoes_it(shop: Shop) -> None:
-    async def apply(version: str, rest: str = "", **options: bool) -> None:
+    async def apply(version: str, rest: str = "", **options) -> None:
         (shop.folder / "app.conf").write_text(version)
         service = f"volumes: ['./app.conf:/conf:ro'], environment: {{V: {version}, PASSWORD: secret-{version}}}"
         await shop.apply(service, rest, ApplyOptions(**options))

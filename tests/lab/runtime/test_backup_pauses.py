@@ -76,6 +76,7 @@ class Node:
         ]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as writer:
             try:
+                assert writer.stdout is not None
                 writer.stdout.readline()
                 yield
             finally:

@@ -5,6 +5,7 @@ import contextlib
 import tarfile
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -44,7 +45,8 @@ def delete(disk, key, size, *, replaced=False):
 
 
 def keys(disk):
-    return sorted(entry.record.claim.key for entry in entries_in(disk.root / FOLDER))
+    records = [entry.record for entry in entries_in(disk.root / FOLDER)]
+    return sorted(record.claim.key if record and record.claim else "" for record in records)
 
 
 def backup_of_yesterday():
@@ -70,7 +72,7 @@ def steps_of(disk, keeper, size=None):
         await keeper.disk.give_way()
 
     steps = VolumeSteps(disk.root / "node", FakeRuntime(LoopClock(), 0), keeper=keeper)
-    steps._imports = SimpleNamespace(unpack=unpack)
+    steps._imports = Mock(unpack=unpack)
     return steps
 
 
@@ -192,8 +194,8 @@ async def test_an_import_gets_room_for_each_piece_that_has_arrived(tmp_path):
     async def make_room(path, size):
         asked.append((path, size >= len(archive), list(path.iterdir())))
 
-    asked, imports, archive = [], Imports(make_room), tarfile.TarInfo("rows").tobuf() + bytes(1024)
-    unpacking = asyncio.create_task(imports.unpack("i", SimpleNamespace(path=tmp_path, wrapper=(), namespace=1)))
+    asked, imports, archive = list[int](), Imports(make_room), tarfile.TarInfo("rows").tobuf() + bytes(1024)
+    unpacking = asyncio.create_task(imports.unpack("i", Mock(path=tmp_path, wrapper=(), namespace=1)))
     while not imports._uploads and not unpacking.done():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     await imports.receive("i", pb.ArchivePiece(data=archive, last=True))

@@ -311,7 +311,9 @@ async def test_a_short_disk_does_not_purge_a_volume_that_a_restored_store_has_ag
     await run_for(keeper := disk.keeper(), 100)
     disk.volumes, disk.free_bytes = [bound("pv", disk.root / directory)], 10
     await keeper.disk.give_way()
-    assert [entry.record.reason for entry in entries_in(disk.root / FOLDER)] == [Removal.UNKNOWN] * stays
+    assert [entry.record and entry.record.reason for entry in entries_in(disk.root / FOLDER)] == [
+        Removal.UNKNOWN
+    ] * stays
 
 
 @virtual

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -39,15 +40,15 @@ async def test_a_command_backs_up_the_claims_of_one_pod_only_once():
             moment_of.update({} if name == "other" else {"data": "new", "log": "new"})
             return Result("1", "Succeeded")
 
-    requests, moments = Requests(Mock(), "default", print), set()
+    requests, moments = Requests(Mock(), "default", print), set[str]()
     results = [await requests.back_up(name, moments) for name in ("other", "data", "log")]
     assert (asked, results[-1].message.split()[:2]) == (["other", "data"], ["backup", "log"])
 
 
 async def test_the_restore_of_a_namespace_names_a_backup_that_is_not_consistent():
-    source, told = Mock(), []
+    source, told = Mock(), list[str]()
     source.destination.repository.return_value.backups = AsyncMock(return_value=BACKUPS)
-    claim = SimpleNamespace(namespace="shop", name="data", metadata={"uid": "data"}, annotations={})
+    claim: Any = SimpleNamespace(namespace="shop", name="data", metadata={"uid": "data"}, annotations={})
     await Source.awaited(source, [claim], None, told.append)
     assert len(told) == 1
     assert "backup b1 of claim data is not consistent" in told[0]

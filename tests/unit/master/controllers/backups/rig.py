@@ -290,8 +290,8 @@ class Rig(World):
     def annotations(self, name=CLAIM, namespace=NAMESPACE):
         return self.claim(name, namespace)["metadata"].get("annotations") or {}
 
-    def last_backup(self):
-        return volume_backups.last_backup(self.annotations())
+    def last_backup(self, name=CLAIM):
+        return volume_backups.last_backup(self.annotations(name))
 
     def volume(self, name=CLAIM):
         return self.client.read(PERSISTENT_VOLUMES, self.claim(name)["spec"]["volumeName"])

@@ -77,7 +77,7 @@ async def test_a_schedule_backs_up_the_claims_of_a_pod_at_one_moment_and_only_on
         data, log = sorted(stored(rig), key=lambda backup: backup.claim)
         assert (data.together, log.together) == ((LOG,), (CLAIM,))
         assert data.moment == log.moment != ""
-        assert volume_backups.last_backup(rig.annotations(LOG)).id == log.id
+        assert rig.last_backup(LOG).id == log.id
 
 
 @on_virtual_time
@@ -88,7 +88,7 @@ async def test_a_claim_that_fails_or_wants_no_backups_does_not_keep_another_from
         result = await rig.run("backup")
         assert (result.phase, [(b.claim, b.together) for b in stored(rig)]) == ("Succeeded", [(CLAIM, ())])
         assert f"claim {LOG}, which its pod also writes to, was not backed up with it" in result.warnings
-        assert "data is missing" in volume_backups.last_backup(rig.annotations(LOG)).error
+        assert "data is missing" in rig.last_backup(LOG).error
 
 
 @on_virtual_time

@@ -1,7 +1,7 @@
 """After a restore of the store, backups expire only when the nodes are compared and a person has had a say."""
 
 import asyncio
-from functools import partial
+from unittest.mock import AsyncMock
 
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Node, decode
@@ -84,9 +84,10 @@ async def test_a_node_that_hangs_holds_up_one_backup_and_not_each():
         await asyncio.sleep(0 if len(asked) > 1 else MAX_WAIT)
         return pb.VolumeResponse()
 
-    asked, nodes = [], [decode(_READY % b"slow", Node)]
-    reads = (partial(asyncio.sleep, 0, value) for value in (10**15, nodes))
-    gate = PurgeGate(LiveSettings(Cluster()), LoopClock(), ask, *reads)
+    asked, nodes = list[bool](), [decode(_READY % b"slow", Node)]
+    gate = PurgeGate(
+        LiveSettings(Cluster()), LoopClock(), ask, AsyncMock(return_value=10**15), AsyncMock(return_value=nodes)
+    )
     assert ([await gate.is_open() for _ in range(3)], len(asked)) == ([False] * 3, 1)
     await asyncio.sleep(3600)
     assert await gate.is_open()

@@ -194,7 +194,7 @@ async def test_an_import_gets_room_for_each_piece_that_has_arrived(tmp_path):
     async def make_room(path, size):
         asked.append((path, size >= len(archive), list(path.iterdir())))
 
-    asked, imports, archive = list[int](), Imports(make_room), tarfile.TarInfo("rows").tobuf() + bytes(1024)
+    asked, imports, archive = list[tuple](), Imports(make_room), tarfile.TarInfo("rows").tobuf() + bytes(1024)
     unpacking = asyncio.create_task(imports.unpack("i", Mock(path=tmp_path, wrapper=(), namespace=1)))
     while not imports._uploads and not unpacking.done():  # noqa: ASYNC110
         await asyncio.sleep(0.001)

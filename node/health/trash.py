@@ -12,7 +12,7 @@ from kybern import reasons
 from kybern.api.helpers.replication import FILES
 from kybern.findings import Finding, Next
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
-from kybern.formatting import argument, several
+from kybern.formatting import argument, command_line, several
 from kybern.struct import replace
 from node.disk.policy import Hold
 from node.findings import on_node, warning
@@ -88,7 +88,7 @@ async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
         if keeper.closed:
             # A purge goes through a master, which may be down because this very disk is full.
             text = "delete an entry by hand if no master can run without the room, and nobody needs its files"
-            step = on_node(text, shlex.join(["sudo", "rm", "-rf", "--one-file-system", str(kept[0].folder)]))
+            step = on_node(text, command_line("sudo", "rm", "-rf", "--one-file-system", str(kept[0].folder)))
         findings.append(warning(reasons.TRASH_HELD, cause, step))
     return findings
 

@@ -69,22 +69,24 @@ class Room:
         free, levels = survey.free - Amount(size), survey.levels
         items = holds.applied_to(item for item in survey.items if item.key != str(path))
         has_trash = any(item.kind is Kind.TRASH for item in items)
-        replaced = holds.stand_in(await self._keeper.replaced_by(path) if has_trash else Amount(), Hold.TRANSFER)
+        replaced = holds.stand_in(await self._keeper.replaced_by(path) if has_trash else Amount())
         chosen = policy.decide(free, levels, [*items, replaced])
         held = [item for item in items if item.hold is Hold.FIRM and item.namespace == holds.namespace]
         if has_trash and size:
             _check_fit(path, size, (survey.free + policy.total_of(chosen)).size, held)
-        # This is what the disk's owner would choose once the transfer has ended.
-        afterwards = policy.decide(free, levels, [*items, replace(replaced, hold=Hold.FIRM)])
-        if any(item.kind is Kind.TRASH and item not in chosen for item in afterwards):
+        left = free + policy.total_of(chosen)
+        crowds = bool(held or replaced.amount.size) and not left.covers(levels.urgent)
+        spared = (item for item in items if item.kind is Kind.TRASH and item not in chosen)
+        if crowds and any(item.hold is not Hold.FIRM for item in spared):
             raise BackupError(
-                f"the files would push the deleted claims of other namespaces out of the trash of {path.parent}, "
-                f"although namespace {holds.namespace} has more there that must stay; choose another node, or {_PURGE}"
+                f"the files would leave {path.parent} nearly full. Namespace {holds.namespace} has deleted files there "
+                f"that must stay, and those of other namespaces do not go in their place; choose another node, "
+                f"or {_PURGE}"
             )
         warnings = []
         if pushed := [item for item in chosen if item.kind is Kind.TRASH]:
             warnings.append(f"this pushes out of the trash: {await self._described(pushed, holds.namespace)}")
-        if (held or replaced.amount.size) and not (left := free + policy.total_of(chosen)).covers(levels.urgent):
+        if crowds:
             warnings.append(
                 f"this leaves {format_size(max(left.size, 0))} free in {path.parent}, because the trash keeps the "
                 f"claim's earlier files; if they are not needed, {_PURGE}"

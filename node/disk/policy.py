@@ -77,10 +77,8 @@ class Hold(Enum):
     NONE = auto()
     # It goes last of its namespace, and only from a disk that is nearly full.
     SOFT = auto()
-    # It does not go.
+    # It does not go, and no namespace with less pays in its place.
     FIRM = auto()
-    # It does not go, and a transfer of its namespace is under way, for which no namespace with less has to pay.
-    TRANSFER = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,13 +189,12 @@ def _by_share(items: Sequence[Item], *, urgent: bool, by_inodes: bool) -> Iterat
         shares[item.namespace] += weight(item)
         if item.hold is Hold.NONE or (urgent and item.hold is Hold.SOFT):
             queues[item.namespace].append(item)
-    transferring = {item.namespace for item in items if item.hold is Hold.TRANSFER}
     largest = sorted((-share, namespace) for namespace, share in shares.items())
     while largest:
         negated, namespace = heapq.heappop(largest)
         if queues[namespace]:
             yield (item := queues[namespace].popleft())
             heapq.heappush(largest, (negated + weight(item), namespace))
-        elif negated and (not urgent or namespace in transferring):
-            # The namespace with the most cannot pay, and the others need not pay for it yet.
+        elif negated:
+            # The namespace with the most cannot pay. An eviction can be undone, and another tenant's loss cannot.
             return

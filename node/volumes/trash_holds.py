@@ -33,7 +33,7 @@ class Holds:
         """A disk's items as they count while the transfer runs."""
 
         def applied(item: Item) -> Item:
-            if item.kind is not Kind.TRASH or item.hold is Hold.TRANSFER:
+            if item.kind is not Kind.TRASH:
                 return item
             if Path(item.key) in self.held:
                 return replace(item, hold=Hold.FIRM)
@@ -41,9 +41,9 @@ class Holds:
 
         return [applied(item) for item in items]
 
-    def stand_in(self, replaced: Amount, hold: Hold) -> Item:
+    def stand_in(self, replaced: Amount) -> Item:
         """An item for the files that the transfer replaces, which count as trash before they are there."""
-        return Item(Kind.TRASH, str(self.path), replaced, namespace=self.namespace, hold=hold)
+        return Item(Kind.TRASH, str(self.path), replaced, namespace=self.namespace, hold=Hold.FIRM)
 
 
 def holds_for(path: Path, entries: Sequence[Entry], origin: Path | None = None, since: datetime | None = None) -> Holds:

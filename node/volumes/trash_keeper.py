@@ -234,12 +234,10 @@ class TrashKeeper(Holder):
             items.append(Item(Kind.TRASH, str(entry.folder), amount, age, namespace_of(entry), holds[entry]))
         self._forget_transfers()
         for path, transfer in list(self._transfers.items()):
-            runs = transfer.ended_at is None
-            items = transfer.holds.applied_to(items) if runs else items
+            if transfer.ended_at is None:
+                items = transfer.holds.applied_to(items)
             if path.parent == folder.parent:
-                items.append(
-                    transfer.holds.stand_in(await self.replaced_by(path), Hold.TRANSFER if runs else Hold.FIRM)
-                )
+                items.append(transfer.holds.stand_in(await self.replaced_by(path)))
         return [replace(item, hold=Hold.FIRM) if self._is_held(Path(item.key)) else item for item in items]
 
     @override

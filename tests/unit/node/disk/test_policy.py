@@ -33,13 +33,12 @@ def other(kind, size, age=0):
         # The namespace with the most pays, although another has an older entry.
         (5, [trash("a1", 20), trash("b2", 15), trash("b3", 15)], "b2"),
         (0, [trash("a1", 20), trash("b2", 15), trash("b3", 15)], "b2 a1"),
-        # Held entries count, and others pay for them only on a disk that is nearly full.
+        # Held entries count, and no namespace with less pays for them.
         (14, [trash("a1", 20), trash("b2", 30, Hold.FIRM)], ""),
         (14, [trash("a1", 20), trash("b2", 30, Hold.SOFT)], ""),
-        (5, [trash("a1", 20), trash("b2", 30, Hold.FIRM)], "a1"),
         (5, [trash("a1", 20), trash("b2", 30, Hold.SOFT)], "b2"),
-        (5, [trash("a1", 20), trash("b2", 30, Hold.TRANSFER)], ""),
-        (5, [trash("a1", 20), trash("b2", 10, Hold.TRANSFER)], "a1"),
+        (5, [trash("a1", 20), trash("b2", 30, Hold.FIRM)], ""),
+        (5, [trash("a1", 20), trash("b2", 10, Hold.FIRM)], "a1"),
         (5, [trash("a1", 20, Hold.SOFT), trash("a2", 20)], "a2"),
         (0, [trash("a1", 45, Hold.FIRM)], ""),
     ],

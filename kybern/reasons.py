@@ -562,6 +562,8 @@ BACKUP_OVERDUE = _reason("BackupOverdue")
 BACKUP_NOT_CONSISTENT = _reason("BackupNotConsistent")
 # The cluster makes backups, but `volume_backup_pause` keeps it from pausing the pods that write meanwhile.
 BACKUP_PAUSE_OFF = _reason("BackupPauseOff")
+# In the last day, only `tenant_placement=lenient` has let a tenant's restore or import choose among some nodes.
+TENANT_PLACEMENT_LENIENT = _reason("TenantPlacementLenient")
 # A backup's post-hook has failed, so the database may still be locked.
 POST_HOOK_FAILED = _reason("PostHookFailed")
 # An annotation that asks for a backup or a restore is invalid.

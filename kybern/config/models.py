@@ -268,6 +268,9 @@ class Cluster(_Config):
     # With `auto`, a pod that writes during a backup is paused for at most 10 s, so that the backup is consistent.
     # `kybern init` gives a new cluster `auto`.
     volume_backup_pause: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "never"
+    # With `strict`, a tenant's restore or import uses only nodes that are known to be open to the namespace's pods.
+    # With `lenient`, it uses all that are not known to be closed. `kybern init` gives a new cluster `strict`.
+    tenant_placement: Annotated[Literal["strict", "lenient"], OMIT_DEFAULT] = "lenient"
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)
     # The time window for automatic reboots.

@@ -42,7 +42,10 @@ NODE_RESTART = (
     "node_lease_interval", "node_grace_period", "reserved_ports",
 )  # fmt: skip
 # Settings that a new cluster has and only masters use. Nodes' files lack them, so released agents can read those files.
-MASTERS_ONLY = ("volume_backup_pause",)
+MASTERS_ONLY = (
+    "volume_backup_pause",
+    "tenant_placement",
+)
 
 
 def parse(text: str) -> Document:

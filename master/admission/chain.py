@@ -11,7 +11,6 @@ from kybern.clock import Clock, SystemClock
 from kybern.config.live import LiveSettings
 from master.admission import heartbeats, skipped
 from master.admission.attributes import AdmissionRequest
-from master.admission.plugins.backup_annotations import BackupRequestRevisions, LastBackupRestriction, OverwriteRevision
 from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
@@ -27,6 +26,7 @@ from master.admission.plugins.pod_certificates import PodCertificates
 from master.admission.plugins.pod_security import PodSecurity
 from master.admission.plugins.pod_topology import PodTopologyLabels
 from master.admission.plugins.rbac_escalation import RbacEscalationCheck
+from master.admission.plugins.requests import RequestGate
 from master.admission.plugins.resource_quota import ResourceQuotaAdmission
 from master.admission.plugins.route_claims import RouteClaims
 from master.admission.plugins.service_account import ServiceAccountAdmission
@@ -130,9 +130,7 @@ def default_chain(
             DefaultClasses(lookup),
             RouteClaims(clock or SystemClock()),
             TenantEvents(authorizer),
-            LastBackupRestriction(authorizer),
-            OverwriteRevision(lookup),
-            BackupRequestRevisions(lookup),
+            RequestGate(lookup, authorizer),
             RetentionStamps(settings.current, clock or SystemClock()),
         ],
         [

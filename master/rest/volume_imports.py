@@ -35,6 +35,7 @@ class _Route:
 
     connection: Connection
     directory: pb.VolumeDirectory
+    limit: int | None
     expiry: asyncio.TimerHandle | None = None
 
 
@@ -73,6 +74,9 @@ class ImportHandler:
         step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=route.directory)
         step.piece.offset, step.piece.last = int(offset), last == "true"
         try:
+            if route.limit is not None and step.piece.offset + len(data) > route.limit:
+                why = volume_transfers.OVER_QUOTA
+                raise errors.forbidden(PERSISTENT_VOLUME_CLAIMS.plural, "", name, why)  # noqa: TRY301
             await agents.ask_over(route.connection, step, data)
         except BaseException:
             await route.connection.close()
@@ -136,4 +140,4 @@ class ImportHandler:
         node = decode(await self._client.get(resources.NODES, transfer.target.node), Node)
         directory = pb.VolumeDirectory(path=transfer.target.path, identity=transfer.target.identity)
         reuse_buffers()
-        return _Route(await agents.connect_to(self._dialer, node), directory)
+        return _Route(await agents.connect_to(self._dialer, node), directory, transfer.limit)

@@ -22,6 +22,8 @@ from node.volumes.interface import MakeRoom
 
 # The client sends a piece every few seconds, even if the piece is empty.
 IDLE_TIMEOUT = 45.0
+# An import keeps the other requests of its namespace waiting, so it ends if all pieces are empty for this long.
+STALL_TIMEOUT = 600.0
 _DISK_TIMEOUT = 300.0
 _KILL_TIMEOUT = 5.0
 _SYNC_BYTES = 256 << 20
@@ -166,7 +168,8 @@ async def _feed(
     """
     if (pipe := process.stdin) is None:
         return False
-    tail = b""
+    tail, now = b"", asyncio.get_running_loop().time
+    advanced = now()
     try:
         # The size of tar's output is limited, because tar continues after an error and prints a line for each file.
         while process.returncode is None and os.fstat(output).st_size < 1 << 20:
@@ -175,6 +178,8 @@ async def _feed(
                     data, last = await upload.pieces.get()
             except TimeoutError:
                 raise BackupError(f"nothing of the archive has arrived for {IDLE_TIMEOUT:g} s") from None
+            if not (data or last) and now() - advanced > STALL_TIMEOUT:
+                raise BackupError(f"the source of the archive has delivered nothing for {STALL_TIMEOUT:g} s")
             await prepare(len(data))
             if pipe.is_closing():
                 break
@@ -183,6 +188,7 @@ async def _feed(
             async with asyncio.timeout(_DISK_TIMEOUT):
                 await pipe.drain()
             tail = (tail + data[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
+            advanced = now() if data else advanced
             if last:
                 return tail == _END_OF_ARCHIVE
     except ConnectionError:

@@ -16,6 +16,8 @@ NAME = "kybern-reboots"
 # Its keys, with a `Request` and a `State`.
 REQUEST = "request"
 STATE = "state"
+# The store's revision when the request was made. The API server writes it.
+REVISION = "revision"
 # On a Node: what was changed there for its reboot and is to be undone, with commas between the words.
 CHANGES = "kybern.io/reboot-changes"
 REBOOTED = "rebooted"
@@ -40,7 +42,7 @@ class Answer(Record, frozen=True):
     id: str = ""
     error: str = ""
     hint: str = ""
-    # The request was written before this leader began, perhaps long ago and in a backup. Its sender may repeat it.
+    # The request is from before this leader, or from before a restore of the store. Its sender may repeat it.
     stale: bool = False
     # The machines in order, and what will not be available meanwhile.
     machines: tuple[str, ...] = ()

@@ -19,6 +19,7 @@ from kybern.api.metadata import encode
 from kybern.api.quota_usage import Usage, matches_scopes, missing_requirements, usage_of
 from master.admission import heartbeats
 from master.admission.attributes import AdmissionRequest, Operation
+from master.auth.users import CONTROLLERS
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 from master.storage.store import Change, Storage
@@ -44,6 +45,9 @@ class ResourceQuotaAdmission:
         if request.verb is Operation.DELETE or request.subresource not in ("", "resize") or request.document is None:
             return
         if not request.namespace or heartbeats.is_system_lease(request):
+            return
+        # A controller tries a pod out to learn where the namespace's pods may run, which a full quota must not hide.
+        if request.dry_run and request.user.name == CONTROLLERS.name:
             return
         quotas = list(self._lookup.complete(RESOURCE_QUOTAS, request.namespace))
         if not quotas:

@@ -25,7 +25,8 @@ from kybern.findings import Finding, Next, Severity
 from kybern.formatting import several
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.problems import problems
-from master.controllers.backups import epochs, planning
+from master import request_gate
+from master.controllers.backups import planning
 from master.controllers.backups.agents import TOO_OLD, AskNode
 
 # A node that stays away must not fill the backups' destination.
@@ -75,13 +76,13 @@ class PurgeGate:
         async def nodes() -> list[Node]:
             return [decode(item, Node) for item in (await client.list(resources.NODES)).items]
 
-        return cls(settings, clock, ask, partial(epochs.revision_of, client), nodes)
+        return cls(settings, clock, ask, partial(request_gate.revision_of, client), nodes)
 
     async def is_open(self) -> bool:
         """Whether data may go. Ask after reading the records that say what is to go, and before asking `retention`."""
         async with self._turn:
             before, self._revision = self._revision, await self._read_revision()
-            if epochs.are_apart(before, self._revision):
+            if request_gate.are_apart(before, self._revision):
                 # The revisions of a busy store also drift apart, which must not prolong the wait for ever.
                 self._closed_at = self._clock.monotonic() if self._closed_at is None else self._closed_at
                 self._compared = set()

@@ -27,8 +27,8 @@ from kybern.config.models import VolumeBackup
 from kybern.key import Key
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
-from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.repository import OwnDestination
+from master.request_gate import REPLAYED, is_replayed
 
 Task = Literal["rekey", "tidy", "check", "repair"]
 
@@ -288,12 +288,8 @@ class Maintenance:
 
     async def _perform(self, key: str, request: Request) -> str:
         """Carry out the action of a request, and return a message for the user."""
-        revision = self._data.get(backup_state.REVISION + key)
-        if request.is_destructive and await has_epoch_changed(self._controller.client, [revision]):
-            raise BackupError(
-                "the store was restored, or its only machine has booted, since this was asked for. "
-                "Repeat the command if it is still wanted"
-            )
+        if await is_replayed(self._controller.client, request, self._data.get(backup_state.REVISION + key)):
+            raise BackupError(f"{REPLAYED}. Repeat the command if it is still wanted")
         if request.action != "remove" and request.action != "take-over":  # noqa: PLR1714 - this form narrows the type
             return await self._run_and_record(request.repository, request.action)
         destination = await self._destinations.open()

@@ -70,10 +70,12 @@ def choose_node(
     named: str,
     preferred: Sequence[str],
     expected: Mapping[str, str],
+    closed: Mapping[str, str],
 ) -> Node:
     """Choose the node for a volume: the `named` node, else a `preferred` node, else the node with the fewest pods.
 
     `expected` maps pod UIDs to the nodes on which the pods will run because their volumes are, or soon will be, there.
+    `closed` says why the request's author may not use some nodes.
 
     Raises:
         BackupError: saying why the named node, or each node, does not suit the pods that use the volume.
@@ -87,7 +89,7 @@ def choose_node(
     if named and named not in running:
         raise BackupError(f"there is no node {named}")
     candidates = [node for node in nodes if named in ("", node.name)]
-    reasons = {node.name: unsuitable(node, kind, users, running[node.name]) for node in candidates}
+    reasons = {n.name: unsuitable(n, kind, users, running[n.name]) or closed.get(n.name, "") for n in candidates}
     conflicts = {
         node.name: _placement_conflict(node, users, nodes, running) for node in candidates if not reasons[node.name]
     }

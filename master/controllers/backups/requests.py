@@ -21,19 +21,25 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.types import decode
 from kybern.backups.errors import BackupError
 from kybern.client.events import WARNING
+from kybern.client.fenced import LeadershipLostError
 from kybern.document import Document
 from kybern.key import Key
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
-from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.switching import unless_gone
 from master.controllers.backups.transfer import Asked, Outcome, Transfers
 from master.controllers.util.volumes import Item
+from master.request_gate import REPLAYED, is_replayed
 
 # Seconds that a command has to write the requests of a group, and to read the result before its claim is deleted.
 _GROUP_TIMEOUT = 20.0
 _RESULT_TIMEOUT = 20.0
 _POLL_INTERVAL = 0.1
+# A request that has to start over this often names the error. It fails if that has gone on for so many seconds.
+_QUIET_RETRIES = 3
+_STALL_TIMEOUT = 300.0
+_RETRY_INTERVAL = 5.0
+_REFUSALS = (Reason.FORBIDDEN, Reason.INVALID, Reason.BAD_REQUEST, Reason.NOT_FOUND)
 
 
 def _request_of(claim: Item) -> Request | None:
@@ -59,6 +65,8 @@ class Requests:
         self._transfers = Transfers(backups)
         # By namespace and uid, since when claims are known to be left over.
         self._abandoned: dict[str, dict[str, float]] = {}
+        # By namespace, the id of its request and the times at which that has had to start over.
+        self._retries: dict[str, tuple[str, list[float]]] = {}
 
     def urgent(self, namespace: str) -> bool:
         """Whether a restore or import waits, which preempts scheduled work."""
@@ -115,6 +123,7 @@ class Requests:
             # A transfer that fails or is cancelled after its commit has taken effect all the same.
             done = await self._end(asked)
             outcomes = outcomes or done
+        self._retries.pop(claim.namespace, None)
         for index, (member, _) in enumerate(asked):
             result = Result(request.id, "Failed", failure)
             if outcomes:
@@ -168,11 +177,31 @@ class Requests:
             return await unless(self._caches.claims, withdrawn, self._perform(asked, absent)) or (), "it was cancelled"
         except BackupError as error:
             return (), str(error)
-        except StatusError as error:
+        except LeadershipLostError:
+            raise
+        except Exception as error:
             # What the API refuses would be refused again, and pods would be stopped each time.
-            if error.reason not in (Reason.FORBIDDEN, Reason.INVALID, Reason.BAD_REQUEST, Reason.NOT_FOUND):
-                raise
-            return (), error.message
+            if isinstance(error, StatusError) and error.reason in _REFUSALS:
+                return (), error.message
+            if await self._has_stalled(*asked[0], cause := str(error) or type(error).__name__):
+                return (), f"it has made no progress for {_STALL_TIMEOUT:g} s: {cause}"
+            raise
+
+    async def _has_stalled(self, claim: Item, request: Request, cause: str) -> bool:
+        """Count that a request has to start over, and return whether it has done so for too long."""
+        known, times = self._retries.get(claim.namespace, ("", []))
+        times = [*(times if known == request.id else ()), self._controller.clock.monotonic()]
+        self._retries[claim.namespace] = request.id, times
+        if len(times) < _QUIET_RETRIES:
+            return False
+        if times[-1] - times[0] > _STALL_TIMEOUT:
+            return True
+        await self._annotate(
+            claim, {RESULT: volume_backups.encode(Result(request.id, "Running", f"retrying: {cause}"))}
+        )
+        # That write wakes the controller, which would retry without its back-off.
+        await asyncio.sleep(_RETRY_INTERVAL)
+        return False
 
     async def _end(self, asked: Asked) -> list[Outcome]:
         """End the claims' transfers. Returns outcomes if the request has taken effect."""
@@ -195,12 +224,9 @@ class Requests:
                 await self._transfers.end_earlier(claim)
             if done := await self._end(asked):
                 return done
-        if await self._overwrites_from_earlier_epoch(asked):
-            # Its user may have cancelled it in a history that the store has lost, and have gone on with the old files.
-            raise BackupError(
-                "the store was restored, or its only machine has booted, since this was asked for, so the claim may "
-                "have newer files. Repeat the command if they are still to be replaced"
-            )
+        for claim, own in asked:
+            if await is_replayed(self._controller.client, own, claim.metadata.annotations.get(REQUEST_REVISION)):
+                raise BackupError(f"{REPLAYED}, so the claim may have newer files. Repeat the command to replace them")
         if absent:
             raise BackupError(f"claim {absent} was to be part of it, and is not: the command was interrupted")
         for claim, _ in asked:
@@ -225,11 +251,6 @@ class Requests:
             Outcome(outcome.message, (*foretold.get(claim.uid, ()), *outcome.warnings))
             for (claim, _), outcome in zip(asked, outcomes, strict=True)
         ]
-
-    async def _overwrites_from_earlier_epoch(self, asked: Asked) -> bool:
-        """Whether a request with `overwrite` was made in an earlier epoch of the store, as before a restore."""
-        noted = (claim.metadata.annotations.get(REQUEST_REVISION) for claim, request in asked if request.overwrite)
-        return await has_epoch_changed(self._controller.client, noted)
 
     async def _annotate(self, claim: Item, values: Document, version: str = "") -> None:
         """Patch a claim's annotations; with `version`, only if the claim still has that resource version."""

@@ -50,11 +50,11 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import evidence, planning
 from master.controllers.backups.agents import ask_node
 from master.controllers.backups.backup import Backups, message_of
-from master.controllers.backups.epochs import has_epoch_changed
 from master.controllers.backups.evidence import Disposal, Ending, Seen
 from master.controllers.storage.persistent_volumes import NO_SOURCE, node_affinity_of, source_on
 from master.controllers.storage.replicated.volumes import ANYWHERE
 from master.controllers.util.volumes import Item, claims_of
+from master.request_gate import has_epoch_changed
 
 _REMOVE_TIMEOUT = 600.0
 _INSPECT_TIMEOUT = 60.0
@@ -343,7 +343,7 @@ class Switching:
         if directory is None:
             return target is not Seen.NO_ANSWER
         if is_switched(volume):
-            restored = await has_epoch_changed(self._client, [transfer.revision])
+            restored = await has_epoch_changed(self._client, transfer.revision)
             disposal = evidence.disposal_of_source(target, restored=restored)
         else:
             source = await self._inspect_source(volume)

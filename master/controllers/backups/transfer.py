@@ -23,7 +23,6 @@ from kybern.api.helpers.backups.volume_transfers import RECEIVING, TRANSFER, Dir
 from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.replication import Replication
 from kybern.api.helpers.volume_binding import class_of, host_path_of, is_bound, path_in, requested, same_node_as
-from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PROVISIONER, VOLUME_HOLD
 from kybern.api.syntax.names import FILE_NAME_LENGTH
 from kybern.api.types import Node, decode
@@ -34,7 +33,7 @@ from kybern.duration import format_age
 from kybern.formatting import argument
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
-from master.controllers.backups import placement, planning
+from master.controllers.backups import placement, planning, tenancy
 from master.controllers.backups.agents import AgentTooOldError, ask_node
 from master.controllers.backups.backup import Backups, message_of
 from master.controllers.backups.sources import Sources
@@ -83,6 +82,8 @@ class _Part:
     node: Node
     # The file system that a conversion gives the volume.
     record: Replication | None = None
+    # The bytes that a quota allows an import.
+    limit: int | None = None
     # Set by `_begin`.
     transfer: Transfer = field(init=False)
     warnings: list[str] = field(default_factory=list)
@@ -113,6 +114,8 @@ class Transfers:
         """Restore backups into new directories, stop the claims' pods, and switch the claims to those directories."""
         parts = await self._plan_replacement(asked)
         sources = [await self._sources.for_restore(part.claim, part.request, part.node) for part in parts]
+        for part, (_, backup) in zip(parts, sources, strict=True):
+            await tenancy.check_restore(self._client, part.claim, backup)
         await self._begin(parts, "restored", progress)
         outcomes = []
         for part, (source, backup) in zip(parts, sources, strict=True):
@@ -130,6 +133,9 @@ class Transfers:
     async def import_(self, asked: Asked, progress: Progress) -> list[Outcome]:
         """Replace the claims' files with the archives that the user uploads to the nodes during this call."""
         parts = await self._plan_replacement(asked)
+        for part in parts:
+            size = hints_of(part.claim.metadata.annotations, part.request).size
+            part.limit = await tenancy.size_limit(self._client, part.claim, size or 0)
         await self._begin(parts, "imported", progress)
         for part in parts:
             hints = hints_of(part.claim.metadata.annotations, part.request)
@@ -156,7 +162,7 @@ class Transfers:
             if not request.node:
                 raise BackupError("a move needs the node that gets the volume")
             if request.node != old.node:
-                parts.append(_Part(claim, request, old, self._choose_node(claim, request.node, old, ())))
+                parts.append(_Part(claim, request, old, await self._choose_node(claim, request.node, old, ())))
                 await self._check_movable(parts[-1], homes[claim.name], old)
         if parts:
             await self._copy_all(parts, homes, "moved", progress)
@@ -179,7 +185,7 @@ class Transfers:
                     raise BackupError(f"storage class {kind.name} is not of the provisioner {replication.PROVISIONER}")
                 if not allows(kind, home):
                     raise BackupError(f"the claim is on node {home.name}, which has no DRBD or is not for that class")
-                await self._check_quota(claim, kind)
+                await tenancy.check_class(self._client, claim, kind)
                 record = new_record(_volume_name(claim), claim, kind, home.name, root)
                 parts.append(_Part(claim, request, old, home, record))
                 await self._check_movable(parts[-1], home, old)
@@ -210,19 +216,6 @@ class Transfers:
                 if (await self._ask(part.node, Step.LIST_TRASH, directory)).trash:
                     warnings = ["its agent is too old to say what this pushes out of the trash, or to hold newer files"]
         return [f"on node {part.node.name}, {warning}" for warning in warnings]
-
-    async def _check_quota(self, claim: Item, kind: Item) -> None:
-        """Refuse a conversion to a storage class that a ResourceQuota limits.
-
-        Quotas count by the claim's class name, which a conversion does not change.
-        """
-        for item in (await self._client.list(RESOURCE_QUOTAS, claim.namespace)).items:
-            quota = decode(item, Item)
-            if any(key.startswith(f"{kind.name}.storageclass.storage.k8s.io/") for key in quota.spec.get("hard") or ()):
-                raise BackupError(
-                    f"quota {quota.name} limits the class {kind.name}, and would not count a converted claim; "
-                    f"create a claim of that class, and restore into it with --from {claim.name}"
-                )
 
     async def _copy_all(self, parts: Sequence[_Part], homes: Mapping[str, Node], verb: str, progress: Progress) -> None:
         """Begin a transfer, stop the pods, copy each claim's files to its new directory, and commit."""
@@ -282,22 +275,14 @@ class Transfers:
         parts: list[_Part] = []
         for claim, request in asked:
             old = self._backups.directory(claim) if claim.spec.get("volumeName") else None
-            primary = self._primary_of(claim, request)
+            node = await self._primary_of(claim, request, old)
             await self._check_replaceable(claim, old, request)
-            parts.append(
-                _Part(
-                    claim,
-                    request,
-                    old,
-                    primary
-                    or self._choose_node(
-                        claim, request.node, old, parts, hints_of(claim.metadata.annotations, request).node
-                    ),
-                )
-            )
+            hinted = hints_of(claim.metadata.annotations, request).node
+            node = node or await self._choose_node(claim, request.node, old, parts, hinted)
+            parts.append(_Part(claim, request, old, node))
         return parts
 
-    def _primary_of(self, claim: Item, request: Request) -> Node | None:
+    async def _primary_of(self, claim: Item, request: Request, old: Directory | None) -> Node | None:
         """The node that has a replicated claim's file system mounted; None for other claims."""
         if (record := self._backups.replication(claim)) is None:
             return None
@@ -309,6 +294,8 @@ class Transfers:
             )
         if request.node not in ("", node.name):
             raise BackupError(f"claim {claim.name} is replicated, and mounted on node {node.name}; leave out --to")
+        if reason := (await tenancy.closed_nodes(self._controller, self._caches, claim, old)).get(node.name):
+            raise BackupError(f"node {node.name} {reason}")
         return node
 
     async def _replace(self, parts: Sequence[_Part], progress: Progress) -> None:
@@ -388,7 +375,7 @@ class Transfers:
         node = self._caches.nodes.get(Key("", directory.node)) if directory is not None else None
         return None if planning.is_fenced(node) else node
 
-    def _choose_node(
+    async def _choose_node(
         self, claim: Item, named: str, old: Directory | None, earlier: Sequence[_Part], hinted: str = ""
     ) -> Node:
         """Choose the node for a claim's new directory: rather one with its pods' other volumes, or else `hinted`."""
@@ -412,9 +399,11 @@ class Transfers:
         expected = {pod.uid: next(filter(None, map(home, claims_of(pod))), "") for pod in waiting}
         expected |= {pod.uid: node for key, node in chosen.items() for pod in caches.pods_of(key)}
         kind = caches.classes.get(Key("", class_of(claim)))
+        closed = await tenancy.closed_nodes(self._controller, caches, claim, old)
         return placement.choose_node(
-            caches.nodes.all(), caches.pods.all(), kind, users, named=named, preferred=preferred, expected=expected
-        )
+            caches.nodes.all(), caches.pods.all(), kind, users,
+            named=named, preferred=preferred, expected=expected, closed=closed,
+        )  # fmt: skip
 
     async def _ask(self, node: Node, step: Step.Step.ValueType, directory: pb.VolumeDirectory) -> pb.VolumeResponse:
         """Run a step that involves only a directory on a node, and return the response."""
@@ -447,7 +436,9 @@ class Transfers:
             new_path = str(parent / f"{folder}_{volumes[name][:8]}")
             target = Directory(part.node.name, new_path, volumes[name])
             new_for, overwrites = claim.uid if document else "", part.request.action in ("restore", "import")
-            part.transfer = Transfer(part.request.id, target, volumes=volumes, new_for=new_for, overwrites=overwrites)
+            part.transfer = Transfer(
+                part.request.id, target, volumes=volumes, new_for=new_for, overwrites=overwrites, limit=part.limit
+            )
             hold = f"it is being {verb} {'to' if verb == 'moved' else 'on'} node {part.node.name}"
             if document is not None:
                 document["metadata"]["annotations"] |= {TRANSFER: encode(part.transfer), VOLUME_HOLD: hold}

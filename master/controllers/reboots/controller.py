@@ -55,6 +55,7 @@ from master.controllers.reboots.machines import Machine, MachineAccess, Masters,
 from master.controllers.reboots.safety import Situation
 from master.controllers.storage.persistent_volumes import node_of
 from master.controllers.util.volumes import Item
+from master.request_gate import is_replayed
 
 log = logging.getLogger(__name__)
 
@@ -134,7 +135,7 @@ class RebootController(Controller):
         state, order = window.at(stored, opening, now), None
         self._start_timers(state)
         if REQUEST in record.data:
-            state = await self._answer(self._access, state, record.data[REQUEST])
+            state = await self._answer(self._access, state, record.data[REQUEST], record.data.get(reboots.REVISION))
         elif (run := state.under_way) is not None:
             run, order = await self._take_turn(self._access, run, self._revision or record.revision)
             state = replace(state, run=run)
@@ -192,12 +193,13 @@ class RebootController(Controller):
             document = {"metadata": {"name": NAME}, "data": {STATE: encode(state)}}
             await self.client.create(resources.CONFIG_MAPS, document, NAMESPACE)
 
-    async def _answer(self, access: MachineAccess, state: State, text: str) -> State:
+    async def _answer(self, access: MachineAccess, state: State, text: str, revision: str | None) -> State:
         try:
             request = msgspec.json.decode(text, type=Request)
         except (msgspec.DecodeError, RecursionError) as error:
             return replace(state, answer=Answer(error=f"the request cannot be read: {sentence(str(error))}"))
-        if text == self._inherited:
+        # A request that has waited for a leader is not begun either, because its command may have died long ago.
+        if await is_replayed(self.client, request, revision) or text == self._inherited:
             return replace(state, answer=Answer(request.id, stale=True))
         try:
             if request.action in ("reboot", "plan"):

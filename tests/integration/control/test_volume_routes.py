@@ -56,7 +56,7 @@ async def test_overlapping_pieces_reach_a_node_that_refuses_early_ones(monkeypat
 
     async def connect(*_: object) -> object:
         connections.append(AsyncMock(channel=Mock(unary_unary=lambda *_: agent)))
-        return volume_imports._Route(connections[-1], pb.VolumeDirectory())
+        return volume_imports._Route(connections[-1], pb.VolumeDirectory(), None)
 
     async def ask(_method: str, _path: str, query: Any, data: bytes, _type: str) -> None:
         await handler.receive(ADMIN, query, data)

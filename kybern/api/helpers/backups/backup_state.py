@@ -87,11 +87,6 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     # Remove: the full ids.
     backups: tuple[str, ...] = ()
 
-    @property
-    def is_destructive(self) -> bool:
-        """Whether it deletes data, or stops another cluster's backups."""
-        return self.action not in ("check", "rekey")
-
 
 class Result(Record, frozen=True):
     """Replaces a request. Whoever has asked removes it."""

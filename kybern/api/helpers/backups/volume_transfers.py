@@ -20,6 +20,7 @@ from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, B
 IMPORT_PATH = "/kybern/v1/volumeimports"
 # The message of an import's result while its node waits for those pieces.
 RECEIVING = "receiving the files"
+OVER_QUOTA = "the files are larger than the claim, and a quota limits the namespace's storage; use a larger claim"
 # The type of the Secrets in kube-system that hold a `Grant`, and its key there.
 GRANT_TYPE = "backup.kybern.io/grant"
 GRANT_KEY = "grant"
@@ -29,6 +30,8 @@ MAX_GROUP = 64
 REQUEST = "backup.kybern.io/request"
 # The store's revision when a request with `overwrite` was made. The API server writes it.
 REQUEST_REVISION = "backup.kybern.io/request-revision"
+# The user who has made the request, if that is a tenant. The API server writes it.
+REQUEST_TENANT = "backup.kybern.io/request-tenant"
 # The `Hints` of the request.
 # Legacy (0.3.0): its masters refuse a request with unknown fields, so the hints have an annotation of their own.
 REQUEST_HINTS = "backup.kybern.io/request-hints"
@@ -134,6 +137,8 @@ class Transfer(Record, frozen=True):
     new_for: str = ""
     # Whether the target has other files than `obsolete`, which therefore goes to the trash.
     overwrites: bool = False
+    # The bytes that a quota allows the archive of an import; None for any number.
+    limit: int | None = None
 
 
 def request_of(annotations: Mapping[str, str]) -> Request | None:

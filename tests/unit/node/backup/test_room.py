@@ -203,6 +203,18 @@ async def test_an_import_gets_room_for_each_piece_that_has_arrived(tmp_path):
     assert (asked, (tmp_path / "rows").exists()) == ([(tmp_path, True, [])], True)
 
 
+async def test_an_import_ends_when_its_source_delivers_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr("node.backup.imports.STALL_TIMEOUT", 0.05)
+    imports = Imports()
+    unpacking = asyncio.create_task(imports.unpack("i", Mock(path=tmp_path, wrapper=(), namespace=1)))
+    async with asyncio.timeout(30):
+        while not unpacking.done():
+            with contextlib.suppress(StatusError):
+                await imports.receive("i", pb.ArchivePiece())
+            await asyncio.sleep(0.01)
+    assert "has delivered nothing" in str(unpacking.exception())
+
+
 @virtual
 async def test_a_node_whose_disk_is_never_short_forgets_its_transfers(disk):
     keeper = disk.keeper()

@@ -81,7 +81,9 @@ def test_a_volume_avoids_the_node_that_its_pods_anti_affinity_rules_out_while_th
     nodes = [msgspec.convert(node(name, NOW), Node) for name in ("n1", "n2")]
 
     def choose(among, named=""):
-        return placement.choose_node(among, pods, None, pods[:1], named=named, preferred=["n1"], expected={"b": "n1"})
+        return placement.choose_node(
+            among, pods, None, pods[:1], named=named, preferred=["n1"], expected={"b": "n1"}, closed={}
+        )
 
     assert (choose(nodes).name, choose(nodes[:1]).name) == ("n2", "n1")
     with pytest.raises(BackupError, match="anti-affinity of pod a"):

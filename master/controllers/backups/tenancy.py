@@ -1,0 +1,137 @@
+"""Holds the transfers that a tenant asks for to the rules of the namespace's pods: taints, admission and quota."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from kybern import reasons
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.backups.volume_transfers import OVER_QUOTA, REQUEST_TENANT, Directory, claim_document
+from kybern.api.helpers.pods import node_affinity
+from kybern.api.helpers.volume_binding import class_of, requested
+from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
+from kybern.api.types import Node, Pod, decode
+from kybern.backups.errors import BackupError
+from kybern.client.controller import Controller
+from kybern.client.interface import Client, WriteOptions
+from kybern.findings import CLUSTER, Finding, Next, Severity
+from kybern.problems import problems
+from master.controllers.backups.state import ClusterCaches
+from master.controllers.util.volumes import Item
+
+_DAY = 86_400.0
+_ARCHIVE_PADDING = 64 << 10
+# The strictest Pod Security Standard admits this container.
+_PROBE = {
+    "name": "probe",
+    "image": "probe",
+    "securityContext": {
+        "runAsNonRoot": True, "allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    },
+}  # fmt: skip
+_LENIENT = Finding(
+    reasons.TENANT_PLACEMENT_LENIENT,
+    "A tenant's restore or import could use nodes on which none of the tenant's pods may run.",
+    Next("Keep such transfers to the nodes of their pods", "kybern config set tenant_placement=strict"),
+    CLUSTER,
+    severity=Severity.WARNING,
+)
+
+
+async def closed_nodes(
+    controller: Controller, caches: ClusterCaches, claim: Item, old: Directory | None
+) -> dict[str, str]:
+    """Why the author of a claim's request may not put its files on some nodes.
+
+    The pods that use the claim have passed admission, so they decide if there are any.
+    """
+    if REQUEST_TENANT not in claim.metadata.annotations or caches.pods_of(claim.key):
+        return {}
+    pods = [pod for pod in caches.pods.all() if pod.namespace == claim.namespace and not pod.finished]
+    # A volume without an identity has never had data, and may be where its claim's annotation has put it.
+    used = {pod.spec.node_name for pod in pods} | ({old.node} if old is not None and old.identity else set())
+    nodes, client = list(caches.nodes.all()), controller.client
+    probes = {node.name: await _probe(client, claim, node.metadata.labels) for node in nodes}
+    if not (may_select := any(isinstance(probe, Pod) for probe in probes.values())):
+        # The rule that refuses them all may be against selectors, or about something else.
+        probes = dict.fromkeys(probes, await _probe(client, claim, {}))
+    is_unknown = all(isinstance(probe, str) for probe in probes.values())
+    closed, doubtful = dict[str, str](), dict[str, str]()
+    for node in (node for node in nodes if node.name not in used and not any(_selects(p, node) for p in pods)):
+        if isinstance(probe := probes[node.name], str):
+            (doubtful if is_unknown else closed)[node.name] = f"is closed to the namespace's pods: {probe}"
+        elif probe.spec.node_name not in ("", node.name) or not node_affinity.matches_node_affinity(probe, node):
+            closed[node.name] = "is closed to the namespace's pods: admission sends them elsewhere"
+        elif not any(_tolerates(pod, node) for pod in (probe, *pods)):
+            tolerant = await _probe(client, claim, node.metadata.labels if may_select else {}, node)
+            reason = "has a taint that no pod of the namespace tolerates"
+            (closed if isinstance(tolerant, str) else doubtful)[node.name] = reason
+    if controller.context.settings.current.tenant_placement == "strict":
+        return closed | {name: f"{why} (a pod that uses the claim would decide)" for name, why in doubtful.items()}
+    if any(node.ready and not node.spec.unschedulable and node.name in doubtful for node in nodes):
+        problems().report(_LENIENT, ttl=_DAY)
+    return closed
+
+
+def _tolerates(pod: Pod, node: Node) -> bool:
+    return node_affinity.tolerates(pod, node, "NoSchedule", "NoExecute")
+
+
+def _selects(pod: Pod, node: Node) -> bool:
+    """Whether a pod, which admission has accepted, asks for a node by its labels and may run there."""
+    is_asking = bool(pod.spec.node_selector) and not pod.spec.node_name
+    return is_asking and node_affinity.matches_node_affinity(pod, node) and _tolerates(pod, node)
+
+
+async def _probe(client: Client, claim: Item, selector: Mapping[str, str], tolerated: Node | None = None) -> Pod | str:
+    """Return what admission would make of a pod with this selector in a claim's namespace, or why it would refuse."""
+    taints = tolerated.spec.taints if tolerated is not None else ()
+    tolerations = [{"key": taint.key, "value": taint.value, "effect": taint.effect} for taint in taints]
+    spec = {"containers": [_PROBE], "nodeSelector": selector, "tolerations": tolerations}
+    pod = {"metadata": {"generateName": "volume-probe-"}, "spec": spec}
+    try:
+        return decode(
+            await client.create(resources.PODS, pod, claim.namespace, options=WriteOptions(dry_run=True)), Pod
+        )
+    except StatusError as error:
+        if error.code not in (400, 403, 422):
+            raise
+        return error.message
+
+
+async def _quota_keys(client: Client, claim: Item) -> dict[str, str]:
+    """What the quotas of a claim's namespace limit, each with the name of a quota."""
+    quotas = (decode(item, Item) for item in (await client.list(RESOURCE_QUOTAS, claim.namespace)).items)
+    return {key: quota.name for quota in quotas for key in quota.spec.get("hard") or ()}
+
+
+async def size_limit(client: Client, claim: Item, size: int) -> int | None:
+    """The bytes that a transfer may write to a claim, or None for any number. Raises BackupError if `size` is more."""
+    counted = {f"{prefix}requests.storage" for prefix in ("", f"{class_of(claim)}.storageclass.storage.k8s.io/")}
+    if REQUEST_TENANT not in claim.metadata.annotations or counted.isdisjoint(await _quota_keys(client, claim)):
+        return None
+    # An archive has headers besides its files.
+    if size > (limit := requested(claim) * 11 // 10 + _ARCHIVE_PADDING):
+        raise BackupError(OVER_QUOTA)
+    return limit
+
+
+async def check_restore(client: Client, claim: Item, backup: Backup) -> None:
+    """Hold a restore to the quota. Pods may outgrow a local claim, so one as large as the original takes any backup."""
+    if requested(claim) < requested(msgspec.convert(claim_document(claim.name, backup), Item)):
+        await size_limit(client, claim, backup.size)
+
+
+async def check_class(client: Client, claim: Item, kind: Item) -> None:
+    """Refuse a conversion to a class that a quota limits, because a conversion keeps the claim's class name."""
+    for key, quota in (await _quota_keys(client, claim)).items():
+        if key.startswith(f"{kind.name}.storageclass.storage.k8s.io/"):
+            raise BackupError(
+                f"quota {quota} limits the class {kind.name}, and would not count a converted claim; "
+                f"create a claim of that class, and restore into it with --from {claim.name}"
+            )

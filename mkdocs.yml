@@ -137,6 +137,7 @@ nav:
           - reference/simulate.md
       - Backups:
           - reference/backups.md
+          - reference/requests.md
           - reference/snapshots.md
       - Kubernetes:
           - reference/clients.md

@@ -4,7 +4,7 @@
 SECTIONS = {
     "Set up a cluster": ("cluster", "up", "config", "user", "token", "encryption"),
     "Run applications": ("apply", "delete", "image", "logs", "dashboard"),
-    "Find out what is wrong": ("status", "why", "alert", "timeline", "simulate"),
+    "Find out what is wrong": ("status", "why", "requests", "alert", "timeline", "simulate"),
     "Keep data safe": ("backup", "volume", "store"),
     "On one machine of the cluster": ("install", "init", "join", "upgrade", "certs", "master", "reset"),
 }

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
 
-import msgspec
-
-from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.admin.requests import ApiUnavailableError, Requests, Tell, read_record, write_record
+from kybern.admin.volumes.volume_requests import QueuedError, VolumeRequests
 from kybern.api import resources
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import drills, recovery, volume_backups
 from kybern.api.helpers.backups.recovery import BACKUPS, Status
 from kybern.api.helpers.volume_binding import StorageObject
@@ -18,109 +16,102 @@ from kybern.api.kinds.core.volumes import (
     PERSISTENT_VOLUME_CLAIMS,
     PERSISTENT_VOLUMES,
 )
-from kybern.api.types import ConfigMap, Pod, decode
+from kybern.api.types import Pod, decode
 from kybern.backups.coverage import omission
 from kybern.bootstrap import settings_editor
-from kybern.client.objects import ObjectsClient, path
+from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 
-_POLL_INTERVAL = 0.5
-# Seconds for which no master may be at work on the request, and for which the API may be away.
+# Seconds for which no master may be at work on the request.
 _START_TIMEOUT = 90.0
+# Seconds for which a claim's backup waits behind another request, and the cluster's state for the claims.
+_MAX_QUEUED = 60.0
+_MAX_STATE_DELAY = 120.0
 
 
-async def back_up_everything(
-    api: ObjectsClient, report: Callable[[str], None], warn: Callable[[str], None]
-) -> list[str]:
+async def back_up_everything(api: ObjectsClient, report: Tell, warn: Tell) -> list[str]:
     """Back up every claim and then the cluster's state and images. Return the names of the parts that have failed."""
-    async with api:
-        settings = (await settings_editor.read(api)).effective()
-        if not (settings.get("volume_backup") or {}).get("destination"):
-            raise UserError("backups have no destination", "kybern config set volume_backup.destination=/mnt/backup")
-        if settings.get("drill"):
-            raise UserError(drills.withheld("makes no backups"))
-        listed = (await api.list(PERSISTENT_VOLUMES)).items
-        volumes = {volume.name: volume for volume in (decode(item, StorageObject) for item in listed)}
-        failed, moments = [], set[str]()
-        for claim in (decode(item, StorageObject) for item in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items):
-            listed = (await api.list(resources.PODS, claim.namespace)).items if claim.deleting else []
-            pods = [decode(item, Pod) for item in listed]
-            if users := volume_backups.lasting_users(claim, pods):
-                warning = f"the claim was deleted, and goes as soon as pod {users[0].name} is replaced"
-                warn(f"{claim.key}: warning: {warning}")
-            if reason := omission(claim, volumes.get(claim.spec.get("volumeName", "")), pods):
-                report(f"{claim.key}: left out, because {reason}")
-            elif reason is None and not await _back_up_claim(api, claim, moments, report, warn):
-                failed.append(str(claim.key))
-        # Last, so that the state names these backups of the claims.
-        status = await back_up_cluster(api, report)
-    if status.error:
-        warn(f"cluster: {status.error}")
-        return [*failed, "the cluster's state"]
-    report(f"cluster: backup {status.id[:8]} is in {status.destination}")
-    for warning in status.warnings:
-        warn(f"cluster: warning: {warning}")
-    return [*failed, "a part of the cluster's backup"] if status.warnings else failed
-
-
-async def _back_up_claim(
-    api: ObjectsClient,
-    claim: StorageObject,
-    moments: set[str],
-    report: Callable[[str], None],
-    warn: Callable[[str], None],
-) -> bool:
-    """Request a backup of one claim, report its outcome, and return whether it has succeeded."""
-    requests = VolumeRequests(api, claim.namespace, lambda line: report(f"{claim.namespace}/{line}"))
+    settings = (await settings_editor.read(api)).effective()
+    if not (settings.get("volume_backup") or {}).get("destination"):
+        raise UserError("backups have no destination", "kybern config set volume_backup.destination=/mnt/backup")
+    if settings.get("drill"):
+        raise UserError(drills.withheld("makes no backups"))
+    listed = (await api.list(PERSISTENT_VOLUMES)).items
+    volumes = {volume.name: volume for volume in (decode(item, StorageObject) for item in listed)}
+    wanted: dict[str, list[str]] = {}
+    for claim in (decode(item, StorageObject) for item in (await api.list(PERSISTENT_VOLUME_CLAIMS)).items):
+        listed = (await api.list(resources.PODS, claim.namespace)).items if claim.deleting else []
+        pods = [decode(item, Pod) for item in listed]
+        if users := volume_backups.lasting_users(claim, pods):
+            warn(f"{claim.key}: warning: the claim was deleted, and goes as soon as pod {users[0].name} is replaced")
+        if reason := omission(claim, volumes.get(claim.spec.get("volumeName", "")), pods):
+            report(f"{claim.key}: left out, because {reason}")
+        elif reason is None:
+            wanted.setdefault(claim.namespace, []).append(claim.name)
+    # Namespaces do not wait for each other. The nodes let their backups take turns.
+    tasks = [asyncio.create_task(_back_up_claims(api, *each, report, warn)) for each in wanted.items()]
     try:
-        result = await requests.back_up(claim.name, moments)
-    except UserError as error:
-        warn(f"{claim.key}: {error}")
-        return False
-    show = warn if result.phase == "Failed" else report
-    show(f"{claim.key}: {result.message}")
-    for warning in result.warnings:
-        warn(f"{claim.key}: warning: {warning}")
-    return result.phase == "Succeeded"
+        if tasks and (await asyncio.wait(tasks, timeout=_MAX_STATE_DELAY))[1]:
+            report("cluster: some claims take longer, so the state is saved now, and again after them")
+            await _back_up_cluster(api, report, warn)
+        failed = [name for task in tasks for name in await task]
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    # Last, so that the state names these backups of the claims.
+    return failed + await _back_up_cluster(api, report, warn)
 
 
-async def back_up_cluster(api: ObjectsClient, report: Callable[[str], None]) -> Status:
-    """Ask the masters for a backup of the images and the state, and wait for its outcome.
-
-    Raises:
-        UserError: when no master takes it up.
-        StatusError: when the API refuses.
-    """
-    now, asked, told = asyncio.get_running_loop().time, {await _write_request(api)}, ""
-    active = now()
-    while now() - active < _START_TIMEOUT:
-        await asyncio.sleep(_POLL_INTERVAL)
+async def _back_up_claims(api: ObjectsClient, namespace: str, names: list[str], report: Tell, warn: Tell) -> list[str]:
+    """Back up a namespace's claims in turn, report each outcome, and return those that have failed."""
+    requests = VolumeRequests(api, namespace, lambda line: report(f"{namespace}/{line}"), max_wait=_MAX_QUEUED)
+    failed, moments = dict.fromkeys(names), set[str]()
+    for name in names:
         try:
-            data = decode(await api.read(resources.CONFIG_MAPS, BACKUPS, recovery.NAMESPACE), ConfigMap).data
-        except StatusError as error:
-            if error.code < 500 and error.code != 429:
-                raise
+            result = await requests.back_up(name, moments)
+        except (UserError, StatusError) as error:
+            warn(f"{namespace}/{name}: {error}")
+            if isinstance(error, QueuedError | ApiUnavailableError):
+                break
             continue
+        (warn if result.phase == "Failed" else report)(f"{namespace}/{name}: {result.message}")
+        for warning in result.warnings:
+            warn(f"{namespace}/{name}: warning: {warning}")
+        if result.phase == "Succeeded":
+            del failed[name]
+    return [f"{namespace}/{name}" for name in failed]
+
+
+async def _back_up_cluster(api: ObjectsClient, report: Tell, warn: Tell) -> list[str]:
+    """Have the masters back up the images and the state, report the outcome, and return what has failed."""
+    now, request = asyncio.get_running_loop().time, secrets.token_hex(8)
+    asked, active, told = {request}, now(), ""
+
+    async def look() -> Status | None:
+        nonlocal active, told
+        data = await read_record(api, BACKUPS)
         # Somebody else's later request takes the place of ours.
         asked.add(data.get(recovery.REQUEST, "none"))
         if (status := recovery.status_of(data)).request in asked:
             return status
-        active = now() if status.master else active
+        if now() - (active := now() if status.master else active) > _START_TIMEOUT:
+            hint = "`kybern status` shows the masters; are they all upgraded?"
+            raise UserError("no master takes up the backup of the cluster", hint)
         if status.step not in ("", told):
             report(f"cluster: {(told := status.step)}")
-    raise UserError(
-        "no master takes up the backup of the cluster", "`kybern status` shows the masters; are they all upgraded?"
-    )
+        return None
 
+    async def leave() -> None:
+        # Other commands may be waiting for this request.
+        if (await read_record(api, BACKUPS)).get(recovery.REQUEST) in asked:
+            warn("cluster: its backup goes on; see `kybern requests`")
 
-async def _write_request(api: ObjectsClient) -> str:
-    """Write a request for a backup of the cluster into its ConfigMap, and return the request's id."""
-    request = secrets.token_hex(8)
-    document = {"metadata": {"name": BACKUPS}, "data": {recovery.REQUEST: request}}
-    try:
-        await api.ask("POST", path(resources.CONFIG_MAPS, recovery.NAMESPACE), {}, msgspec.json.encode(document))
-    except StatusError as error:
-        if error.reason != Reason.ALREADY_EXISTS:
-            raise
-        await api.patch(resources.CONFIG_MAPS, BACKUPS, document, recovery.NAMESPACE)
-    return request
+    status = await Requests(api, warn).carry_out(write_record(api, BACKUPS, {recovery.REQUEST: request}), look, leave)
+    if status.error:
+        warn(f"cluster: {status.error}")
+        return ["the cluster's state"]
+    report(f"cluster: backup {status.id[:8]} is in {status.destination}")
+    for warning in status.warnings:
+        warn(f"cluster: warning: {warning}")
+    return ["a part of the cluster's backup"] if status.warnings else []

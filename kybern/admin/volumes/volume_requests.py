@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import math
 import secrets
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
+from kybern.admin.requests import POLL_INTERVAL, Requests
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
@@ -28,18 +30,12 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, reuse_buffers
 
-T = TypeVar("T")
 # Gets the bytes of an archive that the node has taken so far.
 Progress = Callable[[int], object]
 
-_POLL_INTERVAL = 0.5
-# A new request is polled often, and an older request at this share of its age, so a short request ends promptly.
-_MIN_POLL_INTERVAL = 0.05
-_POLL_SHARE = 0.02
 # Several nodes may be asked in turn.
 _LIST_TIMEOUT = 200.0
-# Seconds for which the API may be away, or a request unanswered, before the user is told.
-_API_TIMEOUT = 120.0
+# Seconds for which a request may be unanswered before the user is told.
 _QUEUED_NOTICE = 5.0
 # Seconds for which the answer to a cancelled request is waited for.
 _CANCEL_TIMEOUT = 10.0
@@ -49,8 +45,8 @@ _QUICK_PIECE_SECONDS = 3.0
 _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
 
 
-class _ApiUnavailableError(UserError):
-    """The API does not answer, so a request can be neither followed nor cancelled."""
+class QueuedError(UserError):
+    """A request was withdrawn, because it has waited too long behind another."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +64,22 @@ class VolumeRequests:
     Its methods raise UserError, or StatusError when the API refuses.
     """
 
-    def __init__(self, api: ObjectsClient, namespace: str, tell: Callable[[str], None], *, manager: str = "") -> None:
-        """`manager` is the field manager of the claims that are created."""
+    def __init__(
+        self,
+        api: ObjectsClient,
+        namespace: str,
+        tell: Callable[[str], None],
+        *,
+        manager: str = "",
+        max_wait: float = math.inf,
+    ) -> None:
+        """`manager` is the field manager of new claims. A request waits `max_wait` seconds behind other requests."""
         self.api = api
         self.namespace = namespace
         self._tell = tell
         self._manager = manager
+        self._max_wait = max_wait
+        self._requests = Requests(api, tell)
 
     async def backups(self) -> list[Backup]:
         """The namespace's backups, oldest first."""
@@ -131,7 +137,7 @@ class VolumeRequests:
                 # The node controller writes to a node that it has just found lost.
                 if error.reason != Reason.CONFLICT:
                     raise
-                await asyncio.sleep(_POLL_INTERVAL)
+                await asyncio.sleep(POLL_INTERVAL)
             else:
                 return
 
@@ -198,19 +204,15 @@ class VolumeRequests:
         hints = Hints(shared["id"], size, archive.node if isinstance(archive, Undelete) else "")
         notes = {REQUEST_HINTS: volume_backups.encode(hints)} if hints != Hints(hints.id) else {}
         made: dict[str, Request] = {}
-        try:
+
+        async def submit() -> None:
             for name, fields in wanted.items():
                 # Noted first: the write may arrive although its answer does not.
                 made[name] = Request(claim_uid="", **shared, **fields)
                 await self._submit(name, made[name], (documents or {}).get(name), notes)
-            results = await self._follow(made, archive, progress)
-        except _ApiUnavailableError:
-            raise
-        except (UserError, StatusError, asyncio.CancelledError):
-            with contextlib.suppress(StatusError):
-                await self._withdraw(made)
-                await self._discard(made)
-            raise
+
+        look = self._follower(made, archive, progress)
+        results = await self._requests.carry_out(submit(), look, lambda: self._withdraw(made))
         with contextlib.suppress(StatusError):
             await self._discard(made)
         return results
@@ -224,7 +226,7 @@ class VolumeRequests:
                 raise UserError(f"claim {name} still waits for its data", f"kybern why pvc/{name} -n {self.namespace}")
             with contextlib.suppress(StatusError):
                 await self._discard([name])
-            await asyncio.sleep(_POLL_INTERVAL)
+            await asyncio.sleep(POLL_INTERVAL)
 
     def _check_idle(self, claim: StorageObject | None) -> None:
         if claim is not None and (other := volume_transfers.request_of(claim.metadata.annotations)) is not None:
@@ -243,7 +245,7 @@ class VolumeRequests:
             except StatusError as error:
                 if error.reason not in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
                     raise
-                await asyncio.sleep(_POLL_INTERVAL)
+                await asyncio.sleep(POLL_INTERVAL)
             else:
                 return
 
@@ -278,11 +280,12 @@ class VolumeRequests:
             while (result := _result_for(await self.find(name), request)) is not None and result.phase == "Running":
                 if asyncio.get_running_loop().time() > deadline:
                     break
-                await asyncio.sleep(_POLL_INTERVAL)
+                await asyncio.sleep(POLL_INTERVAL)
             if result is not None and result.phase == "Succeeded":
                 self._tell(f"{name}: too late to cancel: {result.message}")
             elif await self.find(name) is not None:
                 self._tell(f"{name}: cancelled")
+        await self._discard(made)
 
     async def _discard(self, made: Iterable[str]) -> None:
         """Delete the claims that were created for nothing. The cluster does that too, but later."""
@@ -301,61 +304,58 @@ class VolumeRequests:
             await self.api.ask("DELETE", where, {}, msgspec.json.encode(options))
             self._tell(f"{name}: removed the claim again")
 
-    async def _follow(
+    def _follower(
         self, made: Mapping[str, Request], archive: Iterator[bytes] | Undelete | None, progress: Progress
-    ) -> dict[str, Result]:
+    ) -> Callable[[], Awaitable[dict[str, Result] | None]]:
+        """Return a function that looks at the claims once, tells what is new, and has the results in the end."""
         now = asyncio.get_running_loop().time
-        began, told, results = now(), dict.fromkeys(made, ""), dict[str, Result]()
-        warned: dict[str, list[str]] = {name: [] for name in made}
-        while len(results) < len(made):
-            await asyncio.sleep(min(max((now() - began) * _POLL_SHARE, _MIN_POLL_INTERVAL), _POLL_INTERVAL))
-            for name, request in made.items():
-                if name in results:
-                    continue
-                claim = await self._with_retries(name, request, functools.partial(self.claim, name))
-                if (result := _result_for(claim, request)) is not None and result.phase != "Running":
-                    fresh = tuple(warning for warning in result.warnings if warning not in warned[name])
-                    results[name] = msgspec.structs.replace(result, warnings=fresh)
+        began, told, warned, results = now(), dict[str, str](), set[tuple[str, str]](), dict[str, Result]()
+        unsent = [] if archive is None else [archive]
+
+        async def look() -> dict[str, Result] | None:
+            for name, request in (each for each in made.items() if each[0] not in results):
+                result = _result_for(claim := await self.claim(name), request)
+                fresh = [text for text in (result.warnings if result else ()) if (name, text) not in warned]
+                if result is not None and result.phase != "Running":
+                    results[name] = msgspec.structs.replace(result, warnings=tuple(fresh))
                     continue
                 if not _is_pending(claim, request):
                     results[name] = Result(request.id, "Failed", "it was cancelled")
                     continue
-                for warning in result.warnings[len(warned[name]) :] if result is not None else ():
-                    warned[name].append(warning)
+                for warning in fresh:
+                    warned.add((name, warning))
                     self._tell(f"{name}: warning: {warning}")
-                queued = "waiting for its turn in the namespace" if now() - began > _QUEUED_NOTICE else ""
-                if (message := result.message if result is not None else queued) != told[name]:
+                message = result.message if result else await self._why_queued(request, now() - began)
+                if message != told.get(name, ""):
                     told[name] = message
                     self._tell(f"{name}: {message}")
-                if archive is not None and message == volume_transfers.RECEIVING:
-                    if isinstance(archive, Undelete):
-                        archive = await self._undelete(name, request, archive)
-                    if archive is not None:
-                        await self._upload(name, request, archive, progress)
-                    archive = None
-        return {name: results[name] for name in made}
+                if unsent and message == volume_transfers.RECEIVING:
+                    source = unsent.pop()
+                    if (
+                        pieces := await self._undelete(name, request, source)
+                        if isinstance(source, Undelete)
+                        else source
+                    ):
+                        await self._upload(name, request, pieces, progress)
+            return {name: results[name] for name in made} if len(results) == len(made) else None
 
-    async def _with_retries(self, name: str, request: Request, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a call while the API is unavailable."""
-        now = asyncio.get_running_loop().time
-        deadline = now() + _API_TIMEOUT
-        while True:
-            try:
-                return await call()
-            except StatusError as error:
-                if error.code < 500 and error.code != 429:
-                    raise
-                if now() > deadline:
-                    hint = f"the {request.action} may go on; `kubectl describe pvc {name}` shows how it ends"
-                    raise _ApiUnavailableError(error.message, hint) from error
-            await asyncio.sleep(_POLL_INTERVAL)
+        return look
+
+    async def _why_queued(self, request: Request, seconds: float) -> str:
+        """Say what a request waits for, once that is worth a line. Raise QueuedError if it should wait no longer."""
+        if seconds > self._max_wait:
+            for claim in await self.claims():
+                other = volume_transfers.request_of(claim.metadata.annotations)
+                if other is not None and other.id != request.id and running_in(claim):
+                    raise QueuedError(f"it has waited {seconds:.0f} s for the {other.action} of claim {claim.name}")
+        return "waiting for its turn in the namespace; see `kybern requests`" if seconds > _QUEUED_NOTICE else ""
 
     async def _undelete(self, name: str, request: Request, undelete: Undelete) -> Iterator[bytes] | None:
         """Have the node rename an entry. Returns the archive to upload instead, if it cannot."""
         query = {"namespace": self.namespace, "claim": name, "request": request.id, "entry": undelete.entry}
         send = functools.partial(self.api.ask, "PUT", volume_transfers.IMPORT_PATH, query, b"")
         try:
-            await self._with_retries(name, request, send)
+            await self._requests.with_retries(send)
         except StatusError as error:
             if _is_pending(await self.claim(name), request):
                 # Legacy (0.3.0): its masters answer with the parameters of an upload.
@@ -410,7 +410,7 @@ class VolumeRequests:
                 await send()
                 return
             await previous
-        await self._with_retries(name, request, send)
+        await self._requests.with_retries(send)
 
 
 def _in_background(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:
@@ -439,3 +439,9 @@ def _is_pending(claim: StorageObject, request: Request) -> bool:
 def _result_for(claim: StorageObject | None, request: Request) -> Result | None:
     result = volume_transfers.result_of(claim.metadata.annotations) if claim is not None else None
     return result if result is not None and result.id == request.id else None
+
+
+def running_in(claim: StorageObject) -> Result | None:
+    """The progress of a claim's request, if the cluster has begun with it."""
+    request = volume_transfers.request_of(claim.metadata.annotations)
+    return _result_for(claim, request) if request is not None else None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -32,12 +31,11 @@ from kybern.api.types import Object, Secret, decode
 from kybern.backups import keys
 from kybern.backups.consistency import NOT_CONSISTENT
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
-from kybern.backups.errors import BackupError
+from kybern.cli.util.claims import TimeoutOption, run_requests, tell
 from kybern.cli.util.confirmation import YesOption, confirm
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
-from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.duration import format_age
 from kybern.errors import UserError
@@ -93,6 +91,7 @@ def check(
     ] = False,
     output: OutputOption = "table",
     namespace: OnlyOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -115,7 +114,7 @@ def check(
         if failed:
             raise UserError(f"the check failed for {', '.join(failed)}")
 
-    _call(run, kubeconfig, context, folder)
+    _call(run, kubeconfig, context, folder, timeout)
 
 
 @maintenance.command("remove")
@@ -128,6 +127,7 @@ def remove(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="List what would be removed; change nothing.")] = False,
     yes: YesOption = False,
     namespace: OnlyOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -167,7 +167,7 @@ def remove(
     _call(choose, kubeconfig, context, folder)
     if not dry_run:
         confirm(namespace or "yes", yes=yes, only_on_terminal=True)
-        _call(run, kubeconfig, context, folder)
+        _call(run, kubeconfig, context, folder, timeout)
 
 
 @maintenance.command("password")
@@ -179,6 +179,7 @@ def password(
     lost: Annotated[
         bool, typer.Option("--lost", help="With --change: the old password is lost, and so are its backups.")
     ] = False,
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -202,12 +203,15 @@ def password(
         elif secret is not None:
             typer.echo(keys.password_of(secret).text)
 
-    _call(run, kubeconfig, context, folder)
+    _call(run, kubeconfig, context, folder, timeout)
 
 
 @maintenance.command("take-over")
 def take_over(
-    kubeconfig: KubeconfigOption = None, context: ContextOption = "", folder: ReadOnlyFolderOption = CONFIG_DIR
+    timeout: TimeoutOption = 0,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
     """Say that this cluster replaces the one that owns the destination. That one stops making backups.
 
@@ -217,19 +221,17 @@ def take_over(
     async def run(api: ObjectsClient) -> None:
         typer.echo(await backup_requests.take_over(api))
 
-    _call(run, kubeconfig, context, folder)
+    _call(run, kubeconfig, context, folder, timeout)
 
 
-def _call(run: Callable[[ObjectsClient], Awaitable[None]], kubeconfig: Path | None, context: str, folder: Path) -> None:
-    access = load_access(kubeconfig, context, Path(folder))
-
-    async def main() -> None:
-        await run(ObjectsClient(access))
-
-    try:
-        asyncio.run(main())
-    except (StatusError, KubeconfigError, BackupError) as error:
-        raise UserError(printable(str(error))) from error
+def _call(
+    run: Callable[[ObjectsClient], Awaitable[None]],
+    kubeconfig: Path | None,
+    context: str,
+    folder: Path,
+    timeout: int = 0,
+) -> None:
+    run_requests(lambda requests: run(requests.api), "", kubeconfig, context, folder, timeout)
 
 
 def _title(repository: str) -> str:
@@ -261,7 +263,7 @@ async def _ask_each(api: ObjectsClient, requests: Sequence[Request], *, err: boo
     """Print each result; returns the messages of the failures, by the title of their repository."""
     failed = {}
     for request in requests:
-        result = await backup_requests.ask(api, request)
+        result = await backup_requests.ask(api, request, tell)
         typer.echo(printable(f"{_title(request.repository)}: {result.message}"), err=err)
         if result.failed:
             failed[_title(request.repository)] = result.message

@@ -18,6 +18,7 @@ from kybern.backups import consistency
 from kybern.claims.whereabouts import Copy, Place
 from kybern.cli.util.claims import (
     ClaimsArgument,
+    TimeoutOption,
     claim_name,
     claim_names,
     existing_claims,
@@ -42,6 +43,7 @@ def run_backup(
     claims: ClaimsArgument,
     init: Annotated[bool, typer.Option("--init", help="Start an empty repository if the old one is gone.")] = False,
     namespace: NamespaceOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -59,7 +61,7 @@ def run_backup(
             print_results("backup", {name: await requests.back_up(name, moments, init=init)})
         tell(volume_backups.KEEP_PASSWORD)
 
-    run_requests(run, namespace, kubeconfig, context, folder)
+    run_requests(run, namespace, kubeconfig, context, folder, timeout)
 
 
 @volume.command("list")
@@ -107,6 +109,7 @@ def restore(
         str, typer.Option("--fence", metavar="NODE", help="The claim's node is off for good: mark it out of service.")
     ] = "",
     namespace: NamespaceOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -142,7 +145,7 @@ def restore(
         documents = {name: volume_transfers.claim_document(name, one) for name, one in chosen.items()}
         print_results("restore", await requests.run_together(fields, documents))
 
-    run_requests(run, namespace, kubeconfig, context, folder)
+    run_requests(run, namespace, kubeconfig, context, folder, timeout)
 
 
 def _choose(

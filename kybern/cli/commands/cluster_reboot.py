@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import secrets
 from typing import Annotated
@@ -12,15 +11,12 @@ import typer
 from kybern.admin.fleet import inventory
 from kybern.admin.fleet.kubeconfig import current_context, masters_of, read
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.reboots import (
-    request_and_follow,
-)
-from kybern.api.errors import StatusError
+from kybern.admin.reboots import request_and_follow
 from kybern.api.helpers.reboots import Request
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
+from kybern.cli.util.claims import TimeoutOption, run_requests
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.client.kubeconfig import KubeconfigError, default_files
-from kybern.client.objects import ObjectsClient
+from kybern.client.kubeconfig import default_files
 from kybern.errors import UserError
 from kybern.formatting import printable, several
 
@@ -34,6 +30,7 @@ def reboot(
     force: Annotated[
         bool, typer.Option("--force", help="Accept outages: pass disruption budgets and unhealthy machines.")
     ] = False,
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -59,14 +56,8 @@ def reboot(
         tuple(machines or ()),
         force,
     )
-    try:
-        asyncio.run(
-            request_and_follow(
-                ObjectsClient(load_access(kubeconfig, context, folder)), None if watch else request, _say
-            )
-        )
-    except (StatusError, KubeconfigError) as error:
-        raise UserError(printable(str(error))) from error
+    asked = None if watch else request
+    run_requests(lambda own: request_and_follow(own.api, asked, _say), "", kubeconfig, context, folder, timeout)
 
 
 def _require_own_context() -> None:

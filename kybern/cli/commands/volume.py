@@ -23,6 +23,7 @@ from kybern.claims.whereabouts import Copy, Place
 from kybern.cli.util import trash
 from kybern.cli.util.claims import (
     ClaimsArgument,
+    TimeoutOption,
     claim_name,
     existing_claims,
     node_name,
@@ -51,6 +52,7 @@ def move(
     claims: ClaimsArgument,
     to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node that gets the data.")],
     namespace: NamespaceOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -66,7 +68,7 @@ def move(
         fields = {name: {"action": "move", "node": to} for name in await existing_claims(requests, claims)}
         print_results("move", await requests.run_together(fields))
 
-    run_requests(run, namespace, kubeconfig, context, folder)
+    run_requests(run, namespace, kubeconfig, context, folder, timeout)
 
 
 @volume.command("convert")
@@ -76,6 +78,7 @@ def convert(
         str, typer.Option("--class", help="The replicated storage class whose parameters apply.")
     ] = "replicated",
     namespace: NamespaceOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -93,7 +96,7 @@ def convert(
         }
         print_results("conversion", await requests.run_together(fields))
 
-    run_requests(run, namespace, kubeconfig, context, folder)
+    run_requests(run, namespace, kubeconfig, context, folder, timeout)
 
 
 @volume.command("promote")
@@ -140,6 +143,7 @@ def import_(
     ] = "",
     storage_class: Annotated[str, typer.Option("--class", help="Storage class of the claim, if it is created.")] = "",
     namespace: NamespaceOption = "",
+    timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
@@ -192,7 +196,7 @@ def import_(
             )
         print_results("import", results)
 
-    run_requests(run, namespace, kubeconfig, context, folder)
+    run_requests(run, namespace, kubeconfig, context, folder, timeout)
 
 
 @volume.command("trash")

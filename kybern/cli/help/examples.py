@@ -13,6 +13,7 @@ EXAMPLES = {
     "cluster status": ["-o json"],
     "cluster replace-ca": [""],
     "cluster encrypt": ["", "--rotate"],
+    "requests": ["", "-n shop -o json"],
     "cluster reboot": ["--dry-run", "n1 n2"],
     "up": ["--example"],
     "config get": ["", "volume_trash_ttl"],

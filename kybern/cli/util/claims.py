@@ -1,4 +1,4 @@
-"""What the commands about claims share: checking names, calling the API, and printing results."""
+"""What the commands that make requests share: checking names, calling the API, and printing results."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Result
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.syntax import names
+from kybern.backups.errors import BackupError
 from kybern.claims import gathering, stakes
 from kybern.claims.whereabouts import Copy
 from kybern.cli.util.kubeconfig import load_access
@@ -25,6 +26,9 @@ from kybern.errors import UserError
 from kybern.formatting import printable
 
 ClaimsArgument = Annotated[list[str], typer.Argument(metavar="CLAIM...", help="Names of PersistentVolumeClaims.")]
+TimeoutOption = Annotated[
+    int, typer.Option("--timeout", min=0, help="Seconds after which to stop as at Ctrl-C, and fail. 0: no limit.")
+]
 
 
 def run_requests(
@@ -33,19 +37,25 @@ def run_requests(
     kubeconfig: Path | None,
     context: str,
     folder: Path,
+    timeout: int = 0,
 ) -> None:
-    """Run requests about the claims of a namespace. An error of the API becomes a UserError."""
+    """Run a command that makes requests. The timeout cancels it as Ctrl-C does, and an error becomes a UserError."""
     access = load_access(kubeconfig, context, Path(folder))
     if namespace and (problems := names.label(namespace)):
         raise UserError(f"--namespace: {problems[0]}")
 
     async def main() -> None:
-        async with ObjectsClient(access) as api:
-            await run(VolumeRequests(api, namespace or access.namespace, tell))
+        try:
+            async with ObjectsClient(access) as api, asyncio.timeout(min(timeout, 1 << 40) or None) as limit:
+                await run(VolumeRequests(api, namespace or access.namespace, tell))
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise UserError(f"not finished within the --timeout of {timeout} s") from None
 
     try:
         asyncio.run(main())
-    except (StatusError, KubeconfigError) as error:
+    except (StatusError, KubeconfigError, BackupError) as error:
         raise UserError(printable(str(error))) from error
 
 

@@ -126,7 +126,7 @@ def in_place(seed, on_removal):
         "kybern.admin.volumes.archives.pieces": lambda source, _: iter([Path(source).read_bytes()]),
         "kybern.admin.volumes.archives.size_of": lambda source: sum(json.loads(Path(source).read_bytes()).values()),
         "kybern.admin.volumes.volume_requests._in_background": _next_piece,
-        "kybern.admin.volumes.volume_requests._MIN_POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
+        "kybern.admin.requests._MIN_POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
         "kybern.admin.compose.applying.rollout.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.admin.compose.applying.inspection.Inspector.inspect": _inspect,

@@ -21,7 +21,7 @@ class TenantsApi:
     async def list(self, resource, namespace):
         return SimpleNamespace(items=[])
 
-    async def read(self, resource, name, namespace):
+    async def ask(self, method, path, query, seconds):
         raise StatusError(403, Reason.FORBIDDEN, "not in kube-system")
 
 

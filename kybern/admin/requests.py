@@ -1,0 +1,109 @@
+"""The client for all requests to the cluster: it submits, follows and withdraws them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+import msgspec
+
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.types import ConfigMap, decode
+from kybern.client.objects import ObjectsClient, path
+from kybern.errors import UserError
+
+T = TypeVar("T")
+Tell = Callable[[str], None]
+
+POLL_INTERVAL = 0.5
+# A new request is polled often, and an older request at this share of its age, so a short request ends promptly.
+_MIN_POLL_INTERVAL = 0.05
+_POLL_SHARE = 0.02
+# Seconds for which the API may be away.
+API_TIMEOUT = 120.0
+# A machine that goes down may leave a read without an answer.
+_READ_TIMEOUT = 10.0
+_SYSTEM = "kube-system"
+
+
+class ApiUnavailableError(UserError):
+    """The API does not answer, so a request can be neither followed nor withdrawn."""
+
+
+@dataclass(frozen=True, slots=True)
+class Requests:
+    """Methods raise UserError, or StatusError when the API refuses. `tell` gets lines for the user."""
+
+    api: ObjectsClient
+    tell: Tell
+    patience: float = API_TIMEOUT
+
+    async def carry_out(
+        self, submit: Awaitable[None], look: Callable[[], Awaitable[T | None]], withdraw: Callable[[], Awaitable[None]]
+    ) -> T:
+        """Submit a request, and call `look` until it returns the result.
+
+        If the command ends first, as by Ctrl-C or its timeout, `withdraw` calls the work off or says that it goes on.
+        """
+        now = asyncio.get_running_loop().time
+        began = now()
+        try:
+            await submit
+            while True:
+                await asyncio.sleep(min(max((now() - began) * _POLL_SHARE, _MIN_POLL_INTERVAL), POLL_INTERVAL))
+                if (result := await self.with_retries(look)) is not None:
+                    return result
+        except ApiUnavailableError:
+            raise
+        except (UserError, StatusError, asyncio.CancelledError):
+            with contextlib.suppress(StatusError):
+                await withdraw()
+            raise
+
+    async def with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Repeat a call while the API or a node is unavailable, and say why."""
+        now, since, failures = asyncio.get_running_loop().time, math.inf, 0
+        while True:
+            try:
+                return await call()
+            except StatusError as error:
+                if error.code < 500 and error.code != 429:
+                    raise
+                since, failures = min(since, now()), failures + 1
+                if now() - since > self.patience:
+                    raise ApiUnavailableError(error.message, "the work may go on; see `kybern requests`") from error
+                if failures == 5:
+                    self.tell(f"waiting: {error.message}")
+            await asyncio.sleep(POLL_INTERVAL)
+
+
+async def read_record(api: ObjectsClient, name: str) -> Mapping[str, str]:
+    """The data of a ConfigMap in kube-system that takes requests. It is empty before its first use."""
+    try:
+        where = path(resources.CONFIG_MAPS, _SYSTEM, name)
+        return decode(await api.ask("GET", where, {}, seconds=_READ_TIMEOUT), ConfigMap).data
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+        return {}
+
+
+async def write_record(api: ObjectsClient, name: str, values: Mapping[str, str | None]) -> None:
+    """Set keys of such a ConfigMap, and create it if it is missing. A value of None removes the key."""
+    try:
+        await api.patch(resources.CONFIG_MAPS, name, {"data": values}, _SYSTEM)
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND or not any(values.values()):
+            raise
+        try:
+            body = msgspec.json.encode({"metadata": {"name": name}, "data": values})
+            await api.ask("POST", path(resources.CONFIG_MAPS, _SYSTEM), {}, body)
+        except StatusError as refusal:
+            if refusal.reason != Reason.ALREADY_EXISTS:
+                raise
+            await write_record(api, name, values)

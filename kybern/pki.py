@@ -11,7 +11,7 @@ import hashlib
 import ipaddress
 import secrets
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -34,6 +34,7 @@ NODE_USER_PREFIX = "system:node:"
 MASTER_USER_PREFIX = "system:kybern:master:"
 
 _CLUSTER_ID_PREFIX = "kybern:cluster:"
+_MAKER_PREFIX = "urn:kybern:made-by:"
 _CLOCK_SKEW = timedelta(minutes=5)
 
 
@@ -65,6 +66,10 @@ class Identity:
 
     name: str
     groups: tuple[str, ...] = ()
+    # The users who have asked for the certificate (`kybern.api.helpers.makers`).
+    makers: tuple[str, ...] = ()
+    # When the certificate expires, in seconds since the epoch.
+    expires: float | None = field(default=None, compare=False)
 
 
 def new_ca(name: str, now: datetime, *, years: int = 10, replaces: x509.Certificate | None = None) -> KeyPair:
@@ -143,9 +148,15 @@ def issue(
 
 
 def sign(
-    ca: KeyPair, request: x509.CertificateSigningRequest, now: datetime, *, lifetime: timedelta, server: bool
+    ca: KeyPair,
+    request: x509.CertificateSigningRequest,
+    now: datetime,
+    *,
+    lifetime: timedelta,
+    server: bool,
+    makers: Sequence[str] = (),
 ) -> bytes:
-    """Sign a request's subject and key, and for a server its names. Returns PEM."""
+    """Sign a request's subject and key, and for a server its names. Returns PEM, which names the `makers`."""
     usage = ExtendedKeyUsageOID.SERVER_AUTH if server else ExtendedKeyUsageOID.CLIENT_AUTH
     builder = (
         _builder(request.subject, ca.cert.subject, request.public_key(), now, lifetime)
@@ -157,6 +168,10 @@ def sign(
     if server:
         names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         builder = builder.add_extension(names, critical=False)
+    if makers:
+        # Among the issuer's names, because a requester chooses the subject's, and those stand for hosts.
+        uris = [x509.UniformResourceIdentifier(_MAKER_PREFIX + who) for who in makers]
+        builder = builder.add_extension(x509.IssuerAlternativeName(uris), critical=False)
     return builder.sign(ca.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
@@ -228,7 +243,18 @@ def identity_of(cert: x509.Certificate | x509.CertificateSigningRequest) -> Iden
     """User and groups that a certificate, or a request for one, names."""
     names = [_text(a.value) for a in cert.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
     groups = tuple(_text(a.value) for a in cert.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME))
-    return Identity(names[0] if names else "", groups)
+    if not isinstance(cert, x509.Certificate):
+        return Identity(names[0] if names else "", groups)
+    return Identity(names[0] if names else "", groups, _makers_of(cert), cert.not_valid_after_utc.timestamp())
+
+
+def _makers_of(cert: x509.Certificate) -> tuple[str, ...]:
+    try:
+        issuers = cert.extensions.get_extension_for_class(x509.IssuerAlternativeName).value
+    except x509.ExtensionNotFound:
+        return ()
+    uris = issuers.get_values_for_type(x509.UniformResourceIdentifier)
+    return tuple(uri.removeprefix(_MAKER_PREFIX) for uri in uris if uri.startswith(_MAKER_PREFIX))
 
 
 def issued_at(cert: x509.Certificate) -> datetime:

@@ -120,6 +120,8 @@ SETTINGS_DIFFER = _reason("SettingsDiffer")
 ORIGINAL_MACHINE = _reason("OriginalMachine")
 # `trusted_networks` includes every address.
 OPEN_NETWORK = _reason("OpenNetwork")
+# `max_token_ttl` sets no maximum, so whoever may request a token can have it last for a century.
+TOKENS_UNLIMITED = _reason("TokensUnlimited", NEVER_ALERTS)
 # A controller keeps failing on some objects.
 RECONCILE_FAILS = _reason("ReconcileFails")
 # A controller or the scheduler keeps crashing.

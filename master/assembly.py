@@ -29,7 +29,7 @@ from master.apiserver.audit import AuditLog
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
-from master.auth.revocation import RevocationGuard
+from master.auth.open_requests import RequestGuard
 from master.auth.token_keys import TokenKeyFiles
 from master.control_plane_status import CONTROL_PLANE
 from master.health.monitor import HealthMonitor
@@ -56,7 +56,12 @@ class Api:
         keyring = Keyring(encryption.read(config.encryption)) if config.encryption else None
         kept = EncryptedStore(store, keyring) if keyring is not None else store
         issuers = authentication.read(config.authentication) if config.authentication is not None else ()
-        server = self.server = ApiServer(kept, cluster=config.cluster, signing_key=token_keys, issuers=issuers)
+        keys = config.tls.cert.parent
+        revoked = self.revoked = RevokedCertificates(exempt=keys / "admin.crt")
+        server = self.server = ApiServer(
+            kept, cluster=config.cluster, signing_key=token_keys, issuers=issuers, revocations=lambda: revoked.current
+        )
+        self.guard = RequestGuard(revoked, server.standing, server.authorizer.roles, server.lookup)
         own = self.client = LocalClient(server.handlers, users.APISERVER)
         self.follower = SettingsFollower(own, config.cluster, server.settings)
         self.audit = None
@@ -70,9 +75,9 @@ class Api:
         stack.push_async_callback(self.tunnels.close)
         dialer = self.dialer = AgentDialer(config.client_tls, self.tunnels.open)
         self.images = ImageService(config, server.settings, store, server.lookup, clock, dialer)
-        keys = config.tls.cert.parent
-        self.revoked = RevokedCertificates(exempt=keys / "admin.crt")
-        self._revocations = RevocationFollower(own, self.revoked, keys / "revocations.copy", saves=not main)
+        self._revocations = RevocationFollower(
+            own, revoked, keys / "revocations.copy", saves=not main, repairs=not main
+        )
         encrypts_secrets = keyring is not None and keyring.writing(resource_prefix(SECRETS)) is not None
         self.peers = Peers(config, store, server, self.revoked, in_main=not main, encrypts_secrets=encrypts_secrets)
         self.health = HealthMonitor(server, self.peers.gather)
@@ -99,7 +104,7 @@ class Api:
             ask_store=ask_store, lookup=server.lookup, client=own, audit=self.audit,
             definitions=server.definitions, settings=server.settings, images=self.images,
             pages=pages, processes=processes, dialer=dialer, monitor=self.health, alerts=self.alerts,
-            guard=RevocationGuard(self.revoked, server.lookup),
+            guard=self.guard,
             snapshots=SnapshotHandler(server.handlers, store.snapshot),
         )  # fmt: skip
         server.webhooks.post = self.rest.webhooks.post

@@ -15,6 +15,16 @@ from kybern.client.interface import Fence, Past, PatchType, WatchEvent
 
 
 @dataclass(frozen=True, slots=True)
+class Anchor:
+    """An object that a credential does not outlive."""
+
+    plural: str
+    namespace: str
+    name: str
+    uid: str
+
+
+@dataclass(frozen=True, slots=True)
 class User:
     """Who makes a request, as authentication found out."""
 
@@ -27,6 +37,12 @@ class User:
     certified_hosts: tuple[str, ...] = ()
     # A node's claim on its Node, if its agent sends one (`kybern.api.helpers.node_claims`).
     registration: str = ""
+    # The users whose removal ends whatever this request makes (`kybern.api.helpers.makers`). Impersonation keeps them.
+    makers: tuple[str, ...] = ()
+    # What else ends the credential: objects, its expiry in seconds since the epoch, and for a join token its age.
+    anchors: tuple[Anchor, ...] = field(default=(), compare=False)
+    expires: float | None = field(default=None, compare=False)
+    join_token_created: str = field(default="", compare=False)
 
 
 # Made by the API server itself; authorized for everything.

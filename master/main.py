@@ -136,9 +136,9 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
     api = Api(config, stack, pool.processes if pool is not None else None)
     store, server, own, follower, rest, images = api.store, api.server, api.client, api.follower, api.rest, api.images
     bootstrap = BootstrapController(own, store, config.cluster, store.learn_members)
-    joining = JoinServer(config, own, SystemClock(), server.settings)
+    joining = JoinServer(config, own, SystemClock(), server.settings, server.standing, server.ledgers)
     further = [*joining.services, IMAGES_SERVICE, TUNNELS_SERVICE, ALERTS_SERVICE, HEALTH_SERVICE, MACHINE_SERVICE]
-    guard = all_of(guard_for(config.client_tls), api.revoked.admit)
+    guard = all_of(guard_for(config.client_tls), api.guard.admit_call)
     rpc = grpc_server(server.handlers, config.grpc_address, config.tls, further, api.audit, rest.queues, guard)
     images.serve(rpc)
     api.tunnels.serve(rpc)

@@ -278,8 +278,13 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
     Raises:
         UserError: for an unknown field or a value that breaks its rule.
     """
-    # A file without these fields is an older cluster's, which trusts every network and pauses no pod for a backup.
-    new = {"trusted_networks": [], "volume_backup_pause": "auto", "tenant_placement": "strict"}
+    # A file without these fields is an older cluster's, which keeps the laxer defaults.
+    new = {
+        "trusted_networks": [],
+        "volume_backup_pause": "auto",
+        "tenant_placement": "strict",
+        "max_token_ttl": 365 * 86_400.0,
+    }
     values: dict[str, Any] = new if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}
     for pair in pairs:

@@ -45,6 +45,7 @@ NODE_RESTART = (
 MASTERS_ONLY = (
     "volume_backup_pause",
     "tenant_placement",
+    "max_token_ttl",
 )
 
 

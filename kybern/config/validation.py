@@ -36,6 +36,7 @@ _RESERVABLE = ("cpu", "memory")
 # The smallest Service range, including the addresses of the API and the cluster DNS.
 _MIN_SERVICES = 16
 MAX_TRUSTED_NETWORKS = 1000
+_MIN_TOKEN_TTL = 3600
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +103,8 @@ def check_cluster(cluster: Cluster, named: FieldNamer = _in_cluster) -> Ranges:
     check_reboots(cluster.reboots, named)
     _check_virtual_address(cluster, cluster_ranges, named)
     trusted_networks(cluster, named)
+    if 0 < cluster.max_token_ttl < _MIN_TOKEN_TTL:
+        raise ValueError(f"{named('max_token_ttl')} must be at least {_MIN_TOKEN_TTL} seconds, or 0 for no maximum")
     return cluster_ranges
 
 

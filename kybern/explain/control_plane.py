@@ -43,6 +43,7 @@ from kybern.reasons import (
     STORE_LEARNER,
     STORE_MEMBER_CUT_OFF,
     STORE_MEMBER_DOWN,
+    TOKENS_UNLIMITED,
     VERSION_SKEW,
 )
 from kybern.struct import replace
@@ -335,6 +336,11 @@ def _open(plane: ControlPlane) -> Iterator[Finding]:
         text = "Restrict this access. List the networks that need it after the equals sign"
         step = Next(text, "kybern config set trusted_networks=")
         yield Finding(OPEN_NETWORK, cause, step, CLUSTER, severity=_WARNING)
+    # Legacy (0.3.0): the clusters that it created have no maximum lifetime for tokens.
+    if plane.settings.get("max_token_ttl") == 0:
+        cause = "Anybody with the role edit can request a token that is valid for a century."
+        step = Next("Limit new tokens to a year", "kybern config set max_token_ttl=31536000")
+        yield Finding(TOKENS_UNLIMITED, cause, step, CLUSTER, severity=_WARNING)
 
 
 def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:

@@ -15,7 +15,7 @@ from cryptography import x509
 
 from kybern import pki
 from kybern.api import errors
-from kybern.api.helpers import credentials
+from kybern.api.helpers import credentials, makers
 from kybern.rpc.errors import abort
 from kybern.rpc.open_calls import OpenCalls
 from kybern.rpc.registration import Context
@@ -41,7 +41,7 @@ class RevokedCertificates:
         self._exempt = exempt
 
     def update(self, revocations: Mapping[str, str]) -> None:
-        """Put the data of the ConfigMap in force."""
+        """Put these revocations in force."""
         self.current = revocations
         self.changed.set()
         self.calls.recheck()
@@ -50,8 +50,9 @@ class RevokedCertificates:
         """Whether a revocation covers the certificate."""
         if not (self.current and certificate):
             return False
-        user, issued, _ = _read(certificate)
-        return credentials.is_revoked(self.current, user, issued)
+        identity, issued, _ = _read(certificate)
+        is_revoked = credentials.is_revoked(self.current, identity.name, issued)
+        return is_revoked or makers.are_revoked(identity.makers, self.current)
 
     def refuses(self, certificate: bytes) -> bool:
         """Whether a new call with the certificate is refused."""
@@ -72,9 +73,10 @@ class RevokedCertificates:
         """Call `end` once the certificate is refused. Returns the function to call when the call is over."""
         if self.is_listed(certificate):
             self.calls.recheck()
-        return self.calls.add(partial(self._is_over, certificate), end)
+        return self.calls.add(partial(self.is_over, certificate), end)
 
-    def _is_over(self, certificate: bytes) -> bool:
+    def is_over(self, certificate: bytes) -> bool:
+        """Whether an open call with the certificate must end."""
         refused = self.refuses(certificate)
         if not refused and self.is_listed(certificate):
             # The exempt file is about to be replaced, perhaps by another process.
@@ -87,21 +89,26 @@ class RevokedCertificates:
         if self.refuses(certificate):
             await abort(context, errors.unauthorized(REVOKED))
         if (handler := asyncio.current_task()) is not None:
-            forget = self.track(certificate, lambda: spawn(_end(context, handler), name="end-revoked-call"))
+            forget = self.track(certificate, partial(end_call, context, handler, REVOKED))
             handler.add_done_callback(lambda _: forget())
 
 
-async def _end(context: Context, handler: asyncio.Task[Any]) -> None:
+def end_call(context: Context, handler: asyncio.Task[Any], why: str) -> None:
+    """Cut off an open gRPC call as unauthorized."""
+    spawn(_end(context, handler, why), name="end-revoked-call")
+
+
+async def _end(context: Context, handler: asyncio.Task[Any], why: str) -> None:
     # First, or the handler would take the abort for a failure of its own next read.
     handler.cancel()
     with contextlib.suppress(grpc.aio.BaseError, TimeoutError):
         async with asyncio.timeout(_ABORT_TIMEOUT):
-            await abort(context, errors.unauthorized(REVOKED))
+            await abort(context, errors.unauthorized(why))
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def _read(certificate: bytes) -> tuple[str, datetime, int]:
-    """The user of a certificate, when it was issued, and its serial number."""
+def _read(certificate: bytes) -> tuple[pki.Identity, datetime, int]:
+    """The identity in a certificate, when it was issued, and its serial number."""
     load = x509.load_pem_x509_certificate if certificate.startswith(b"-----") else x509.load_der_x509_certificate
     parsed = load(certificate)
-    return pki.identity_of(parsed).name, pki.issued_at(parsed), parsed.serial_number
+    return pki.identity_of(parsed), pki.issued_at(parsed), parsed.serial_number

@@ -17,6 +17,7 @@ from master.admission.plugins.default_classes import DefaultClasses, PriorityAdm
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
 from master.admission.plugins.external_ips import ExternalIps
 from master.admission.plugins.limit_ranger import LimitRanger, LimitRangerDefaults
+from master.admission.plugins.made_by import LedgerAdmission, MadeByStamps
 from master.admission.plugins.mountable_secrets import MountableSecrets
 from master.admission.plugins.namespace_grants import NamespaceGrants
 from master.admission.plugins.namespace_lifecycle import NamespaceLifecycle
@@ -35,6 +36,7 @@ from master.admission.policy.mutating import MutatingPolicyAdmission
 from master.admission.policy.validating import ValidatingPolicyAdmission
 from master.admission.webhook.dispatcher import MutatingWebhookAdmission, ValidatingWebhookAdmission
 from master.auth.authorizer import Authorizer
+from master.auth.ledger import Ledgers
 from master.storage.lookup import Lookup
 from master.storage.store import Storage
 from master.webhooks import Webhooks
@@ -129,6 +131,7 @@ def default_chain(
             LimitRangerDefaults(lookup),
             DefaultClasses(lookup),
             RouteClaims(clock or SystemClock()),
+            MadeByStamps(),
             TenantEvents(authorizer),
             RequestGate(lookup, authorizer),
             RetentionStamps(settings.current, clock or SystemClock()),
@@ -144,6 +147,7 @@ def default_chain(
             LimitRanger(lookup),
             ValidatingPolicyAdmission(lookup, registry, authorizer),
             ValidatingWebhookAdmission(lookup, webhooks, authorizer, registry),
+            LedgerAdmission(lookup, Ledgers(storage, clock or SystemClock())),
             # Last, so that nothing is charged for what another one refuses.
             ResourceQuotaAdmission(lookup, storage),
         ],

@@ -27,8 +27,10 @@ from master.apiserver.registry.event_leases import EventLeases
 from master.apiserver.reviews import review_handlers
 from master.auth.authenticator import TokenAuthenticator
 from master.auth.authorizer import Authorizer
+from master.auth.ledger import Ledgers
 from master.auth.reviews import Reviewer
 from master.auth.service_account_tokens import KeySource, TokenSigner
+from master.auth.standing import Revocations, Standing
 from master.storage.cache.cacher import Cacher
 from master.storage.lookup import Lookup
 from master.storage.store import Storage
@@ -53,6 +55,7 @@ class ApiServer:
         rng: Random | None = None,
         registry: Registry | None = None,
         issuers: Sequence[JwtAuthenticator] = (),
+        revocations: Revocations = dict,
     ) -> None:
         self.cluster = cluster or Cluster()
         # `cluster` with the stored settings, if a `SettingsFollower` keeps it.
@@ -71,7 +74,9 @@ class ApiServer:
         )
         signer = TokenSigner(signing_key or ec.generate_private_key(ec.SECP256R1()), issuer, self.clock)
         authorizer = self.authorizer = Authorizer(lookup)
-        self.authenticator = TokenAuthenticator(lookup, signer, authorizer, self.clock, issuers)
+        self.standing = Standing(lookup, revocations, self.clock)
+        self.ledgers = Ledgers(self.storage, self.clock)
+        self.authenticator = TokenAuthenticator(lookup, signer, authorizer, self.standing, self.clock, issuers)
         admission = chain.default_chain(
             lookup, authorizer, self.storage, registry, self.webhooks, self.settings, rng, self.clock
         )
@@ -88,6 +93,8 @@ class ApiServer:
             allocator=Allocator(self.settings, rng),
             event_leases=EventLeases(store, self.settings, self.clock),
             signer=signer,
+            standing=self.standing,
+            ledgers=self.ledgers,
             scraper=self.scraper,
             cluster=self.cluster,
             settings=self.settings,

@@ -4,23 +4,24 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
-from datetime import datetime, timedelta
+from dataclasses import replace
 from functools import lru_cache
 
 import msgspec
 from typing_extensions import override
 
 from kybern.api import errors, resources
+from kybern.api.helpers import makers
 from kybern.clock import Clock
 from kybern.config.authentication import JwtAuthenticator
-from kybern.document import Document
 from kybern.pki import identity_of_der
 from master.auth import bootstrap_tokens, users
 from master.auth.authorizer import Authorizer
 from master.auth.impersonation import impersonated
 from master.auth.oidc import Issuers, TokenRejectedError
-from master.auth.service_account_tokens import ALGORITHM, BoundObject, InvalidTokenError, TokenSigner, TokenSubject
-from master.interface import ANONYMOUS, Authenticator, User
+from master.auth.service_account_tokens import ALGORITHM, InvalidTokenError, TokenSigner, TokenSubject
+from master.auth.standing import Standing
+from master.interface import ANONYMOUS, Anchor, Authenticator, User
 from master.storage.lookup import Lookup
 
 log = logging.getLogger(__name__)
@@ -28,8 +29,6 @@ log = logging.getLogger(__name__)
 # Signatures that were checked a moment ago are not checked again; what they are bound to is.
 _CACHE_SIZE = 4096
 KEYS_PATH = "/openid/v1/jwks"
-# As in Kubernetes, a token ends this long after the deletion timestamp of an object that a finalizer still holds.
-_DELETION_LEEWAY = timedelta(seconds=60)
 
 
 class TokenAuthenticator(Authenticator):
@@ -40,12 +39,14 @@ class TokenAuthenticator(Authenticator):
         lookup: Lookup,
         signer: TokenSigner,
         authorizer: Authorizer,
+        standing: Standing,
         clock: Clock,
         issuers: Sequence[JwtAuthenticator] = (),
     ) -> None:
         self._lookup = lookup
         self._signer = signer
         self._authorizer = authorizer
+        self._standing = standing
         self._clock = clock
         self._issuers = Issuers(issuers, clock)
         self.close = self._issuers.close
@@ -90,10 +91,8 @@ class TokenAuthenticator(Authenticator):
             subject, ends = self._read(token, audiences)
         except InvalidTokenError as error:
             raise errors.unauthorized() from error
-        if ends <= self._clock.now().timestamp():
-            raise errors.unauthorized()
-        await self._check_bound_objects(subject)
-        user = users.of_account(subject.namespace, subject.account.name, subject.account.uid, subject.extra())
+        user = user_of(subject, ends)
+        await self._standing.check(user)
         return user, tuple(a for a in audiences or own if a in subject.audiences)
 
     async def _oidc_user(self, token: str, issuer: str) -> User:
@@ -108,6 +107,7 @@ class TokenAuthenticator(Authenticator):
         user = bootstrap_tokens.user_of(token, entry.document(), self._clock.now()) if entry is not None else None
         if user is None:
             raise errors.unauthorized()
+        await self._standing.check(user)
         return user
 
     @override
@@ -132,30 +132,20 @@ class TokenAuthenticator(Authenticator):
             }
         )
 
-    async def _check_bound_objects(self, subject: TokenSubject) -> None:
-        """Refuse tokens whose account, or the object that they are bound to, is gone or was deleted a while ago."""
-        namespace, now = subject.namespace, self._clock.now()
-        checks = (
-            (resources.SERVICE_ACCOUNTS, namespace, subject.account),
-            (resources.PODS, namespace, subject.pod),
-            (resources.SECRETS, namespace, subject.secret),
-            # In a pod's token the node is only named.
-            (resources.NODES, "", subject.node if subject.pod is None else None),
-        )
-        for resource, where, bound in checks:
-            if bound is None:
-                continue
-            entry = await self._lookup.get(resource, where, bound.name)
-            if entry is None or not _upholds(entry.document(), bound, now):
-                # The cache may hold the predecessor of the same name.
-                entry = await self._lookup.fresh(resource, where, bound.name)
-            if entry is None or not _upholds(entry.document(), bound, now):
-                raise errors.unauthorized()
 
-
-def _upholds(document: Document, bound: BoundObject, now: datetime) -> bool:
-    """Whether this is the object that a token is bound to, and it still keeps the token valid."""
-    metadata = document["metadata"]
-    if (deleted := metadata.get("deletionTimestamp")) and now - datetime.fromisoformat(deleted) > _DELETION_LEEWAY:
-        return False
-    return bool(metadata.get("uid") == bound.uid)
+def user_of(subject: TokenSubject, expires: float | None = None) -> User:
+    """The user of a service account token."""
+    namespace, account = subject.namespace, subject.account
+    bound = (
+        (resources.SERVICE_ACCOUNTS, namespace, account),
+        (resources.PODS, namespace, subject.pod),
+        (resources.SECRETS, namespace, subject.secret),
+        # In a pod's token the node is only named.
+        (resources.NODES, "", subject.node if subject.pod is None else None),
+    )
+    return replace(
+        users.of_account(namespace, account.name, account.uid, subject.extra()),
+        makers=makers.of_token(subject.makers, namespace, account.name, account.uid),
+        anchors=tuple(Anchor(kind.plural, where, one.name, one.uid) for kind, where, one in bound if one is not None),
+        expires=expires,
+    )

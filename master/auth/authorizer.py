@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextvars import ContextVar
+
 from kybern.pki import GROUP_ADMINS, GROUP_MASTERS
 from master import audit_annotations
 from master.auth import users
@@ -10,6 +13,9 @@ from master.auth.node_authorizer import NodeAuthorizer
 from master.auth.rbac import RbacAuthorizer
 from master.interface import User
 from master.storage.lookup import Lookup
+
+# Is told each right that roles grant to the request being served, which lasts only as long as those rights.
+ON_GRANT: ContextVar[Callable[[AccessRequest], None] | None] = ContextVar("on_grant", default=None)
 
 
 class Authorizer:
@@ -59,6 +65,8 @@ class Authorizer:
             audit_annotations.add("authorization.k8s.io/reason", result.reason)
         if not result.allowed:
             raise access.denied(result.reason)
+        if (on_grant := ON_GRANT.get()) is not None and not (privileged(access.user) or users.node_name(access.user)):
+            on_grant(access)
 
 
 def privileged(user: User) -> bool:

@@ -8,9 +8,11 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
+from kybern.api.helpers import makers
+from kybern.api.resources import SECRETS
 from kybern.bootstrap import tokens
 from master.auth.users import AUTHENTICATED
-from master.interface import User
+from master.interface import Anchor, User
 
 NAMESPACE = tokens.NAMESPACE
 _GROUP = "system:bootstrappers"
@@ -33,4 +35,16 @@ def user_of(token: str, document: Mapping[str, Any], now: datetime) -> User | No
         return None
     if not hmac.compare_digest(stored.text, token) or not all(_GROUPS.fullmatch(g) for g in stored.groups):
         return None
-    return User(f"system:bootstrap:{stored.id}", (*stored.groups, _GROUP, AUTHENTICATED))
+    return holder_of(stored, document["metadata"])
+
+
+def holder_of(token: tokens.Token, metadata: Mapping[str, Any]) -> User:
+    """The user of a token that has been verified. `metadata` is that of its Secret."""
+    return User(
+        f"system:bootstrap:{token.id}",
+        (*token.groups, _GROUP, AUTHENTICATED),
+        makers=makers.annotated(metadata.get("annotations")),
+        anchors=(Anchor(SECRETS.plural, NAMESPACE, metadata["name"], metadata.get("uid", "")),),
+        expires=token.expires.timestamp() if token.expires is not None else None,
+        join_token_created=metadata.get("creationTimestamp", ""),
+    )

@@ -41,7 +41,7 @@ async def impersonated(authorizer: Authorizer, user: User, headers: Iterable[tup
         if key.startswith(_EXTRA):
             named = unquote(key.removeprefix(_EXTRA))
             extra[named] = (*extra.get(named, ()), value)
-    target = User(name, groups, uid, tuple(sorted(extra.items())))
+    target = User(name, groups, uid, tuple(sorted(extra.items())), makers=user.makers)
     for access in _required_access(user, target):
         await authorizer.check(access)
     return users.completed(target)

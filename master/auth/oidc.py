@@ -9,6 +9,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
@@ -98,9 +99,10 @@ class Issuers:
         if _number(claims.get("nbf")) and claims["nbf"] > now + _LEEWAY:
             raise TokenRejectedError("it is not valid yet")
         try:
-            return await cel.run_evaluation(lambda limit: user_of(config, claims, Budget(limit)))
+            user = await cel.run_evaluation(lambda limit: user_of(config, claims, Budget(limit)))
         except (EvaluationError, BudgetError) as error:
             raise TokenRejectedError(str(error)) from error
+        return replace(user, expires=claims["exp"])
 
 
 def _number(value: Any) -> bool:

@@ -6,7 +6,7 @@ a namespace is remembered until the next such change.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -58,6 +58,8 @@ class RbacAuthorizer:
         self._cache: dict[tuple[object, ...], tuple[_Grant, ...]] = {}
         # Counts changes, so that a caller can tell whether any arrived while it waited.
         self.changes = 0
+        # Is told each user and group that may have lost a right, named as by `subjects_of`.
+        self.on_loss: Callable[[str], None] = lambda _subject: None
         for resource in (rbac.ROLES, rbac.CLUSTER_ROLES):
             lookup.follow(resource, self._role_changed)
         for resource in (rbac.ROLE_BINDINGS, rbac.CLUSTER_ROLE_BINDINGS):
@@ -115,7 +117,7 @@ class RbacAuthorizer:
         return self._roles.get((namespace, name))
 
     def _bindings_of(self, user: User, namespace: str) -> Iterator[_Binding]:
-        subjects = (f"User {user.name}", *(f"Group {g}" for g in user.groups))
+        subjects = subjects_of(user)
         for where in ("", namespace) if namespace else ("",):
             by_subject = self._bindings.get(where)
             if by_subject is None:
@@ -132,7 +134,13 @@ class RbacAuthorizer:
     def _role_changed(self, old: Entry | None, new: Entry | None) -> None:
         self._changed()
         if old is not None:
-            self._roles.pop((old.namespace, old.name), None)
+            role = old.namespace, old.name
+            self._roles.pop(role, None)
+            places = [self._bindings.get(old.namespace, {})] if old.namespace else self._bindings.values()
+            for by_subject in places:
+                for subject, bound in by_subject.items():
+                    if any(binding.role == role for binding in bound.values()):
+                        self.on_loss(subject)
         if new is not None:
             self._roles[new.namespace, new.name] = _rules(new)
 
@@ -143,6 +151,7 @@ class RbacAuthorizer:
             for subject, _ in _bindings(old):
                 bound = by_subject.get(subject, {})
                 bound.pop(old.key, None)
+                self.on_loss(subject)
                 if not bound:
                     by_subject.pop(subject, None)
             if not by_subject:
@@ -150,6 +159,11 @@ class RbacAuthorizer:
         if new is not None:
             for subject, binding in _bindings(new):
                 self._bindings.setdefault(new.namespace, {}).setdefault(subject, {})[new.key] = binding
+
+
+def subjects_of(user: User) -> tuple[str, ...]:
+    """The subjects by which bindings can name a user."""
+    return (f"User {user.name}", *(f"Group {g}" for g in user.groups))
 
 
 def _rules(entry: Entry) -> tuple[PolicyRule, ...]:

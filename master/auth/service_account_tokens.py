@@ -7,7 +7,6 @@ import hashlib
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from kybern.api.helpers.makers import MADE_BY
 from kybern.clock import Clock
 from kybern.daemon import StartupError
 
@@ -46,6 +46,8 @@ class TokenSubject:
     pod: BoundObject | None = None
     node: BoundObject | None = None
     secret: BoundObject | None = None
+    # The users who have asked for the token (`kybern.api.helpers.makers`).
+    makers: tuple[str, ...] = ()
     # The token's own name, for audits.
     token_id: str = field(default="", compare=False)
     audiences: tuple[str, ...] = field(default=(), compare=False)
@@ -56,7 +58,8 @@ class TokenSubject:
         for kind, bound in (("node", self.node), ("pod", self.pod)):
             if bound is not None:
                 values |= {f"{kind}-name": bound.name, f"{kind}-uid": bound.uid}
-        return tuple((f"authentication.kubernetes.io/{k}", (v,)) for k, v in values.items() if v)
+        extra = tuple((f"authentication.kubernetes.io/{k}", (v,)) for k, v in values.items() if v)
+        return (*extra, (MADE_BY, self.makers)) if self.makers else extra
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,10 +100,13 @@ class TokenSigner:
         """Whether only nodes may get tokens, because the key is being replaced."""
         return self._keys().only_for_nodes
 
-    def sign(self, subject: TokenSubject, audiences: Sequence[str], seconds: int) -> tuple[str, timedelta]:
-        """A token, and the time within which its holder should replace it."""
-        is_for_api = set(audiences) <= {self.issuer}
-        is_extended = seconds == POD_TOKEN_SECONDS and subject.pod is not None and is_for_api
+    def accepted_for(self, subject: TokenSubject, audiences: Sequence[str], seconds: int) -> int:
+        """For how many seconds a token is to be accepted that its holder should replace within `seconds`."""
+        is_extended = seconds == POD_TOKEN_SECONDS and subject.pod is not None and set(audiences) <= {self.issuer}
+        return _EXTENDED_SECONDS if is_extended else seconds
+
+    def sign(self, subject: TokenSubject, audiences: Sequence[str], seconds: int) -> str:
+        """A token that is accepted for this many seconds."""
         now = int(self._clock.now().timestamp())
         account = subject.account
         private_claims: dict[str, Any] = {
@@ -117,13 +123,14 @@ class TokenSigner:
             "aud": list(audiences) or [self.issuer],
             "iat": now,
             "nbf": now,
-            "exp": now + (_EXTENDED_SECONDS if is_extended else seconds),
+            "exp": now + seconds,
             "jti": str(uuid.uuid4()),
             _CLAIMS: private_claims,
         }
+        if subject.makers:
+            claims[MADE_BY] = list(subject.makers)
         key = self._keys().signing
-        token = jwt.encode(claims, key, algorithm=ALGORITHM, headers={"kid": _key_id(key)})
-        return token, timedelta(seconds=seconds)
+        return jwt.encode(claims, key, algorithm=ALGORITHM, headers={"kid": _key_id(key)})
 
     def read(self, token: str, audiences: tuple[str, ...] = ()) -> tuple[TokenSubject, int]:
         """Verify a token for one of the audiences; returns its identity and expiry (seconds since the epoch).
@@ -153,7 +160,7 @@ class TokenSigner:
         if claims["exp"] <= now:
             raise InvalidTokenError("the token has expired")
         # `nbf` is when a master signed it, so one in the future only says that the masters' clocks differ.
-        subject = _subject(claims.get(_CLAIMS))
+        subject = replace(_subject(claims.get(_CLAIMS)), makers=tuple(claims.get(MADE_BY, ())))
         if key is keys.retiring and subject.pod is None:
             raise InvalidTokenError("the token's key has been replaced")
         token_audiences = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]

@@ -22,7 +22,9 @@ APISERVER = User("system:apiserver", ("system:masters", AUTHENTICATED))
 
 def of_identity(identity: Identity) -> User:
     """The user of a certificate; without a name nobody is known."""
-    return User(identity.name, (*identity.groups, AUTHENTICATED)) if identity.name else ANONYMOUS
+    if not identity.name:
+        return ANONYMOUS
+    return User(identity.name, (*identity.groups, AUTHENTICATED), makers=identity.makers, expires=identity.expires)
 
 
 def of_account(namespace: str, name: str, uid: str, extra: Extra = ()) -> User:

@@ -13,6 +13,8 @@ from kybern.config.models import MasterConfig
 from kybern.errors import UserError
 from kybern.pb.v1 import joining_pb2_grpc
 from kybern.rpc.server import RpcServer
+from master.auth.ledger import Ledgers
+from master.auth.standing import Standing
 from master.joining.issuer import BundleIssuer
 from master.joining.service import CERTIFICATES, JOINING, CertificatesService, JoiningService
 
@@ -21,7 +23,13 @@ class JoinServer:
     """Both services; neither when the configuration names no `issuing_dir`."""
 
     def __init__(
-        self, config: MasterConfig, client: Client, clock: Clock, settings: LiveSettings | None = None
+        self,
+        config: MasterConfig,
+        client: Client,
+        clock: Clock,
+        settings: LiveSettings | None = None,
+        standing: Standing | None = None,
+        ledgers: Ledgers | None = None,
     ) -> None:
         issuer = BundleIssuer(config.issuing_dir, clock) if config.issuing_dir is not None else None
         self._issuer = issuer
@@ -29,7 +37,9 @@ class JoinServer:
         self._joining: JoiningService | None = None
         self._server: RpcServer | None = None
         if issuer is not None and config.join_address:
-            self._joining = JoiningService(client, issuer, clock, settings or LiveSettings(config.cluster))
+            self._joining = JoiningService(
+                client, issuer, clock, settings or LiveSettings(config.cluster), standing, ledgers
+            )
             # A request is a token, a name and an address.
             self._server = RpcServer(config.join_address, config.tls, [JOINING], max_message=4096, allow_anonymous=True)
             joining_pb2_grpc.add_JoiningServicer_to_server(self._joining, self._server.services)

@@ -16,6 +16,7 @@ import msgspec
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.makers import Made, MadeKind
 from kybern.bootstrap import tokens
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.client.interface import Client
@@ -25,6 +26,10 @@ from kybern.errors import UserError
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
 from kybern.pki import GROUP_NODES, NODE_USER_PREFIX
 from kybern.rpc.credentials import peer_address, peer_identity
+from master.auth.bootstrap_tokens import holder_of
+from master.auth.ledger import Ledgers
+from master.auth.standing import Standing
+from master.interface import User
 from master.joining import claims
 from master.joining.issuer import BundleIssuer
 
@@ -54,7 +59,17 @@ class JoinRefusedError(Exception):
 class JoiningService(joining_pb2_grpc.JoiningServicer):
     """Admits hosts that present a valid token."""
 
-    def __init__(self, client: Client, issuer: BundleIssuer, clock: Clock, settings: LiveSettings) -> None:
+    def __init__(
+        self,
+        client: Client,
+        issuer: BundleIssuer,
+        clock: Clock,
+        settings: LiveSettings,
+        standing: Standing | None,
+        ledgers: Ledgers | None,
+    ) -> None:
+        self._standing = standing
+        self._ledgers = ledgers
         self._settings = settings
         self._client = client
         self._issuer = issuer
@@ -84,11 +99,15 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
             Refused: when the host may not join.
             StatusError: when the API fails.
         """
-        token, created = await self._verify_token(request.token)
+        token, holder = await self._verify_token(request.token)
         try:
-            return await self._issue(request, caller, token, created)
+            bundle = await self._issue(request, caller, token, holder.join_token_created)
         except UserError as error:
             raise JoinRefusedError(grpc.StatusCode.INVALID_ARGUMENT, str(error)) from error
+        if self._ledgers is not None:
+            kind = MadeKind.MASTER if request.kind == joining_pb2.HOST_KIND_MASTER else MadeKind.NODE
+            await self._ledgers.record(Made(kind, request.name, holder.makers))
+        return bundle
 
     async def _issue(self, request: joining_pb2.JoinRequest, caller: str, token: tokens.Token, created: str) -> bytes:
         nodes, file = await _nodes(self._client), await self._issuer.cluster_file()
@@ -135,17 +154,19 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
             if token is not None and token.expired(self._clock.now()):
                 await self._client.delete(resources.SECRETS, tokens.PREFIX + token.id, tokens.NAMESPACE)
 
-    async def _verify_token(self, text: str) -> tuple[tokens.Token, str]:
-        """Look up a token and when it was made. Every kind of failure gives the same answer after the same delay."""
+    async def _verify_token(self, text: str) -> tuple[tokens.Token, User]:
+        """Look up a token and its user. Every kind of failure gives the same answer after the same delay."""
         try:
             identifier, secret = tokens.split(text)
             document = await self._client.get(resources.SECRETS, tokens.PREFIX + identifier, tokens.NAMESPACE)
             stored = msgspec.json.decode(document)
             token = tokens.from_secret(stored)
+            if token is not None and self._standing is not None:
+                await self._standing.check(holder_of(token, stored["metadata"]))
         except ValueError:
             token = None
         except StatusError as error:
-            if error.reason != Reason.NOT_FOUND:
+            if error.reason not in (Reason.NOT_FOUND, Reason.UNAUTHORIZED):
                 raise
             token = None
         if token is None or token.expired(self._clock.now()) or not hmac.compare_digest(token.secret, secret):
@@ -154,7 +175,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
                 grpc.StatusCode.UNAUTHENTICATED,
                 "the token is unknown or has expired; `kybern token create` on a master makes another one",
             )
-        return token, stored["metadata"].get("creationTimestamp", "")
+        return token, holder_of(token, stored["metadata"])
 
 
 async def _check_master_is_gone(file: ClusterFile, name: str, address: str) -> None:

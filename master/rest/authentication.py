@@ -8,7 +8,7 @@ from aiohttp import web
 
 from kybern.api.errors import unauthorized
 from master.apiserver.request_info import RequestInfo
-from master.auth.revocation import RevocationGuard
+from master.auth.open_requests import RequestGuard
 from master.interface import ANONYMOUS, Authenticator, User
 from master.rest.forwarding import FORWARDED_USER
 from master.rest.http.upgrades import websocket_token
@@ -20,7 +20,7 @@ _IMPERSONATE_PREFIX = "impersonate-"
 class RequestAuthenticator:
     """Asks the authenticator, and remembers what certificates say: they do not change."""
 
-    def __init__(self, authenticator: Authenticator, guard: RevocationGuard | None = None) -> None:
+    def __init__(self, authenticator: Authenticator, guard: RequestGuard | None = None) -> None:
         self._guard = guard
         self._authenticator = authenticator
         self._users_by_certificate: dict[bytes, User] = {}
@@ -28,7 +28,7 @@ class RequestAuthenticator:
     async def user(self, request: web.BaseRequest, info: RequestInfo, lifetime: ExitStack) -> User:
         """The effective user of a request, also recorded in `info`; ANONYMOUS without credentials.
 
-        Until `lifetime` is closed, revoking the credentials closes the request's connection.
+        Until `lifetime` is closed, the end of the credential or of a role it needs closes the request's connection.
 
         Raises:
             StatusError: 401 for invalid credentials; 403 when the impersonation is not allowed.
@@ -38,7 +38,7 @@ class RequestAuthenticator:
         der = (tls.getpeercert(True) if tls is not None else None) or b""
         user = info.user = await self._authenticate(request, der)
         if self._guard is not None and transport is not None:
-            lifetime.callback(self._guard.admit(user, der, transport.abort))
+            lifetime.callback(await self._guard.admit(user, der, transport.abort))
         if any(name[: len(_IMPERSONATE_PREFIX)].lower() == _IMPERSONATE_PREFIX for name in request.headers):
             info.user = await self._authenticator.impersonated(user, request.headers.items())
             info.impersonator = user

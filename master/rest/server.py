@@ -27,7 +27,7 @@ from master.apiserver.audit import AuditLog
 from master.apiserver.crd_handler import CrdHandler
 from master.apiserver.flowcontrol.classifier import FlowClassifier
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
-from master.auth.revocation import RevocationGuard
+from master.auth.open_requests import RequestGuard
 from master.health.monitor import HealthMonitor
 from master.images.service import ImageService
 from master.interface import Authenticator, Handlers
@@ -121,7 +121,7 @@ class RestServer:
         dialer: AgentDialer | None = None,
         monitor: HealthMonitor | None = None,
         alerts: AlertSwitch | None = None,
-        guard: RevocationGuard | None = None,
+        guard: RequestGuard | None = None,
         snapshots: SnapshotHandler | None = None,
     ) -> None:
         dialer = dialer or AgentDialer(config.client_tls)

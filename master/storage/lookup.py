@@ -26,6 +26,11 @@ class Lookup:
         self._cacher = cacher
         self._storage = storage
 
+    @property
+    def ready(self) -> bool:
+        """Whether the cache has been filled."""
+        return self._cacher.ready
+
     async def get(self, resource: Resource, namespace: str, name: str) -> Entry | None:
         """An object, perhaps a little old."""
         return self.cached(resource, namespace, name) or await self.fresh(resource, namespace, name)

@@ -9,6 +9,7 @@ import json
 from kybern.api import errors
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.credentials import USER_PREFIX
+from kybern.api.helpers.makers import MADE_BY
 from kybern.api.resources import Resource
 from kybern.client.interface import Client
 from kybern.clock import Clock
@@ -29,7 +30,7 @@ _SUBRESOURCES = {
 # Seconds for which the API's yes and no are remembered.
 ALLOWED_TTL = 120.0
 DENIED_TTL = 10.0
-# A person's token is checked again sooner, so that `kybern user remove` takes effect here too.
+# What a person has or has made is checked again sooner, so that a removal or a new role takes effect here too.
 USER_TTL = 2.0
 _MAX_CACHE_ENTRIES = 1024
 # Strangers must not use up this node's share of the API.
@@ -42,6 +43,7 @@ class DelegatingAuth:
 
     def __init__(self, client: Client, node: str, clock: Clock, revoked: RevokedCertificates) -> None:
         self._revoked = revoked
+        self._revocations = revoked.current
         self._client = client
         self._node = node
         self._clock = clock
@@ -86,6 +88,9 @@ class DelegatingAuth:
         raise errors.unauthorized()
 
     async def _review(self, resource: Resource, spec: Document) -> Document:
+        if self._revocations is not self._revoked.current:
+            self._revocations = self._revoked.current
+            self.forget()
         key = hashlib.sha256(json.dumps(spec).encode()).digest()
         cached = self._cache.get(key)
         if cached is not None and self._clock.monotonic() < cached[0]:
@@ -99,7 +104,8 @@ class DelegatingAuth:
         if len(self._cache) >= _MAX_CACHE_ENTRIES:
             del self._cache[next(iter(self._cache))]
         ttl = ALLOWED_TTL if status.get("allowed") or status.get("authenticated") else DENIED_TTL
-        if status.get("user", {}).get("username", "").startswith(USER_PREFIX):
+        user = status.get("user") or {"username": spec.get("user", "")}
+        if user.get("username", "").startswith(USER_PREFIX) or MADE_BY in (user.get("extra") or ()):
             ttl = USER_TTL
         self._cache[key] = (self._clock.monotonic() + ttl, status)
         return status

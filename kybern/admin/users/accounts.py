@@ -6,13 +6,23 @@ All coroutines raise StatusError when the API refuses or does not answer.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from kybern.admin.users import tokens
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.accounts import DEFAULT_ACCOUNT, EXPIRES, KEY_ID, KEYS_PATH, Right, User, rights_in, users_of
+from kybern.api.helpers.accounts import (
+    DEFAULT_ACCOUNT,
+    EXPIRES,
+    KEY_ID,
+    KEYS_PATH,
+    TOKEN_MAKERS,
+    Right,
+    User,
+    rights_in,
+    users_of,
+)
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.resources import NAMESPACES, SERVICE_ACCOUNTS, Resource
@@ -22,6 +32,7 @@ from kybern.api.types.rbac import RoleBinding
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.client.objects import ObjectsClient
 from kybern.clock import rfc3339
+from kybern.document import Document
 from kybern.errors import UserError
 
 # The annotation with the namespace of a user's kubeconfigs. The bindings cannot tell, since any tenant may add one.
@@ -36,6 +47,8 @@ class Credential:
 
     token: str = field(repr=False)
     namespace: str
+    # The cluster may have shortened the lifetime that was asked for.
+    expires: datetime
 
 
 @contextlib.contextmanager
@@ -68,14 +81,8 @@ async def add(
     Raises:
         UserError: when the user exists, or the role or a namespace does not.
     """
-    if not role or names.path_segment(role) or await _find(api, CLUSTER_ROLES, role) is None:
-        raise UserError(f"--role {role}: there is no such ClusterRole", "try view, edit, admin or cluster-admin")
-    places = []
-    for namespace in dict.fromkeys(namespaces):
-        if names.label(namespace) or (place := await _find(api, NAMESPACES, namespace)) is None:
-            raise UserError(f"--namespace {namespace}: there is no such namespace", "create it first")
-        places.append(place)
-    if (existing := await _find(api, SERVICE_ACCOUNTS, name)) is not None:
+    places = await _places(api, role, namespaces)
+    if (existing := await find(api, SERVICE_ACCOUNTS, name)) is not None:
         if EXPIRES in existing.metadata.annotations:
             remedy = f"`kybern user renew {name}` writes another kubeconfig"
         else:
@@ -86,22 +93,65 @@ async def add(
     annotations = {DEFAULT_NAMESPACE: namespaces[0]} if namespaces else {}
     # Of two administrators who add the same name, the second fails here, before it touches a binding.
     await api.create(SERVICE_ACCOUNTS, {"metadata": {"name": name, "annotations": annotations}}, USERS_NAMESPACE)
-    binding = {
-        "metadata": {"name": _binding_name(name)},
-        "roleRef": {"apiGroup": CLUSTER_ROLES.group, "kind": CLUSTER_ROLES.kind, "name": role},
-        "subjects": [{"kind": "ServiceAccount", "namespace": USERS_NAMESPACE, "name": name}],
-    }
     try:
         # An interrupted removal or a restored namespace may have left the bindings of an earlier user of this name.
         await _unbind(api, name)
         for namespace in [place.name for place in places] or [""]:
-            await api.create(_binding_resource(namespace), binding, namespace)
+            await api.create(_binding_resource(namespace), _binding(name, role), namespace)
         credential = await issue(api, name, lifetime)
     except StatusError:
         with contextlib.suppress(StatusError):
             await remove(api, name)
         raise
     return credential, warnings_about(name, role, places)
+
+
+async def set_role(api: ObjectsClient, name: str, role: str, namespaces: Sequence[str]) -> list[str]:
+    """Replace the role that `add` gave to a user, whose credentials stay valid. Returns warnings.
+
+    Raises:
+        UserError: when the user, the role or a namespace does not exist.
+    """
+    places = await _places(api, role, namespaces)
+    if await find(api, SERVICE_ACCOUNTS, name) is None:
+        raise _no_such_user(name)
+    rights, wanted = await rights_of(api, name), [place.name for place in places] or [""]
+    before = {right.namespace: right.role for right in rights if right.binding == _binding_name(name)}
+    for namespace in wanted:
+        if before.get(namespace) != role:
+            await _rebind(api, name, namespace, before.get(namespace), role)
+    for namespace in before.keys() - wanted:
+        await delete_at_once(api, _binding_resource(namespace), _binding_name(name), namespace)
+    annotations = {DEFAULT_NAMESPACE: wanted[0] or None}
+    await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
+    others = [right for right in rights if right.binding != _binding_name(name)]
+    kept = [f"The binding {right.binding} stays, and gives {name} {right}." for right in others]
+    return [*kept, *warnings_about(name, role, places)]
+
+
+async def _rebind(api: ObjectsClient, name: str, namespace: str, before: str | None, role: str) -> None:
+    """A binding's role cannot be changed, so the binding is made anew."""
+    resource = _binding_resource(namespace)
+    await delete_at_once(api, resource, _binding_name(name), namespace)
+    try:
+        await api.create(resource, _binding(name, role), namespace)
+    except StatusError:
+        if before is not None:
+            with contextlib.suppress(StatusError):
+                await api.create(resource, _binding(name, before), namespace)
+        raise
+
+
+async def _places(api: ObjectsClient, role: str, namespaces: Sequence[str]) -> list[Object]:
+    """The namespaces in which a role is to apply. Raises UserError if the role or one of them does not exist."""
+    if not role or names.path_segment(role) or await find(api, CLUSTER_ROLES, role) is None:
+        raise UserError(f"--role {role}: there is no such ClusterRole", "try view, edit, admin or cluster-admin")
+    places = []
+    for namespace in dict.fromkeys(namespaces):
+        if names.label(namespace) or (place := await find(api, NAMESPACES, namespace)) is None:
+            raise UserError(f"--namespace {namespace}: there is no such namespace", "create it first")
+        places.append(place)
+    return places
 
 
 def warnings_about(name: str, role: str, namespaces: Sequence[Object]) -> list[str]:
@@ -123,22 +173,25 @@ async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> Credentia
     Raises:
         UserError: when there is no such user.
     """
-    if (account := await _find(api, SERVICE_ACCOUNTS, name)) is None:
+    if (account := await find(api, SERVICE_ACCOUNTS, name)) is None:
         raise _no_such_user(name)
     token = await tokens.request_token(api, USERS_NAMESPACE, name, lifetime)
     if (claims := tokens.claims_of(token)) is None:
         raise UserError(f"the API at {api.server} has answered with an unknown kind of token")
     noted = account.metadata.annotations
-    earlier = noted.get(EXPIRES, "") if noted.get(KEY_ID) == claims.key_id else ""
-    annotations = {EXPIRES: max(earlier, rfc3339(claims.expires)), KEY_ID: claims.key_id}
+    # A token of other makers may have ended with them.
+    chain = " ".join(claims.makers) if len(claims.makers) > 1 else None
+    is_alike = (noted.get(KEY_ID), noted.get(TOKEN_MAKERS)) == (claims.key_id, chain)
+    earlier = noted.get(EXPIRES, "") if is_alike else ""
+    annotations = {EXPIRES: max(earlier, rfc3339(claims.expires)), KEY_ID: claims.key_id, TOKEN_MAKERS: chain}
     await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
-    return Credential(token, noted.get(DEFAULT_NAMESPACE, "default"))
+    return Credential(token, noted.get(DEFAULT_NAMESPACE, "default"), claims.expires)
 
 
-async def listed(api: ObjectsClient, now: datetime) -> list[User]:
+async def listed(api: ObjectsClient, now: datetime, revocations: Mapping[str, str]) -> list[User]:
     """All users, by name."""
     accounts = [decode(item, Object) for item in (await api.list(SERVICE_ACCOUNTS, USERS_NAMESPACE)).items]
-    return users_of(accounts, await _bindings(api), await api.get(KEYS_PATH, {}), now)
+    return users_of(accounts, await _bindings(api), await api.get(KEYS_PATH, {}), now, revocations)
 
 
 async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
@@ -149,19 +202,19 @@ async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
     """
     rights = rights_in(name, await _bindings(api))
     is_bound = any(right.binding == _binding_name(name) for right in rights)
-    if not is_bound and await _find(api, SERVICE_ACCOUNTS, name) is None:
+    if not is_bound and await find(api, SERVICE_ACCOUNTS, name) is None:
         raise _no_such_user(name)
     return rights
 
 
 async def remove(api: ObjectsClient, name: str) -> list[Right]:
-    """Delete a user, which ends all of the user's tokens. Returns the rights in bindings that `add` did not make."""
+    """Delete a user's account and bindings. Returns the rights in bindings that `add` did not make."""
     await delete_at_once(api, SERVICE_ACCOUNTS, name, USERS_NAMESPACE)
     return await _unbind(api, name)
 
 
 async def delete_at_once(api: ObjectsClient, resource: Resource, name: str, namespace: str) -> None:
-    """Delete an account or a binding. A finalizer would keep its tokens or its role in force."""
+    """Delete an account, a Secret or a binding. A finalizer would keep its tokens or its role in force."""
     with ignoring(Reason.NOT_FOUND):
         await api.delete(resource, name, namespace)
         await api.patch(resource, name, {"metadata": {"finalizers": None}}, namespace)
@@ -182,14 +235,26 @@ async def _bindings(api: ObjectsClient) -> list[RoleBinding]:
     return [decode(item, RoleBinding) for result in lists for item in result.items]
 
 
-async def _find(api: ObjectsClient, resource: Resource, name: str) -> Object | None:
+async def find(api: ObjectsClient, resource: Resource, name: str) -> Object | None:
     """An object without a namespace, or in that of the users."""
-    try:
-        return decode(await api.read(resource, name, USERS_NAMESPACE), Object)
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-        return None
+    document = await read(api, resource, name)
+    return decode(document, Object) if document is not None else None
+
+
+async def read(api: ObjectsClient, resource: Resource, name: str) -> bytes | None:
+    """The same as JSON."""
+    document = None
+    with ignoring(Reason.NOT_FOUND):
+        document = await api.read(resource, name, USERS_NAMESPACE)
+    return document
+
+
+def _binding(name: str, role: str) -> Document:
+    return {
+        "metadata": {"name": _binding_name(name)},
+        "roleRef": {"apiGroup": CLUSTER_ROLES.group, "kind": CLUSTER_ROLES.kind, "name": role},
+        "subjects": [{"kind": "ServiceAccount", "namespace": USERS_NAMESPACE, "name": name}],
+    }
 
 
 def _binding_name(user: str) -> str:

@@ -9,6 +9,7 @@ from kybern.admin.users.accounts import ignoring
 from kybern.admin.users.tokens import claims_of, request_token
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import credentials
 from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS
 from kybern.errors import UserError
 
@@ -25,6 +26,14 @@ async def token_of_caller(client: AdminClient, own_token: str, lifetime: timedel
         StatusError: when the API refuses.
     """
     if not own_token:
+        await _ensure_admin_account(client)
+        try:
+            return await request_token(client, NAMESPACE, ADMIN_ACCOUNT, lifetime)
+        except StatusError as error:
+            if credentials.REMOVED not in error.message:
+                raise
+        # A restore of the store has brought back the account of a shared key that was revoked.
+        await client.delete(resources.SERVICE_ACCOUNTS, ADMIN_ACCOUNT, NAMESPACE)
         await _ensure_admin_account(client)
         return await request_token(client, NAMESPACE, ADMIN_ACCOUNT, lifetime)
     if (claims := claims_of(own_token)) is not None:

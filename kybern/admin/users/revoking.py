@@ -1,4 +1,4 @@
-"""Revokes the shared key and the certificates of machines, and finds out which daemons enforce that.
+"""Revokes accounts, the shared key and the certificates of machines, and finds out which daemons enforce that.
 
 All coroutines raise StatusError when the API refuses or does not answer.
 """
@@ -15,8 +15,9 @@ from kybern import pki
 from kybern.admin.users import accounts, dashboard
 from kybern.admin.users.accounts import ignoring
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.accounts import User, shared_key_user
+from kybern.api.helpers import makers
 from kybern.api.helpers.credentials import (
+    JOIN_TOKENS,
     REVOCATIONS,
     REVOCATIONS_NAMESPACE,
     REVOCATIONS_PATH,
@@ -39,19 +40,18 @@ _CONFIRMATION_TIMEOUT = 30.0
 _POLL_INTERVAL = 1.0
 
 
-async def shared_key(api: ObjectsClient) -> User:
-    """The shared key as a row among the users."""
-    return shared_key_user(ADMIN_USER, await _stored(api))
-
-
 async def revoke_shared_key(connect: Connect) -> list[str]:
-    """Revoke every copy of admin.kubeconfig, and the dashboard's tokens made with one. Returns warnings.
+    """Revoke every copy of admin.kubeconfig, its dashboard tokens, and all join tokens. Returns warnings.
 
     Raises:
         UserError: when a master is too old, or does not confirm it.
     """
     api = connect()
-    warnings = await _revoke(connect, [ADMIN_USER], await _status_of_capable(api))
+    status, keys = await _status_of_capable(api), [ADMIN_USER, JOIN_TOKENS]
+    with ignoring(Reason.NOT_FOUND):
+        account = decode(await api.read(SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE), Object)
+        keys.append(makers.revocation_key(account.uid))
+    warnings = await _revoke(connect, keys, status)
     await accounts.delete_at_once(connect(), SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE)
     return warnings
 
@@ -62,9 +62,9 @@ async def require_known_machine(api: ObjectsClient, name: str) -> None:
     Raises:
         UserError: when the cluster knows no such machine.
     """
-    status = await _status_of_capable(api)
-    known = {*status.members, *(decode(item, Object).name for item in (await api.list(NODES)).items)}
-    if name not in known and key_of(pki.NODE_USER_PREFIX + name) not in await _stored(api):
+    await _status_of_capable(api)
+    known = await machines(api)
+    if name not in known and key_of(pki.NODE_USER_PREFIX + name) not in await stored(api):
         raise UserError(
             f"the cluster has no machine {name}, so nothing was revoked; it has {several(sorted(known))}",
             "check the name; if the machine's Node has been deleted, add --gone",
@@ -80,34 +80,58 @@ async def revoke_machine(connect: Connect, name: str) -> list[str]:
     status = await _status_of_capable(connect())
     if name in status.members:
         raise UserError(f"{name} is still a master; nothing was changed", f"run `kybern cluster remove {name}`")
-    return await _revoke(connect, [pki.NODE_USER_PREFIX + name, pki.MASTER_USER_PREFIX + name], status)
+    return await _revoke(connect, keys_of(name), status)
 
 
-async def warnings_after_removal(api: ObjectsClient) -> list[str]:
-    """Where the open sessions of a removed user may go on."""
+async def machines(api: ObjectsClient) -> set[str]:
+    """The names of the cluster's masters and Nodes."""
     status = await _status(api)
+    nodes = (decode(item, Object).name for item in (await api.list(NODES)).items)
+    return {*(status.members if status is not None else ()), *nodes}
+
+
+def keys_of(machine: str) -> list[str]:
+    """The revocations that end a machine's certificates as a node and as a master."""
+    return [key_of(prefix + machine) for prefix in (pki.NODE_USER_PREFIX, pki.MASTER_USER_PREFIX)]
+
+
+async def warnings_after_removal(connect: Connect, revocations: Mapping[str, str]) -> list[str]:
+    """Wait until a user's revocations are in force, and say where the user's open sessions may go on."""
+    status = await _status(connect())
     if status is None or status.outdated:
         return ["Masters of an older version refuse new requests, but do not end open watches and shells."]
+    try:
+        status = await _confirmed(connect, revocations, status)
+    except UserError as error:
+        return [f"The user is deleted, and {error}."]
     return [
         f"The master {name} does not answer. If it runs, shells through it may stay open." for name in status.silent
     ]
 
 
-async def _revoke(connect: Connect, users: Sequence[str], status: RevocationStatus) -> list[str]:
-    api = connect()
-    stored, other_nodes = await _stored(api), await _nodes_of_other_versions(api)
+async def store(api: ObjectsClient, keys: Sequence[str]) -> dict[str, str]:
+    """Add revocations in one write, dated by a master's clock. Returns them."""
+    if not keys:
+        return {}
+    status, before = await _status(api), await stored(api)
     # A master whose clock is behind must not bring certificates back.
-    revocations = {key: max(rfc3339(status.now), stored.get(key, "")) for key in map(key_of, users)}
+    revocations = {key: max(rfc3339(status.now if status else pki.utc_now()), before.get(key, "")) for key in keys}
     with ignoring(Reason.ALREADY_EXISTS):
         await api.create(CONFIG_MAPS, {"metadata": {"name": REVOCATIONS}}, REVOCATIONS_NAMESPACE)
     await api.patch(CONFIG_MAPS, REVOCATIONS, {"data": revocations}, REVOCATIONS_NAMESPACE)
-    status = await _confirmed(connect, revocations, status)
+    return revocations
+
+
+async def _revoke(connect: Connect, keys: Sequence[str], status: RevocationStatus) -> list[str]:
+    api = connect()
+    other_nodes = await _nodes_of_other_versions(api)
+    status = await _confirmed(connect, await store(api, keys), status)
     warnings = [
         f"The master {name} does not answer. The revocation counts there once it is back with this version."
         for name in status.silent
         if name in status.members
     ]
-    if other_nodes := [name for name in other_nodes if pki.NODE_USER_PREFIX + name not in users]:
+    if other_nodes := [name for name in other_nodes if key_of(pki.NODE_USER_PREFIX + name) not in keys]:
         warnings.append(
             f"These nodes run another version, and their port 10250 may not enforce it: {several(other_nodes)}."
         )
@@ -163,7 +187,8 @@ async def _status_of_capable(api: ObjectsClient) -> RevocationStatus:
     return status
 
 
-async def _stored(api: ObjectsClient) -> dict[str, str]:
+async def stored(api: ObjectsClient) -> dict[str, str]:
+    """The revocations in the store."""
     result = await api.list(CONFIG_MAPS, REVOCATIONS_NAMESPACE, fields=f"metadata.name={REVOCATIONS}")
     return decode(result.items[0], ConfigMap).data if result.items else {}
 

@@ -12,6 +12,7 @@ import yaml
 
 from kybern.admin.host.join_tokens import AdminClient
 from kybern.api import resources
+from kybern.api.helpers.makers import MADE_BY, Makers, of_token
 from kybern.client.kubeconfig import Access
 
 
@@ -25,6 +26,8 @@ class Claims:
     expires: datetime
     # Names the key that has signed it.
     key_id: str
+    # The users with whom it ends, including its own.
+    makers: Makers = ()
 
 
 def claims_of(token: str) -> Claims | None:
@@ -35,7 +38,8 @@ def claims_of(token: str) -> Claims | None:
         account = subject["serviceaccount"]
         expires = datetime.fromtimestamp(payload["exp"], UTC)
         key_id = jwt.get_unverified_header(token)["kid"]
-        return Claims(subject["namespace"], account["name"], account["uid"], expires, key_id)
+        whose = subject["namespace"], account["name"], account["uid"]
+        return Claims(*whose, expires, key_id, of_token(tuple(payload.get(MADE_BY, ())), *whose))
     except (jwt.PyJWTError, LookupError, TypeError, ValueError, OverflowError):
         return None
 

@@ -7,6 +7,7 @@ from datetime import datetime
 
 import msgspec
 
+from kybern.api.helpers import makers
 from kybern.api.helpers.credentials import USER_PREFIX, USERS_NAMESPACE
 from kybern.api.types import Object
 from kybern.api.types.rbac import BindingSubject, RoleBinding
@@ -17,6 +18,8 @@ KEYS_PATH = "/openid/v1/jwks"
 # Annotations of a user's account: when its last token expires, and which key has signed that token.
 EXPIRES = "kybern.io/token-expires"
 KEY_ID = "kybern.io/token-key"
+# And the makers of that token.
+TOKEN_MAKERS = "kybern.io/token-makers"  # noqa: S105 - the name of an annotation
 VALID = "valid"
 # Every namespace has this account.
 DEFAULT_ACCOUNT = "default"
@@ -45,17 +48,34 @@ class User(msgspec.Struct, frozen=True):
 
 
 def users_of(
-    accounts: Sequence[Object], bindings: Sequence[RoleBinding], key_set: Document, now: datetime
+    accounts: Sequence[Object],
+    bindings: Sequence[RoleBinding],
+    key_set: Document,
+    now: datetime,
+    revocations: Mapping[str, str],
 ) -> list[User]:
     """The users among the accounts of their namespace. `key_set` is the answer at `KEYS_PATH`."""
     keys = [key["kid"] for key in key_set["keys"]]
-    return [user_of(account, bindings, keys, now) for account in accounts if account.name != DEFAULT_ACCOUNT]
+    return [
+        user_of(account, bindings, keys, now, revocations) for account in accounts if account.name != DEFAULT_ACCOUNT
+    ]
 
 
-def user_of(account: Object, bindings: Sequence[RoleBinding], keys: Collection[str], now: datetime) -> User:
+def user_of(
+    account: Object,
+    bindings: Sequence[RoleBinding],
+    keys: Collection[str],
+    now: datetime,
+    revocations: Mapping[str, str] | None = None,
+) -> User:
     """An account as a user. `keys` are those whose tokens the masters accept."""
     expires, key_id = (account.metadata.annotations.get(key, "") for key in (EXPIRES, KEY_ID))
-    if not expires:
+    if makers.revocation_key(account.uid) in (revocations or {}):
+        # A restore of the store has brought the account back, but none of its credentials.
+        state = "removed"
+    elif makers.are_revoked(makers.annotated(account.metadata.annotations, TOKEN_MAKERS), revocations or {}):
+        state = "ended with its maker"
+    elif not expires:
         state = "no kubeconfig"
     elif key_id not in keys:
         state = "key replaced"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from kybern.api.types.base import View
 
@@ -12,9 +13,16 @@ USERS_NAMESPACE = "kybern-users"
 USER_PREFIX = f"system:serviceaccount:{USERS_NAMESPACE}:"
 
 # The ConfigMap of revocations. A key names a user, whose certificates issued up to the key's time are revoked.
+# The keys for accounts are in `kybern.api.helpers.makers`.
 REVOCATIONS_NAMESPACE = "kube-system"
 REVOCATIONS = "kybern-revocations"
 REVOCATIONS_PATH = "/kybern/v1/revocations"
+# The key whose time revokes the join tokens made up to then.
+JOIN_TOKENS = "kybern.join-tokens"
+# Why a TokenRequest is refused that the revocations would end at once.
+REMOVED = "the account, or a user who has asked for this token, has been removed"
+# No master's clock is this far ahead, so a later time is a mistake, which must remain correctable.
+_MAX_CLOCK_LEAD = timedelta(days=1)
 
 
 class RevocationStatus(View):
@@ -46,6 +54,16 @@ def parse_time(text: str) -> datetime:
         return datetime.strptime(text, "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC)
     except ValueError:
         raise ValueError("must be a time such as 2030-01-31T12:00:00Z") from None
+
+
+def lost(before: Mapping[str, str], after: Mapping[str, str], now: datetime) -> dict[str, str]:
+    """The revocations that a change takes back. Revocations only grow, so these stay in force."""
+    missing = {}
+    for key, text in before.items():
+        with contextlib.suppress(ValueError):
+            if after.get(key, "") < text and parse_time(text) <= now + _MAX_CLOCK_LEAD:
+                missing[key] = text
+    return missing
 
 
 def is_revoked(revocations: Mapping[str, str], user: str, issued: datetime) -> bool:

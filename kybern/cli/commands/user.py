@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
+from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated
@@ -14,8 +15,8 @@ import typer
 
 from kybern import atomic_file, pki
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.users import accounts, revoking, tokens
-from kybern.api.helpers.accounts import Right
+from kybern.admin.users import accounts, removal, revoking, tokens
+from kybern.api.helpers.accounts import Right, shared_key_user
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.bootstrap.certificates import ADMIN_USER, KUBECONFIG_FILE
 from kybern.bootstrap.cluster_file import check_name
@@ -38,8 +39,16 @@ OutOption = Annotated[
     str, typer.Option("--out", metavar="FILE", help="Where the kubeconfig goes; - prints it. Default: NAME.kubeconfig.")
 ]
 TtlOption = Annotated[str, typer.Option(metavar="TIME", help="How long the kubeconfig is valid: 10m to 365d.")]
+RoleOption = Annotated[str, typer.Option(help="view, edit, admin, cluster-admin, or another ClusterRole.")]
+NamespacesOption = Annotated[
+    list[str] | None, typer.Option("--namespace", "-n", help="A namespace in which the role applies. Repeatable.")
+]
+EverywhereOption = Annotated[
+    bool, typer.Option("--all-namespaces", "-A", help="The role applies in the whole cluster.")
+]
 
 _MIN_LIFETIME = timedelta(minutes=10)
+_MAX_CLOCK_SKEW = timedelta(minutes=5)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -54,13 +63,9 @@ class _Order:
 @user.command("add")
 def add(
     name: NameArgument,
-    role: Annotated[str, typer.Option(help="view, edit, admin, cluster-admin, or another ClusterRole.")],
-    namespaces: Annotated[
-        list[str] | None, typer.Option("--namespace", "-n", help="A namespace in which the role applies. Repeatable.")
-    ] = None,
-    everywhere: Annotated[
-        bool, typer.Option("--all-namespaces", "-A", help="The role applies in the whole cluster.")
-    ] = False,
+    role: RoleOption,
+    namespaces: NamespacesOption = None,
+    everywhere: EverywhereOption = False,
     ttl: TtlOption = "365d",
     out: OutOption = "",
     force: ForceOption = False,
@@ -69,8 +74,7 @@ def add(
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
     """Add a user with a role, and write the user's kubeconfig."""
-    if everywhere == bool(namespaces):
-        raise UserError("give either --namespace or --all-namespaces")
+    _check_places(namespaces, everywhere=everywhere)
     order = _check_order(name, ttl, out, force=force)
     access = load_access(kubeconfig, context, folder)
     api = rest_client(access)
@@ -78,6 +82,32 @@ def add(
     _write_kubeconfig(order, credential, api, access)
     for warning in warnings:
         typer.echo(f"warning: {warning}", err=True)
+
+
+@user.command("set-role")
+def set_role(
+    name: NameArgument,
+    role: RoleOption,
+    namespaces: NamespacesOption = None,
+    everywhere: EverywhereOption = False,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Give a user another role, or other namespaces.
+
+    The user's kubeconfigs stay valid. Open watches and shells that the new role does not allow are closed.
+    """
+    _check_places(namespaces, everywhere=everywhere)
+    accounts.check_name(name)
+    access = load_access(kubeconfig, context, folder)
+    if (own := tokens.claims_of(access.token)) is not None and (own.namespace, own.name) == (USERS_NAMESPACE, name):
+        raise UserError(f"you are {name}; nothing was changed", "another administrator, or root on a master, can do it")
+    api = rest_client(access)
+    warnings = call_api(accounts.set_role(api, name, role, namespaces or ()))
+    typer.echo(f"{name} has {_roles(call_api(accounts.rights_of(api, name)))}.")
+    for warning in warnings:
+        typer.echo(printable(f"warning: {warning}"), err=True)
 
 
 @user.command("renew")
@@ -109,7 +139,8 @@ def show(
 ) -> None:
     """List the users, their roles, and when their kubeconfigs expire."""
     api = rest_client(load_access(kubeconfig, context, folder))
-    users = [*call_api(accounts.listed(api, pki.utc_now())), call_api(revoking.shared_key(api))]
+    revocations = call_api(revoking.stored(api))
+    users = [*call_api(accounts.listed(api, pki.utc_now(), revocations)), shared_key_user(ADMIN_USER, revocations)]
     if output == "json":
         typer.echo(msgspec.json.encode(users).decode())
         return
@@ -126,14 +157,19 @@ def remove(
     gone: Annotated[
         bool, typer.Option("--gone", help="With --machine: accept a name that the cluster no longer knows.")
     ] = False,
+    keep: Annotated[
+        list[str] | None,
+        typer.Option(metavar="USER", help="Spare the kubeconfigs that NAME has written for this user. Repeatable."),
+    ] = None,
     yes: YesOption = False,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """End a user's access within seconds, open watches and shells too.
+    """End a user's access within seconds, and every token and certificate that the user has made.
 
-    Removing kubernetes-admin revokes all copies of admin.kubeconfig. Each master then writes itself a new one.
+    Removing kubernetes-admin revokes all copies of admin.kubeconfig, and all join tokens. Each master then writes
+    itself a new admin.kubeconfig.
     """
 
     def connect() -> ObjectsClient:
@@ -141,6 +177,8 @@ def remove(
 
     if gone and not machine:
         raise UserError("--gone needs --machine")
+    if keep and (machine or name == ADMIN_USER):
+        raise UserError("--keep applies only to the removal of a user")
     access = load_access(kubeconfig, context, folder)
     if machine:
         check_name("NAME", name, MAX_NODE_NAME_LENGTH)
@@ -151,28 +189,36 @@ def remove(
         typer.echo(f"Revoked the certificates of {name}.")
     elif name == ADMIN_USER:
         _check_survives_shared_key(access, kubeconfig, folder)
-        _ask("All copies of admin.kubeconfig will stop working, on laptops and in CI.", name, yes=yes)
+        _ask(
+            "All copies of admin.kubeconfig will stop working, on laptops and in CI, and so will all join tokens.",
+            name,
+            yes=yes,
+        )
         warnings = call_api(revoking.revoke_shared_key(connect))
         typer.echo("Revoked the shared key. Root on a master has a new admin.kubeconfig.")
     else:
-        warnings = _remove_user(access, name, yes=yes)
+        warnings = _remove_user(access, name, keep or (), yes=yes)
     for warning in warnings:
         typer.echo(printable(f"warning: {warning}"))
 
 
-def _remove_user(access: Access, name: str, *, yes: bool) -> list[str]:
+def _remove_user(access: Access, name: str, keep: Sequence[str], *, yes: bool) -> list[str]:
     accounts.check_name(name)
-    if (own := tokens.claims_of(access.token)) is not None and (own.namespace, own.name) == (USERS_NAMESPACE, name):
-        raise UserError(f"you are {name}; nothing was changed", "another administrator, or root on a master, can do it")
-    api = rest_client(access)
-    rights = call_api(accounts.rights_of(api, name))
-    _ask(f"All kubeconfigs of {name} ({_roles(rights)}) will stop working.", name, yes=yes)
-    kept = call_api(accounts.remove(api, name))
-    typer.echo(f"Removed {name}.")
-    warnings = [f"The binding {right.binding} stays, and would give a new user {name} {right}." for right in kept]
-    if any(right.role == "cluster-admin" and not right.namespace for right in rights):
-        warnings.append(f"{name} was an administrator. SSH keys, and credentials that {name} made or read, still work.")
-    return [*warnings, *call_api(revoking.warnings_after_removal(api))]
+    plan = call_api(removal.plan(rest_client(access), name, keep, removal.makers_of(access)))
+    at_stake = f"All kubeconfigs of {name} ({_roles(plan.rights)}) will stop working."
+    _ask(at_stake + _listing(f"So will what {name} has made:", plan.ends), name, yes=yes)
+    done = call_api(removal.carry_out(lambda: rest_client(access), plan))
+    typer.echo(f"Removed {name}.{_listing(f'This has also ended what {name} has made:', done.ends)}")
+    return done.leaves
+
+
+def _listing(heading: str, lines: Sequence[str]) -> str:
+    return "\n  ".join([f"\n{heading}", *map(printable, lines)]) if lines else ""
+
+
+def _check_places(namespaces: Sequence[str] | None, *, everywhere: bool) -> None:
+    if everywhere == bool(namespaces):
+        raise UserError("give either --namespace or --all-namespaces")
 
 
 def _check_survives_shared_key(access: Access, kubeconfig: Path | None, folder: Path) -> None:
@@ -211,12 +257,15 @@ def _write_kubeconfig(order: _Order, credential: accounts.Credential, api: Objec
     # kubectl tries only one server, so it gets one that has just answered.
     access = dataclasses.replace(access, server=api.server)
     text = tokens.kubeconfig_for(order.name, credential.token, credential.namespace, access)
+    granted = credential.expires - pki.utc_now()
+    if is_shortened := granted < order.lifetime - _MAX_CLOCK_SKEW:
+        typer.echo("warning: The cluster's setting max_token_ttl has shortened the lifetime.", err=True)
     if order.file is None:
         typer.echo(text, nl=False)
         return
     atomic_file.write(order.file, text.encode(), mode=0o600)
     rights = call_api(accounts.rights_of(api, order.name))
-    lifetime = format_age(order.lifetime.total_seconds())
+    lifetime = format_age((granted if is_shortened else order.lifetime).total_seconds())
     typer.echo(f"Wrote {order.file} for {order.name}: {_roles(rights)}, valid for {lifetime}.")
 
 

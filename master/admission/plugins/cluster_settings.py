@@ -11,7 +11,7 @@ import msgspec
 from kybern import linux
 from kybern.api import errors, resources
 from kybern.api.errors import Cause, Reason, StatusError
-from kybern.api.helpers import credentials, machines, reboots
+from kybern.api.helpers import credentials, machines, makers, reboots
 from kybern.api.resources import Resource
 from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node
@@ -19,10 +19,12 @@ from kybern.clock import Clock
 from kybern.config import changes, retention, settings
 from kybern.config.models import Cluster
 from kybern.document import Document
+from kybern.pki import utc_now
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.node_addresses import api_slices
 from master.auth.attributes import AccessRequest
 from master.auth.authorizer import Authorizer
+from master.auth.users import APISERVER
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
 
@@ -54,7 +56,7 @@ class ClusterSettings:
             message = f'User "{request.user.name}" cannot update resource "settings" in API group "kybern.io"'
             raise StatusError(403, Reason.FORBIDDEN, f'configmaps "{name}" is forbidden: {message}') from None
         if name == credentials.REVOCATIONS:
-            _check_revocations(request.document or {})
+            _check_revocations(request.document or {}, request.old or {}, is_repair=request.user is APISERVER)
         if name != settings.NAME:
             return
         await self._lookup.catch_up()
@@ -125,14 +127,24 @@ class RetentionStamps:
         return settings.overlay(self._base, settings.known(_stored(document)))
 
 
-def _check_revocations(document: Document) -> None:
-    for key, text in (document.get("data") or {}).items():
+def _check_revocations(document: Document, old: Document, *, is_repair: bool) -> None:
+    revocations = document.get("data") or {}
+    causes = [
+        Cause(f"data[{key}]", "a revocation cannot be taken back; issue a new credential instead")
+        for key in credentials.lost(old.get("data") or {}, revocations, utc_now())
+    ]
+    causes += [
+        Cause(f"data[{key}]", "a user can be kept only at the moment of the maker's removal")
+        for key in makers.misplaced_exceptions(old.get("data") or {}, revocations)
+        if not is_repair
+    ]
+    for key, text in revocations.items():
         try:
             credentials.parse_time(text)
         except ValueError as error:
-            raise errors.invalid(
-                "ConfigMap", "", credentials.REVOCATIONS, [Cause(f"data[{key}]", str(error))]
-            ) from error
+            causes.insert(0, Cause(f"data[{key}]", str(error)))
+    if causes:
+        raise errors.invalid("ConfigMap", "", credentials.REVOCATIONS, causes[:1])
 
 
 def _stored(document: Document) -> Document:

@@ -18,7 +18,9 @@ from master.apiserver.registry.event_leases import EventLeases
 from master.apiserver.reviews import ReviewHandlers
 from master.auth.attributes import AccessRequest
 from master.auth.authorizer import Authorizer
+from master.auth.ledger import Ledgers
 from master.auth.service_account_tokens import TokenSigner
+from master.auth.standing import Standing
 from master.interface import Target, User
 from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import Selection
@@ -42,6 +44,8 @@ class ServerContext:
     allocator: Allocator
     event_leases: EventLeases
     signer: TokenSigner
+    standing: Standing
+    ledgers: Ledgers
     scraper: Scraper
     cluster: Cluster
     settings: LiveSettings

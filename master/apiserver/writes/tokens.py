@@ -4,24 +4,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 from kybern.api import errors, resources
 from kybern.api.defaults import config
 from kybern.api.errors import Cause, CauseType
+from kybern.api.helpers import makers
+from kybern.api.helpers.credentials import REMOVED
+from kybern.api.helpers.makers import Made, MadeKind, Makers
 from kybern.api.metadata import encode
 from kybern.api.resources import Resource
 from kybern.api.schema import load_kind
 from kybern.api.validation.gaps import gaps_in
 from kybern.clock import rfc3339
 from kybern.document import Document
+from kybern.pki import GROUP_MASTERS
 from master.apiserver import bodies
 from master.apiserver.registry.context import ServerContext
 from master.auth.attributes import AccessRequest
+from master.auth.authenticator import user_of
 from master.auth.node_authorizer import token_audiences
 from master.auth.service_account_tokens import BoundObject, TokenSubject
-from master.auth.users import node_name
+from master.auth.users import CONTROLLERS, node_name
 from master.interface import Body, Target, User, WriteOptions, Written
 from master.storage.entry import Entry
 
@@ -69,8 +75,35 @@ class TokenIssuer:
         # A user who impersonates a node has no certified hosts.
         if self._context.signer.only_for_nodes and not user.certified_hosts:
             raise errors.unavailable("no tokens are issued until the replacement of the cluster's CAs has finished")
-        token, lifetime = self._context.signer.sign(subject, spec["audiences"], seconds)
-        return Written(self._answer(target, request, token, lifetime), created=True, warnings=warnings)
+        subject = replace(subject, makers=_makers(user, subject, bound))
+        accepted = self._context.signer.accepted_for(subject, spec["audiences"], seconds)
+        longest = int(self._context.settings.current.max_token_ttl) or _MAX_EXPIRATION_SECONDS
+        if seconds > longest and not _fills_secret(user, subject):
+            text = f"requested expiration of {seconds} seconds shortened to {longest} seconds (max_token_ttl)"
+            warnings = (*warnings, text)
+            spec["expirationSeconds"] = accepted = seconds = longest
+        elif subject.makers or not node_name(user):
+            # Only a node gets the extended life of a pod's token regardless of the maximum.
+            accepted = max(seconds, min(accepted, longest))
+        if not node_name(user) or subject.makers:
+            await self._record(user, subject, accepted)
+        token = self._context.signer.sign(subject, spec["audiences"], accepted)
+        answer = self._answer(target, request, token, timedelta(seconds=seconds))
+        return Written(answer, created=True, warnings=warnings)
+
+    async def _record(self, user: User, subject: TokenSubject, seconds: int) -> None:
+        """List a token among what its makers have made. One that would be refused at once is not issued."""
+        holder, name = user_of(subject), subject.account.name
+        try:
+            await self._context.standing.check(holder)
+        except errors.StatusError as error:
+            if error.reason != errors.Reason.UNAUTHORIZED:
+                raise
+            raise errors.forbidden("serviceaccounts", "", name, REMOVED) from error
+        if subject.makers and not _fills_secret(user, subject):
+            expires = rfc3339(self._context.clock.now() + timedelta(seconds=seconds))
+            made = Made(MadeKind.TOKEN, f"{subject.namespace}/{name}", holder.makers, expires)
+            await self._context.ledgers.record(made)
 
     async def _bound_object(self, target: Target, reference: Mapping[str, Any]) -> Entry | None:
         if (resource := _BINDABLE.get(str(reference.get("kind")))) is None:
@@ -152,6 +185,19 @@ class TokenIssuer:
         entry = await self._context.lookup.get(resources.NODES, "", pod_node) if pod_node else None
         bound_node = BoundObject(pod_node, entry.document()["metadata"]["uid"]) if entry is not None else None
         return TokenSubject(target.namespace, account, BoundObject(name, pod["metadata"]["uid"]), bound_node)
+
+
+def _makers(user: User, subject: TokenSubject, bound: Entry | None) -> Makers:
+    """Who has asked for a token. The controller that fills a Secret asks on behalf of those who have made that."""
+    if bound is not None and _fills_secret(user, subject):
+        return makers.annotated(bound.document()["metadata"].get("annotations"))
+    return user.makers
+
+
+def _fills_secret(user: User, subject: TokenSubject) -> bool:
+    """Whether a token is for a Secret of the type service-account-token, whose token lasts as long as it does."""
+    is_controller = user.name == CONTROLLERS.name or GROUP_MASTERS in user.groups
+    return is_controller and not user.makers and subject.secret is not None
 
 
 def _check_seconds(seconds: int) -> None:

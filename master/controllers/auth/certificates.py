@@ -16,6 +16,7 @@ import msgspec
 from cryptography import x509
 
 from kybern import pki, reasons
+from kybern.api.helpers import makers
 from kybern.api.kinds.authorization import SUBJECT_ACCESS_REVIEWS
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS, POD_CERTIFICATE_REQUESTS
 from kybern.api.types import Object
@@ -154,7 +155,8 @@ class CertificateController(Controller):
             return
         duration = timedelta(seconds=csr.spec.expiration_seconds) if csr.spec.expiration_seconds else _MAX_DURATION
         server = _SIGNERS[csr.spec.signer_name].usage == "server auth"
-        signed = pki.sign(authority, request, self.clock.now(), lifetime=min(duration, _MAX_DURATION), server=server)
+        lifetime, made_by = min(duration, _MAX_DURATION), makers.annotated(csr.metadata.annotations)
+        signed = pki.sign(authority, request, self.clock.now(), lifetime=lifetime, server=server, makers=made_by)
         patch = {"metadata": {"uid": csr.uid}, "status": {"certificate": base64.b64encode(signed).decode()}}
         await self.client.patch(CERTIFICATE_REQUESTS, csr.name, patch, subresource="status")
 

@@ -153,8 +153,8 @@ class SummaryHandler:
         bindings = [b for kind in (CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS) for b in await reader.all(kind, RoleBinding)]
         key_set = msgspec.json.decode(self._authenticator.published(accounts.KEYS_PATH) or b'{"keys": []}')
         now = self._clock.now()
-        users = await offload.run_in_worker(lambda: accounts.users_of(listed, bindings, key_set, now))
         revocations = await reader.record(credentials.REVOCATIONS)
+        users = await offload.run_in_worker(lambda: accounts.users_of(listed, bindings, key_set, now, revocations))
         return {"items": users if reader.unseen else [*users, accounts.shared_key_user(ADMIN_USER, revocations)]}
 
     async def _namespaces(self, reader: Reader, _namespace: str) -> Mapping[str, object]:

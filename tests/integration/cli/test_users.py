@@ -193,6 +193,36 @@ async def test_removal_ends_watches_dashboard_sessions_and_the_agents_port(machi
     assert [await code(bob), await code(browser), await code(successor)] == [401, 401, 403]
 
 
+async def test_a_new_role_keeps_the_kubeconfig_and_ends_what_it_does_not_allow(machine, tmp_path, capsys):
+    cy = await machine.add(tmp_path / "cy", "--role cluster-admin -A")
+    assert await kybern(tmp_path / "cy", "user set-role cy --role view -A") == 1
+    assert await machine.as_root("user set-role cy --role veiw -A") == 1
+    async with cut_off(watch(cy)):
+        assert await machine.as_root("user set-role cy --role edit -n default -n kube-public") == 0
+    secrets = "/api/v1/namespaces/default/secrets"
+    assert [await code(cy, secrets), await code(cy, "/api/v1/pods")] == [200, 403]
+    assert await machine.as_root("user set-role cy --role view -n default") == 0
+    assert capsys.readouterr().out.endswith("cy has view in default.\n")
+    assert [await code(cy), await code(cy, secrets)] == [200, 403]
+
+
+async def test_a_removal_ends_the_users_that_were_added_except_the_kept_and_the_caller(machine, tmp_path, capsys):
+    await machine.add(founder := tmp_path / "founder", "--role cluster-admin -A")
+    files = [tmp_path / name for name in ("heir", "job", "friend")]
+    for file in files:
+        assert await kybern(founder, f"user add {file.name} --role cluster-admin -A --out {file}") == 0
+    assert await kybern(files[0], "user remove founder --keep jop -y") == 1
+    assert await kybern(files[0], "user remove founder --keep job -y") == 0
+    said = capsys.readouterr().out
+    assert [f"kubeconfigs for the user {file.name}" in said for file in files] == [False, False, True]
+    await until_refused(read_access([files[2]]))
+    assert [await code(read_access([file])) for file in files] == [200, 200, 401]
+    assert await machine.as_root("user list") == 0
+    assert capsys.readouterr().out.count("ended with its maker") == 1
+    assert await kybern(files[0], f"user renew friend --out {files[2]} --force") == 0
+    assert await code(read_access([files[2]])) == 200
+
+
 async def test_the_shared_key_ends_on_every_port_and_root_still_gets_in(machine, tmp_path, capsys):
     copy = shutil.copytree(machine.folder, tmp_path / "copy")
     shared, tls = read_access([copy / "admin.kubeconfig"]), Layout(copy, copy).tls("admin", "ca")

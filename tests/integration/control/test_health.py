@@ -438,7 +438,7 @@ def test_a_token_of_a_master_whose_clock_is_ahead_is_valid():
         now = LoopClock().now()
         ahead, right = (TokenSigner(SIGNING_KEY, "issuer", LoopClock(t)) for t in (now + timedelta(minutes=3), now))
         subject = TokenSubject(NAMESPACE, BoundObject("default", "1"))
-        assert right.read(ahead.sign(subject, (), 600)[0])[0] == subject
+        assert right.read(ahead.sign(subject, (), 600))[0] == subject
 
     run_virtual(scenario())
 

@@ -34,7 +34,7 @@ OLD, NEW = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
     ("pod", "refused_from"), [(None, Stage.REFUSE_OLD_CAS), (BoundObject("p", "2"), Stage.REFUSE_OLD_TOKENS)]
 )
 def test_when_an_old_token_ends(pod: BoundObject | None, refused_from: Stage) -> None:
-    token, _ = TokenSigner(OLD, "api", SystemClock()).sign(TokenSubject("ns", BoundObject("a", "1"), pod), (), 600)
+    token = TokenSigner(OLD, "api", SystemClock()).sign(TokenSubject("ns", BoundObject("a", "1"), pod), (), 600)
     stage = Stage(refused_from - 1)
     signer = TokenSigner(lambda: keys_at(stage, OLD, NEW), "api", SystemClock())
     signer.read(token)

@@ -17,6 +17,7 @@ from master.auth import oidc
 from master.auth.authenticator import TokenAuthenticator
 from master.auth.impersonation import impersonated
 from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
+from master.auth.standing import Standing
 from tests.unit.master.lookups import ALICE, KINDS, lookup_of, stored
 
 
@@ -67,11 +68,11 @@ async def test_a_bootstrap_token_is_for_no_other_audience_and_a_cached_token_exp
     )
     secret[1]["metadata"]["namespace"] = "kube-system"
     async with lookup_of(stored(KINDS["serviceaccounts"], "a"), secret) as (lookup, authorizer):
-        authenticator = TokenAuthenticator(lookup, signer, authorizer, clock)
+        authenticator = TokenAuthenticator(lookup, signer, authorizer, Standing(lookup, dict, clock), clock)
         assert (await authenticator.token("abcdef.0123456789abcdef")).name == "system:bootstrap:abcdef"
         with pytest.raises(StatusError, match="Unauthorized"):
             await authenticator.review("abcdef.0123456789abcdef", ("other",))
-        token, _ = signer.sign(TokenSubject("default", BoundObject("a", "uid-a")), (), 600)
+        token = signer.sign(TokenSubject("default", BoundObject("a", "uid-a")), (), 600)
         assert (await authenticator.token(token)).uid == "uid-a"
         clock.ahead = timedelta(seconds=601)
         with pytest.raises(StatusError, match="Unauthorized"):
@@ -89,7 +90,9 @@ async def test_a_finalizer_keeps_a_token_alive_for_one_minute_at_most(deleted, s
     pod, node, secret = (bound if deleted == plural else None for plural in ("pods", "nodes", "secrets"))
     subject = TokenSubject("default", bound, pod, node, secret)
     async with lookup_of(*objects.values()) as (lookup, authorizer):
-        checking = TokenAuthenticator(lookup, signer, authorizer, clock).token(signer.sign(subject, (), 600)[0])
+        checking = TokenAuthenticator(lookup, signer, authorizer, Standing(lookup, dict, clock), clock).token(
+            signer.sign(subject, (), 600)
+        )
         if works:
             assert (await checking).uid == "uid-a"
         else:
@@ -106,12 +109,8 @@ async def test_a_finalizer_keeps_a_token_alive_for_one_minute_at_most(deleted, s
         (False, ["https://api"], 3607, 0),
     ],
 )
-def test_only_a_pods_default_token_lasts_a_year_and_is_still_replaced_hourly(in_pod, audiences, seconds, days) -> None:
+def test_only_a_pods_default_token_lasts_a_year(in_pod, audiences, seconds, days) -> None:
     clock = SystemClock()
-    signer, before = (
-        TokenSigner(ec.generate_private_key(ec.SECP256R1()), "https://api", clock),
-        int(clock.now().timestamp()),
-    )
+    signer = TokenSigner(ec.generate_private_key(ec.SECP256R1()), "https://api", clock)
     subject = TokenSubject("default", BoundObject("a", "1"), BoundObject("p", "2") if in_pod else None)
-    token, lifetime = signer.sign(subject, audiences, seconds)
-    assert (timedelta(seconds=signer.read(token)[1] - before).days, lifetime.total_seconds()) == (days, seconds)
+    assert timedelta(seconds=signer.accepted_for(subject, audiences, seconds)).days == days

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -17,6 +18,7 @@ from kybern.client.revocations import RevocationFollower
 from kybern.clock import rfc3339, run_virtual
 from kybern.rpc.revocations import RevokedCertificates
 from master.auth.revocation import date_after, enforced
+from tests.waiting import eventually_async
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 CA = pki.new_ca("ca", NOW)
@@ -74,3 +76,20 @@ async def test_revocations_outlast_a_start_without_the_api(tmp_path):
             await asyncio.sleep(0.01)
     RevocationFollower(FakeClient(), restarted := RevokedCertificates(), saved)
     assert restarted.refuses(certificate())
+
+
+@pytest.mark.parametrize("restored", [None, {ADMIN_USER: "2019-01-01T00:00:00Z", "other": "2019-01-01T00:00:00Z"}])
+async def test_a_restored_store_takes_no_revocation_back_and_gets_them_again(tmp_path, restored):
+    known = dict.fromkeys([ADMIN_USER, "account.1"], "2020-01-01T00:00:00Z")
+    (saved := tmp_path / "saved").write_text(json.dumps(known))
+    client, revoked = FakeClient(), RevokedCertificates()
+    if restored is not None:
+        metadata = {"name": REVOCATIONS, "namespace": "kube-system"}
+        client.put(resources.CONFIG_MAPS, {"metadata": metadata, "data": restored})
+
+    async def is_repaired():
+        return [stored["data"] for stored in client.all(resources.CONFIG_MAPS)] == [(restored or {}) | known]
+
+    async with running(RevocationFollower(client, revoked, saved, repairs=True).run()):
+        await eventually_async(is_repaired, "the revocations are stored again")
+    assert revoked.current == json.loads(saved.read_text()) == (restored or {}) | known

@@ -51,8 +51,7 @@ def signer(clock: Moment) -> TokenSigner:
 
 
 def test_claims_are_those_of_kubernetes(signer: TokenSigner) -> None:
-    token, lifetime = signer.sign(SUBJECT, [], 3600)
-    assert lifetime == timedelta(hours=1)
+    token = signer.sign(SUBJECT, [], 3600)
     claims = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))
     assert claims["sub"] == "system:serviceaccount:default:sa"
     assert claims["iss"] == ISSUER
@@ -68,7 +67,7 @@ def test_claims_are_those_of_kubernetes(signer: TokenSigner) -> None:
 
 
 def test_a_token_is_valid_until_it_expires(signer: TokenSigner, clock: Moment) -> None:
-    token, lifetime = signer.sign(SUBJECT, [], 600)
+    token, lifetime = signer.sign(SUBJECT, [], 600), timedelta(seconds=600)
     assert signer.read(token)[0] == SUBJECT
     clock.at += lifetime - timedelta(seconds=1)
     assert signer.read(token)[0] == SUBJECT
@@ -81,10 +80,10 @@ def test_foreign_tokens_are_rejected(signer: TokenSigner, clock: Moment) -> None
     stranger = TokenSigner(ec.generate_private_key(ec.SECP256R1()), ISSUER, clock)
     unsigned = jwt.encode({"iss": ISSUER, "aud": ISSUER, "sub": "x", "exp": 2**40}, "", algorithm="none")
     symmetric = jwt.encode({"iss": ISSUER, "aud": ISSUER, "sub": "x", "exp": 2**40}, "k" * 32, algorithm="HS256")
-    elsewhere, _ = signer.sign(SUBJECT, ["vault"], 600)
-    whole, _ = signer.sign(SUBJECT, [], 600)
+    elsewhere = signer.sign(SUBJECT, ["vault"], 600)
+    whole = signer.sign(SUBJECT, [], 600)
     damaged = whole[:-4] + ("AAAA" if not whole.endswith("AAAA") else "BBBB")
-    for token in (stranger.sign(SUBJECT, [], 600)[0], unsigned, symmetric, elsewhere, damaged, "", "a.b.c"):
+    for token in (stranger.sign(SUBJECT, [], 600), unsigned, symmetric, elsewhere, damaged, "", "a.b.c"):
         with pytest.raises(InvalidTokenError):
             signer.read(token)
 

@@ -33,7 +33,7 @@ def cluster(monkeypatch, tmp_path):
         return await cluster.get(resource, name, namespace if resource.namespaced else "")
 
     signer = TokenSigner(ec.generate_private_key(ec.SECP256R1()), "issuer", SystemClock())
-    token, _ = signer.sign(TokenSubject(USERS_NAMESPACE, BoundObject("ci", "1")), (), 3600)
+    token = signer.sign(TokenSubject(USERS_NAMESPACE, BoundObject("ci", "1")), (), 3600)
     monkeypatch.setattr(tokens, "request_token", AsyncMock(return_value=token))
     monkeypatch.setattr(user, "load_access", lambda *_: Access("https://m1", cluster="kybern"))
     monkeypatch.setattr(user, "rest_client", lambda _: Mock(wraps=cluster, read=read, server="https://m1"))

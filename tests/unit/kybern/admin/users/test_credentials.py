@@ -27,7 +27,7 @@ from kybern.pki import utc_now
 from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
 
 TIME = "2020-01-01T00:00:00Z"
-REVOKED = {"kubernetes-admin": TIME}
+REVOKED = {"kubernetes-admin": TIME, "kybern.join-tokens": TIME}
 
 
 def masters(**status: Any) -> Any:
@@ -44,7 +44,12 @@ def masters(**status: Any) -> Any:
         old_node = b'{"metadata": {"name": "n1"}, "status": {"nodeInfo": {"kubeletVersion": "old"}}}'
         return ListResult([old_node] if resource == resources.NODES else [], 1)
 
-    return AsyncMock(get=get, list=listed, server="https://m1")
+    return AsyncMock(
+        read=AsyncMock(side_effect=errors.not_found("serviceaccounts", "", "dashboard-admin")),
+        get=get,
+        list=listed,
+        server="https://m1",
+    )
 
 
 @pytest.mark.parametrize("status", [{}, {"outdated": ["m2"]}])
@@ -53,7 +58,7 @@ def test_nothing_is_revoked_while_a_master_could_not_enforce_it(status):
     with pytest.raises(UserError, match="nothing was revoked"):
         run_virtual(revoking.revoke_shared_key(lambda: api))
     assert not api.method_calls
-    assert "do not end open watches" in run_virtual(revoking.warnings_after_removal(api))[0]
+    assert "do not end open watches" in run_virtual(revoking.warnings_after_removal(lambda: api, {}))[0]
 
 
 def test_a_master_that_does_not_confirm_is_an_error():
@@ -106,7 +111,7 @@ def test_a_restore_names_the_credentials_that_it_brings_back():
 async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
     signer = TokenSigner(ec.generate_private_key(ec.SECP256R1()), "issuer", SystemClock())
     subject = TokenSubject(USERS_NAMESPACE, BoundObject("ada", "1"))
-    present, _ = signer.sign(subject, (), int(timedelta(days=days).total_seconds()))
+    present = signer.sign(subject, (), int(timedelta(days=days).total_seconds()))
     claims = tokens.claims_of(present)
     assert claims is not None
     user = {"name": "ada", "rights": [], "state": "valid", "uid": "1", "key_id": claims.key_id, **stored}

@@ -1,0 +1,204 @@
+"""Removes a user with all that the user has made, and says what that ends and what it leaves.
+
+All coroutines raise StatusError when the API refuses or does not answer.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from kybern import pki
+from kybern.admin.users import accounts, revoking
+from kybern.admin.users.accounts import ignoring
+from kybern.admin.users.tokens import claims_of
+from kybern.api import wellknown
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import makers
+from kybern.api.helpers.accounts import Right
+from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.api.helpers.makers import MADE_BY, Made, MadeKind, Makers
+from kybern.api.resources import CONFIG_MAPS, SECRETS, SERVICE_ACCOUNTS
+from kybern.api.types import ConfigMap, Object, decode
+from kybern.bootstrap import tokens
+from kybern.client.kubeconfig import Access
+from kybern.client.objects import ObjectsClient
+from kybern.clock import rfc3339
+from kybern.errors import UserError
+
+_TOKEN_TYPES = (tokens.SECRET_TYPE, wellknown.SECRET_TYPE_SERVICE_ACCOUNT_TOKEN)
+
+
+@dataclass(slots=True)
+class Plan:
+    """What a removal does. `ends` and `leaves` are sentences for the administrator."""
+
+    name: str
+    rights: list[Right]
+    # The user as a maker. It is empty if an interrupted removal has deleted the account.
+    who: str = ""
+    # The users whose credentials are spared, as makers.
+    kept: list[str] = field(default_factory=list)
+    ends: list[str] = field(default_factory=list)
+    leaves: list[str] = field(default_factory=list)
+    secrets: list[Object] = field(default_factory=list)
+    # Those that got certificates with the user's join token, and are not in the cluster.
+    machines: list[str] = field(default_factory=list)
+
+    @property
+    def keys(self) -> list[str]:
+        """Its entries among the revocations."""
+        own = makers.revocation_key(makers.name_and_uid(self.who)[1])
+        return [own, *(makers.kept_key(self.who, other) for other in self.kept)] if self.who else []
+
+
+def makers_of(access: Access) -> Makers:
+    """The makers of a kubeconfig's credential, with its own user."""
+    if (claims := claims_of(access.token)) is not None:
+        return claims.makers
+    with contextlib.suppress(ValueError):
+        return pki.identity_of_pem(access.certificate).makers
+    return ()
+
+
+async def plan(api: ObjectsClient, name: str, keep: Collection[str] = (), caller: Makers = ()) -> Plan:
+    """Find out what removing a user does. The credentials of the users in `keep`, and the `caller`'s, are spared.
+
+    Raises:
+        UserError: when there is no such user, or the caller would be locked out.
+    """
+    result = Plan(name, await accounts.rights_of(api, name))
+    if (account := await accounts.find(api, SERVICE_ACCOUNTS, name)) is None:
+        return result
+    result.who = makers.maker(name, account.uid)
+    for other in dict.fromkeys(keep):
+        accounts.check_name(other)
+        if other == name or (found := await accounts.find(api, SERVICE_ACCOUNTS, other)) is None:
+            raise UserError(f"--keep {other}: must be another user", "`kybern user list` shows the users")
+        result.kept.append(makers.maker(other, found.uid))
+    if caller[-1:] == (result.who,):
+        raise UserError(
+            f"you are {name}, or use a credential that {name} has made; nothing was changed",
+            "another administrator, or root on a master, can do it",
+        )
+    if result.who in caller and caller[-1] not in result.kept:
+        result.kept.append(caller[-1])
+    await _take_stock(api, result)
+    if MADE_BY not in account.metadata.annotations:
+        result.leaves.append(
+            f"Credentials that {name} made before the upgrade to 0.4 are not recorded, and still work. "
+            "`kybern cluster replace-ca` ends them."
+        )
+    return result
+
+
+async def carry_out(connect: revoking.Connect, planned: Plan) -> Plan:
+    """Remove the user, which can be repeated after an interruption. Returns what was done, warnings among `leaves`."""
+    api, name = connect(), planned.name
+    done = Plan(name, planned.rights, planned.who, planned.kept)
+    warnings: list[str] = []
+    stored: Mapping[str, str] = {}
+    try:
+        stored = await revoking.store(api, done.keys)
+    except StatusError as error:
+        # Deleting the account ends all the same things, only not for good and without exceptions.
+        if done.kept or error.code == 503:
+            raise
+        warnings.append(f"A restore of the store would bring {name} back, since no revocation was stored: {error}")
+    if done.who:
+        # Again, because the user could go on making things while the administrator read the plan.
+        await _take_stock(api, done)
+        done.leaves += [line for line in planned.leaves if line not in done.leaves]
+    if stored and done.machines:
+        stored = {**stored, **await revoking.store(api, [k for m in done.machines for k in revoking.keys_of(m)])}
+    for secret in done.secrets:
+        # Its token is refused anyway.
+        with ignoring(Reason.FORBIDDEN):
+            await accounts.delete_at_once(api, SECRETS, secret.name, secret.namespace)
+    for right in await accounts.remove(api, name):
+        done.leaves.append(f"The binding {right.binding} stays, and would give a new user {name} {right}.")
+    if any(right.role == "cluster-admin" and not right.namespace for right in done.rights):
+        done.leaves.append(f"{name} was an administrator. SSH keys, and credentials that {name} has read, still work.")
+    done.leaves += [*warnings, *await revoking.warnings_after_removal(connect, stored)]
+    return done
+
+
+async def _take_stock(api: ObjectsClient, result: Plan) -> None:
+    """Fill in what the user has made."""
+    revocations, ledger, secrets = dict.fromkeys(result.keys, ""), None, []
+    try:
+        revocations |= await revoking.stored(api)
+        ledger = await accounts.read(api, CONFIG_MAPS, makers.ledger_name(makers.name_and_uid(result.who)[1]))
+        for kind in _TOKEN_TYPES:
+            secrets += [decode(item, Object) for item in (await api.list(SECRETS, fields=f"type={kind}")).items]
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        result.leaves.append(f"What {result.name} has made ends too, but you may not list all of it.")
+    data = decode(ledger, ConfigMap).data if ledger is not None else {}
+    made = makers.entries_of(data, rfc3339(pki.utc_now()))
+    has_machines = any(entry.kind in (MadeKind.NODE, MadeKind.MASTER) for entry in made)
+    describe(result, made, secrets, revocations, await revoking.machines(api) if has_machines else ())
+
+
+def describe(
+    result: Plan,
+    made: Sequence[Made],
+    secrets: Sequence[Object],
+    revocations: Mapping[str, str],
+    machines: Collection[str],
+) -> None:
+    """Sort what a user has made into what ends and what stays. `machines` are those in the cluster. Pure."""
+    name = result.name
+
+    def ends(chain: Makers) -> bool:
+        return result.who in makers.binding(chain, revocations)
+
+    for entry in sorted(made, key=lambda entry: (entry.kind, entry.name)):
+        if ends(entry.makers):
+            _describe_entry(result, entry, machines)
+    for secret in secrets:
+        if ends(makers.annotated(secret.metadata.annotations)):
+            result.secrets.append(secret)
+            if account := secret.metadata.annotations.get(wellknown.ANNOTATION_SERVICE_ACCOUNT_NAME):
+                result.ends.append(f"the token in the Secret {secret.namespace}/{secret.name}")
+                result.leaves.append(_account_stays(secret.namespace, account))
+            else:
+                result.ends.append(f"the join token {secret.name.removeprefix(tokens.PREFIX)}")
+    spared = (who for entry in made for who in entry.makers if makers.kept_key(result.who, who) in revocations)
+    for other, _ in map(makers.name_and_uid, [*result.kept, *spared]):
+        result.leaves.append(f"The credentials of {other} stay valid, also those of which {name} may have a copy.")
+    result.ends, result.leaves = list(dict.fromkeys(result.ends)), list(dict.fromkeys(result.leaves))
+
+
+def _describe_entry(result: Plan, entry: Made, machines: Collection[str]) -> None:
+    if not entry.name:
+        result.ends.append(f"further {entry.kind}s, too many to list")
+    elif entry.kind == MadeKind.TOKEN:
+        namespace, _, account = entry.name.partition("/")
+        if namespace != USERS_NAMESPACE:
+            result.ends.append(f"tokens for the service account {entry.name}")
+            result.leaves.append(_account_stays(namespace, account))
+        elif account != result.name:
+            result.ends.append(f"kubeconfigs for the user {account}")
+            result.leaves.append(_account_stays(namespace, account))
+    elif entry.kind == MadeKind.CERTIFICATE:
+        result.ends.append(f"certificates for {entry.name}")
+    elif entry.kind in (MadeKind.NODE, MadeKind.MASTER):
+        joined = f"joined with a token of {result.name}"
+        if entry.name in machines:
+            result.leaves.append(f"The {entry.kind} {entry.name} has {joined}, and stays in the cluster.")
+        else:
+            result.machines.append(entry.name)
+            result.ends.append(f"the certificates of {entry.name}, which has {joined} and is not in the cluster")
+        if entry.kind == MadeKind.MASTER:
+            result.leaves.append(f"{entry.name} got the CAs' keys, which only `kybern cluster replace-ca` ends.")
+    else:
+        result.leaves.append(f"A {entry.kind} for {entry.name} stays valid until {entry.expires}.")
+
+
+def _account_stays(namespace: str, account: str) -> str:
+    if namespace == USERS_NAMESPACE:
+        return f"The user {account} stays. `kybern user renew {account}` writes a new kubeconfig."
+    return f"The service account {namespace}/{account} stays, with its roles and its pods' tokens."

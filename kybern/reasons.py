@@ -94,6 +94,8 @@ STORE_DISK_FULL = _reason("StoreDiskFull", BLOCKS_UPGRADE, ABOUT_STORE)
 STORE_DISK_FAILING = _reason("StoreDiskFailing", BLOCKS_UPGRADE, ABOUT_STORE)
 # A running member's files are deleted, or their disk is detached.
 STORE_DATA_GONE = _reason("StoreDataGone", BLOCKS_UPGRADE, ABOUT_STORE)
+# By its trend, the store reaches its quota within two weeks.
+STORE_FULL_SOON = _reason("StoreFullSoon", ABOUT_STORE)
 # The store uses over 80 % of its quota, or has reached it.
 STORE_FILLING = _reason("StoreFilling", ABOUT_STORE)
 STORE_FULL = _reason("StoreFull", STOPS_CONTROLLERS, ABOUT_STORE)
@@ -175,6 +177,12 @@ DNS_LIBRARY_MISSING = _reason("DnsLibraryMissing")
 IMAGE_COPY_MISSING = _reason("ImageCopyMissing", EXCUSED_BY_MAINTENANCE)
 IMAGE_LAYERS_MISSING = _reason("ImageLayersMissing", EXCUSED_BY_MAINTENANCE, LACKS_PUSHED_IMAGE)
 IMAGES_NOT_COLLECTED = _reason("ImagesNotCollected")
+# Old builds pile up, because `image_keep_last` keeps [all pushed images](images.md#old-builds).
+IMAGE_RETENTION_OFF = _reason("ImageRetentionOff")
+# Old builds stay until the cluster's next backup.
+IMAGE_EXPIRY_WAITING = _reason("ImageExpiryWaiting")
+# The cluster holds 90 % of the 5,000 pushed images that it can, or its trend reaches that limit within two weeks.
+IMAGE_CATALOG_FILLING = _reason("ImageCatalogFilling")
 
 # ## Nodes
 
@@ -207,6 +215,9 @@ SANDBOXES_FAIL = _reason("SandboxesFail")
 DISK_NOT_WRITABLE = _reason("DiskNotWritable", FOUND_AT_START)
 # Under 15 % of a disk's bytes or inodes are free; critical under 3 %.
 DISK_FILLING = _reason("DiskFilling")
+# By [its trend](../disk-full.md#two-weeks-ahead), a disk is full within two weeks, or pushed images take more of it
+# than is left.
+DISK_FULL_SOON = _reason("DiskFullSoon")
 # The same for a claim's file system (about the claim).
 VOLUME_FILLING = _reason("VolumeFilling")
 # The same for a disk that several claims share.

@@ -46,6 +46,7 @@ from master.controllers.main import check_controllers
 from master.controllers.network.acme.dns01.library import report_while_missing
 from master.controllers.nodes.relay import Relay
 from master.controllers.reboots.machines import GrpcMachines, MachineAccess
+from master.health.growth import GrowthCheck
 from master.health.peers import SERVICE_NAME as HEALTH_SERVICE
 from master.health.restarts import ask_masters
 from master.heartbeats import Heartbeats
@@ -182,6 +183,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
         supervise("replacing the revoked admin.kubeconfig", replace_admin),
         api.alerts.run(follower.synced.wait),
         after(server.synced, supervise("pushed images", images.run)),
+        after(server.synced, supervise("the store's growth", GrowthCheck(server, store, api.health.plane).run)),
         after(follower.synced.wait, restart_on_change(server.settings, ["virtual_address"], keep_address)),
         after(follower.synced.wait, restart_on_change(server.settings, ["volume_backup", "drill"], keep_backups)),
         after(follower.synced.wait, restart_on_change(server.settings, ["acme"], report_while_missing)),

@@ -19,6 +19,7 @@ from kybern.api.syntax import ip
 from kybern.config import changes, paths, settings, validation, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import (
+    NEW_IMAGE_KEEP_LAST,
     OMIT_DEFAULT,
     Cluster,
     CriRuntime,
@@ -284,6 +285,7 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
         "volume_backup_pause": "auto",
         "tenant_placement": "strict",
         "max_token_ttl": 365 * 86_400.0,
+        "image_keep_last": NEW_IMAGE_KEEP_LAST,
     }
     values: dict[str, Any] = new if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}

@@ -25,6 +25,9 @@ _Count = Annotated[int, msgspec.Meta(gt=0, le=_MAX_INT32)]
 _Weight = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 # In `load_balancer_addresses`.
 NODES_OWN = "nodes"
+# The most pushed images that a cluster holds, and how many of each repository a new cluster keeps.
+MAX_IMAGES = 5000
+NEW_IMAGE_KEEP_LAST = 10
 NodePortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
@@ -274,6 +277,11 @@ class Cluster(_Config):
     # The longest life of a requested token, at least an hour; longer requests are shortened. 0 sets no maximum.
     # `kybern init` gives a new cluster a year. Token Secrets and a pod's default token last as long as their object.
     max_token_ttl: Annotated[float, msgspec.Meta(ge=0, le=1 << 32), OMIT_DEFAULT] = 0.0
+    # How many of each repository's newest pushed images stay although nothing names them. 5000 keeps all, and
+    # `kybern init` gives a new cluster 10.
+    image_keep_last: Annotated[int, msgspec.Meta(ge=1, le=MAX_IMAGES), OMIT_DEFAULT] = MAX_IMAGES
+    # How long an older pushed image stays after the last workload has stopped using it.
+    image_ttl: Annotated[float, msgspec.Meta(ge=0, le=1e9), OMIT_DEFAULT] = 259_200.0
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)
     # The time window for automatic reboots.

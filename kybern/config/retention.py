@@ -17,7 +17,9 @@ from kybern.config.models import Cluster
 TRASH_TTL = "volume_trash_ttl"
 # By the periods of `kybern.backups.retention`.
 KEEP = {period: f"volume_backup.keep_{period}" for period in ("last", "daily", "weekly", "monthly")}
-NAMES = (TRASH_TTL, *KEEP.values())
+IMAGE_KEEP_LAST = "image_keep_last"
+IMAGE_TTL = "image_ttl"
+NAMES = (TRASH_TTL, *KEEP.values(), IMAGE_KEEP_LAST, IMAGE_TTL)
 
 # On the ConfigMap of the settings: the stamps, as `NAME=STAMP,...`. The API server writes it. A client that sends a
 # higher stamp confirms that setting, which then gets a new stamp although it does not change.

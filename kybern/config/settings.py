@@ -46,6 +46,7 @@ MASTERS_ONLY = (
     "volume_backup_pause",
     "tenant_placement",
     "max_token_ttl",
+    "image_keep_last",
 )
 
 

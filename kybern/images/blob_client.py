@@ -58,6 +58,11 @@ class BlobClient:
                 listed = await stub.Touch(request, timeout=_CALL_TIMEOUT)
         return [StoredBlob(Blob(b.blob.digest, b.blob.size), b.idle_seconds, b.stamp) for b in listed.blobs]
 
+    async def version(self, agent: AgentAddress) -> str:
+        """A text that differs after one of the node's blobs has come or gone; empty if the node cannot say."""
+        async with self._stub(agent) as stub:
+            return (await stub.List(pb.ListBlobsRequest(version_only=True), timeout=_CALL_TIMEOUT)).version
+
     async def put(self, agent: AgentAddress, blob: Blob, chunks: AsyncIterable[bytes]) -> None:
         """Store a blob. Nothing is taken from `chunks` unless the node has room."""
         async with self._stub(agent) as stub:

@@ -89,13 +89,15 @@ class Variant(Frozen):
         return msgspec.json.decode(self.manifest, type=Manifest)
 
 
-class PushedImage(Frozen):
+class PushedImage(Frozen, omit_defaults=True):
     """What the cluster keeps of an image besides its blobs. `name` is in full, with a tag or a digest."""
 
     name: str
     variants: list[Variant]
     pushed: datetime
     user: str
+    # When a master has found that no workload runs it. None while one does, and until the first check.
+    unused_since: datetime | None = None
 
     @property
     def digest(self) -> str:
@@ -144,6 +146,8 @@ class ListedImage(Frozen):
     copies: int
     pushed: datetime
     user: str
+    # Whether no workload or revision names it, and its repository has a newer image.
+    unused: bool = False
 
 
 class ImageList(Frozen):

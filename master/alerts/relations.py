@@ -17,6 +17,7 @@ LASTING = {reasons.VERSION_SKEW: 3600.0, reasons.SETTINGS_DIFFER: 1800.0, reason
 # For each warning, the reasons that replace the warning when the predicted fault occurs.
 _SUCCESSORS = {
     reasons.CERTIFICATE_EXPIRING: (reasons.CERTIFICATE_EXPIRED, reasons.CERTIFICATE_UNUSABLE),
+    reasons.STORE_FULL_SOON: (reasons.STORE_FULL,),
     reasons.STORE_FILLING: (reasons.STORE_FULL,),
     reasons.STORE_DISK_FILLING: (reasons.STORE_DISK_FULL,),
     reasons.DISK_FILLING: (reasons.DISK_NOT_WRITABLE,),

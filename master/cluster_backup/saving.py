@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import tempfile
 from collections.abc import Awaitable, Callable
+from datetime import datetime
 
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_backups import Backup
@@ -13,7 +15,7 @@ from kybern.backups import archives, cluster_state
 from kybern.backups.cluster_state import IMAGES_TAG, STATE_HOST
 from kybern.backups.destination import CLUSTER
 from kybern.backups.errors import BackupError, NoSpaceError
-from kybern.backups.marks import PARTIAL
+from kybern.backups.marks import PARTIAL, Listing
 from kybern.backups.restic import Restic
 from kybern.bootstrap import saved_files
 from kybern.client.store import CompactedError, StoreRefusedError, StoreUnavailableError
@@ -21,6 +23,8 @@ from kybern.errors import UserError
 from master.cluster_backup import images
 from master.cluster_backup.parts import Parts
 from master.images.keys import IMAGES
+
+log = logging.getLogger(__name__)
 
 
 async def is_fit(parts: Parts) -> bool:
@@ -61,6 +65,7 @@ async def _back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> 
         with tempfile.TemporaryFile() as archive:
             await progress("reading the store")
             began = parts.clock.now()
+            await _keep_images_for(parts, listing, began)
             catalog = await cluster_state.write_state(archive, files, parts.store, IMAGES)
             tags, warnings = [f"uid={STATE_HOST}", f"bytes={archive.tell()}"], list[str]()
             if catalog:
@@ -85,7 +90,15 @@ async def _back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> 
         )
         warnings = list(backup.warnings)
         try:
-            await destination.tidy(repository, listing, settings)
+            await _keep_images_for(parts, await destination.tidy(repository, listing, settings))
         except BackupError as error:
             warnings.append(f"old backups were not removed: {error}")
     return backup, tuple(warnings)
+
+
+async def _keep_images_for(parts: Parts, listing: Listing, *more: datetime) -> None:
+    """Tell the retention of pushed images when the kept backups were made. A failure must not stop a backup."""
+    try:
+        await parts.images.catalog.note_backups([*(backup.time for backup in listing.backups), *more])
+    except StatusError as error:
+        log.warning("the times of the backups were not noted: %s", error.message)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import datetime
 
 import msgspec
 
@@ -21,13 +22,16 @@ from kybern.client.store import (
     Target,
     prefix_end,
 )
+from kybern.config.models import MAX_IMAGES
 from kybern.images import manifests
 from kybern.images.manifests import PushedImage
 from kybern.images.references import Reference
-from master.images.keys import EVER_PUSHED, IMAGES
+from kybern.struct import replace as changed
+from master.images.expiry import Tag
+from master.images.keys import BACKUP_TIMES, EVER_PUSHED, IMAGES
 
-MAX_IMAGES = 5000
 _PAGE = 200
+_CHANGED = Put(EVER_PUSHED, b"true", reserve=True)
 
 
 class Catalog:
@@ -53,13 +57,49 @@ class Catalog:
     async def put(self, image: PushedImage) -> None:
         """Store an image, in place of any of its name."""
         with _store_errors():
-            await self._store.txn((), [Put(IMAGES + image.name.encode(), msgspec.json.encode(image))])
+            await self._store.txn((), [_put(image), Put(EVER_PUSHED, b"true")])
 
     async def remove(self, name: Reference) -> bool:
         """Remove an image; False if there is none."""
         with _store_errors():
             absent = Compare(_key(name), Target.VERSION, 0)
-            return not (await self._store.txn([absent], (), [Delete(_key(name))])).succeeded
+            return not (await self._store.txn([absent], (), [Delete(_key(name)), _CHANGED])).succeeded
+
+    async def expire(self, tag: Tag) -> bool:
+        """Remove an image, unless its entry has changed since it was read; returns whether it was removed."""
+        return await self._change(tag, lambda _: [Delete(_key(tag.name)), _CHANGED])
+
+    async def mark(self, tag: Tag, unused_since: datetime | None) -> None:
+        """Note since when nothing runs an image, unless its entry has changed since it was read."""
+        await self._change(tag, lambda image: [_put(changed(image, unused_since=unused_since)), _CHANGED])
+
+    async def _change(self, tag: Tag, writes: Callable[[PushedImage], list[Put | Delete]]) -> bool:
+        with _store_errors():
+            for pair in (await self._store.range(_key(tag.name))).items:
+                if (image := _decode(pair)) is not None and Tag.of(image) == tag:
+                    unchanged = Compare(pair.key, Target.MOD_REVISION, pair.mod_revision)
+                    return (await self._store.txn([unchanged], writes(image))).succeeded
+        return False
+
+    async def version(self) -> tuple[int, ...]:
+        """A value that differs after each change. The count shows most of those of masters that do not say so."""
+        with _store_errors():
+            count = (await self._store.range(IMAGES, prefix_end(IMAGES), limit=1)).count
+            return count, *(pair.mod_revision for pair in (await self._store.range(EVER_PUSHED)).items)
+
+    async def backups(self) -> list[datetime] | None:
+        """The sorted times of the cluster's kept backups; None if they are not known."""
+        with _store_errors():
+            pairs = (await self._store.range(BACKUP_TIMES)).items
+        try:
+            return sorted(msgspec.json.decode(pairs[0].value, type=list[datetime])) if pairs else None
+        except msgspec.MsgspecError:
+            return None
+
+    async def note_backups(self, times: Iterable[datetime]) -> None:
+        """Store the times of the cluster's kept backups. A store that is at its quota must still be backed up."""
+        with _store_errors():
+            await self._store.txn((), [Put(BACKUP_TIMES, msgspec.json.encode(sorted(times)), reserve=True)])
 
     async def find(self, reference: Reference) -> PushedImage | None:
         """The image that a pod means. A digest wins over a tag.
@@ -100,6 +140,10 @@ class Catalog:
 
 def _key(name: Reference) -> bytes:
     return IMAGES + str(name).encode()
+
+
+def _put(image: PushedImage) -> Put:
+    return Put(IMAGES + image.name.encode(), msgspec.json.encode(image))
 
 
 def _decode(pair: KeyValue) -> PushedImage | None:

@@ -51,12 +51,11 @@ class PinnedImages:
             return None
         return list(dict.fromkeys(use.user for use in [use for use in uses if not use.dependent] or uses))
 
-    async def release(self, images: Sequence[PushedImage]) -> None:
-        """Remove those of the catalog's images that were kept, and that nothing names any more."""
-        kept = {references.parse(image.name) for image in images if "@" in image.name}
-        if not kept or self._clock.monotonic() - self._checked < CHECK_INTERVAL:
+    async def release(self, kept: Sequence[Reference]) -> None:
+        """Remove those of the kept images that nothing names any more."""
+        if self._clock.monotonic() - self._checked < CHECK_INTERVAL:
             return
-        unused = kept - {_meant(use.image) for use in await self._find_uses(frozenset({"@sha256:"}))}
+        unused = set(kept) - {_meant(use.image) for use in await self._find_uses(frozenset({"@sha256:"}))}
         for name in unused & self._unused:
             await self._catalog.remove(name)
         self._checked, self._unused = self._clock.monotonic(), unused - self._unused

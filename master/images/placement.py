@@ -84,7 +84,9 @@ def agents_of(nodes: Iterable[Node]) -> list[Agent]:
     return agents
 
 
-def garbage(survey: Survey, used: Collection[Blob]) -> Mapping[Agent, list[StoredBlob]]:
+def garbage(
+    survey: Survey, used: Collection[Blob], idle_seconds: float = UNUSED_TIMEOUT
+) -> Mapping[Agent, list[StoredBlob]]:
     """The copies to delete: those that no image uses, and surplus ones. None that a push has touched lately.
 
     The oldest holders always keep theirs, so two masters that see different nodes cannot delete the last copies.
@@ -94,6 +96,6 @@ def garbage(survey: Survey, used: Collection[Blob]) -> Mapping[Agent, list[Store
     for agent, blobs in survey.stored.items():
         for blob, stored in blobs.items():
             copies[blob] = copies.get(blob, 0) + 1
-            if stored.idle_seconds >= UNUSED_TIMEOUT and (blob not in used or copies[blob] > MAX_COPIES):
+            if stored.idle_seconds >= idle_seconds and (blob not in used or copies[blob] > MAX_COPIES):
                 found.setdefault(agent, []).append(stored)
     return found

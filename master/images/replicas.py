@@ -46,6 +46,20 @@ class Replicas:
                 survey.silent[agent] = answer.message
         return survey
 
+    async def versions(self) -> dict[Agent, str] | None:
+        """A value that differs after a node or one of its blobs has come or gone; None if a node cannot say."""
+        agents, limit = [agent for agent in self.agents() if agent.ready], asyncio.Semaphore(_PARALLEL_CALLS)
+
+        async def ask(agent: Agent) -> str:
+            try:
+                async with limit:
+                    return await self.client.version(agent.target)
+            except StatusError as error:
+                return f"error {error.code}"
+
+        versions = dict(zip(agents, await asyncio.gather(*map(ask, agents)), strict=True))
+        return versions if all(versions.values()) else None
+
     async def upload(self, blob: Blob, chunks: AsyncIterable[bytes]) -> None:
         """Stream a blob to the oldest node that has room.
 

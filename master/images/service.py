@@ -84,7 +84,8 @@ class ImageService(images_pb2_grpc.ImagesServicer):
 
         gate = PurgeGate(self._settings, self._clock, over_grpc(self._dialer), self._lookup.revision, nodes)
         replicas = Replicas(BlobClient(self._dialer), agents)
-        return ImageStore(Catalog(self._store), replicas, partial(uses_of, self._lookup), self._clock, gate.is_open)
+        uses = partial(uses_of, self._lookup)
+        return ImageStore(Catalog(self._store), replicas, uses, self._settings, self._clock, gate.is_open)
 
     def serve(self, server: RpcServer) -> None:
         """Add the service to a server that has not started."""

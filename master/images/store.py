@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -11,6 +13,7 @@ from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.reporting import brief
 from kybern.clock import Clock
+from kybern.config.live import LiveSettings
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.images import manifests, references
 from kybern.images.manifests import Blob, ListedImage, PushedImage, PushResponse, Variant
@@ -18,11 +21,17 @@ from kybern.images.references import Reference
 from kybern.problems import FindingSet
 from master.images import placement
 from master.images.catalog import Catalog
+from master.images.expiry import Tag
 from master.images.pinned import FindUses, PinnedImages
 from master.images.placement import Survey
 from master.images.replicas import Replicas, check_available
+from master.images.retention import ImageRetention
 
 log = logging.getLogger(__name__)
+
+# Seconds between two repairs while nothing seems to change. A file that was cut short shows in no version.
+_REPAIR_INTERVAL = 3600.0
+_BATCH = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +50,7 @@ class ImageStore:
         catalog: Catalog,
         replicas: Replicas,
         find_uses: FindUses,
+        settings: LiveSettings,
         clock: Clock,
         may_purge: Callable[[], Awaitable[bool]],
     ) -> None:
@@ -49,7 +59,11 @@ class ImageStore:
         self.catalog = catalog
         self.replicas = replicas
         self._pinned = PinnedImages(catalog, find_uses, clock)
+        self._retention = ImageRetention(catalog, find_uses, settings, clock, may_purge)
         self._clock = clock
+        # What the last repair has seen, and when, if it left nothing to do.
+        self._settled: tuple[object, float] | None = None
+        self._tags: list[Tag] = []
         self._reported: set[str] = set()
         # Of `maintain`; a node that restarts is silent for a round.
         self.findings = FindingSet(after=25.0)
@@ -123,52 +137,77 @@ class ImageStore:
         """All images that can be read."""
         images, _ = await self.catalog.all()
         survey = await self.replicas.survey() if images else Survey()
-        listed = []
+        listed, unused = [], set[str]()
+        # An image whose uses cannot be known counts as used.
+        with contextlib.suppress(StatusError):
+            tags = [Tag.of(image) for image in images if "@" not in image.name]
+            unused = {str(tag.name) for tag in await self._retention.unused(tags)}
         for image in images:
             blobs, name = manifests.blobs_of(image.variants), references.parse(image.name).familiar
             size, platforms = sum(blob.size for blob in blobs), [variant.platform for variant in image.variants]
-            listed.append(
-                ListedImage(name, image.digest, size, platforms, _copies(survey, blobs), image.pushed, image.user)
-            )
+            copies, is_unused = _copies(survey, blobs), image.name in unused
+            listed.append(ListedImage(name, image.digest, size, platforms, copies, image.pushed, image.user, is_unused))
         return sorted(listed, key=lambda image: image.name)
 
     async def maintain(self) -> None:
-        """Delete unused blobs, and copy those that too few nodes have. Masters may do this at the same time."""
-        # In this order: a push that the names do not show yet touches its blobs, and then nodes refuse to delete them.
-        survey = await self.replicas.survey()
-        images, unreadable = await self.catalog.all()
-        used = {blob: image.name for image in images for blob in manifests.blobs_of(image.variants)}
-        leftovers = [f"the entry of {name} cannot be read" for name in unreadable]
-        garbage = {} if unreadable else placement.garbage(survey, used)
-        # A closed gate is a finding, so it is asked only if something may have to go.
-        may_purge = (bool(garbage) or any("@" in image.name for image in images)) and await self._may_purge()
+        """Remove what has expired or is unused, and copy what too few nodes have. Masters may do so at the same time.
+
+        While nothing changes, this costs the same however many images there are.
+        """
+        versions = await self.replicas.versions()
+        seen, now = (await self.catalog.version(), versions), self._clock.monotonic()
+        findings, leftovers = list[Finding](), list[str]()
+        if self._settled is None or self._settled[0] != seen or now - self._settled[1] >= _REPAIR_INTERVAL:
+            self._settled = None
+            is_settled = await self._repair(findings, leftovers)
+            self._settled = (seen, now) if is_settled and versions is not None else None
         try:
-            await self._pinned.release(images if may_purge else ())
+            # A closed gate is a finding, so it is asked only if something may have to go.
+            if (kept := [tag.name for tag in self._tags if tag.name.digest]) and await self._may_purge():
+                await self._pinned.release(kept)
+            await self._retention.check([tag for tag in self._tags if not tag.name.digest])
         except StatusError as error:
-            leftovers.append(f"images without a tag stay: {error.message}")
-        for agent, copies in garbage.items() if may_purge else ():
-            try:
-                for stored in copies:
-                    await self.replicas.client.delete(agent.target, stored)
-                log.info("collected %d unused image blobs on %s", len(copies), agent.node)
-            except StatusError as error:
-                leftovers.append(f"{agent.node}: {error.message}")
-        findings = [_not_collected(leftovers[0])] if leftovers else []
-        for blob, name in used.items():
-            try:
-                if not await self.replicas.replicate(blob, survey):
-                    findings.append(_lost(name))
-            except StatusError as error:
-                findings.append(_single(name, error))
+            leftovers.append(f"old images stay: {error.message}")
+        findings += [*self._retention.findings, *map(_not_collected, leftovers[:1])]
         self.findings.replace(findings)
         causes = {finding.cause for finding in findings}
         for cause in sorted(causes - self._reported):
             log.warning("%s", cause)
         self._reported = causes
 
+    async def _repair(self, findings: list[Finding], leftovers: list[str]) -> bool:
+        """Compare the nodes' blobs with the catalog, and add to the lists. Returns whether nothing is left to do."""
+        # In this order: a push that the names do not show yet touches its blobs, and then nodes refuse to delete them.
+        survey = await self.replicas.survey()
+        images, unreadable = await self.catalog.all()
+        used, tags = dict[Blob, str](), []
+        for number, image in enumerate(images, 1):
+            used |= dict.fromkeys(manifests.blobs_of(image.variants), image.name)
+            tags.append(Tag.of(image))
+            if number % _BATCH == 0:
+                await asyncio.sleep(0)
+        self._tags = tags
+        leftovers += [f"the entry of {name} cannot be read" for name in unreadable]
+        garbage = {} if unreadable else placement.garbage(survey, used)
+        for agent, copies in garbage.items() if garbage and await self._may_purge() else ():
+            try:
+                for stored in copies:
+                    await self.replicas.client.delete(agent.target, stored)
+                log.info("collected %d unused image blobs on %s", len(copies), agent.node)
+            except StatusError as error:
+                leftovers.append(f"{agent.node}: {error.message}")
+        for blob, name in used.items():
+            try:
+                # A node that does not answer may have the layer.
+                if not await self.replicas.replicate(blob, survey) and not survey.silent:
+                    findings.append(_lost(name))
+            except StatusError as error:
+                findings.append(_single(name, error))
+        return not (findings or leftovers or survey.silent or placement.garbage(survey, used, idle_seconds=0.0))
+
 
 def _not_collected(why: str) -> Finding:
-    cause = f"Unused layers of pushed images are not removed: {brief(why)}."
+    cause = f"Unused pushed images or layers are not removed: {brief(why)}."
     return Finding(
         reasons.IMAGES_NOT_COLLECTED, cause, Next("List them", "kybern image list"), severity=Severity.WARNING
     )

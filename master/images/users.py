@@ -36,6 +36,11 @@ class Use:
     image: Reference
     dependent: bool
 
+    @property
+    def is_revision(self) -> bool:
+        """Whether the object is a revision that a workload keeps, which need not be its current one."""
+        return self.dependent and self.user.kind in (apps.REPLICA_SETS.kind, apps.CONTROLLER_REVISIONS.kind)
+
 
 async def uses_of(lookup: Lookup, needles: frozenset[str]) -> list[Use]:
     """The uses of the images whose references contain one of these texts.

@@ -293,17 +293,17 @@ class Agent:
         measure, limits = dependencies.measure or stats_provider, thresholds.parse("eviction", config.eviction)
 
         space = dependencies.space or measuring(blocking)
-        self._disk = self.trash.disk if self.trash is not None else DiskOwner(limits, space)
-        self._disk.add(self._image_gc)
+        self.disk = self.trash.disk if self.trash is not None else DiskOwner(limits, space)
+        self.disk.add(self._image_gc)
         if self._node.log_keeper is not None:
-            self._disk.add(self._node.log_keeper)
+            self.disk.add(self._node.log_keeper)
 
         async def reclaim() -> None:
             low = self._eviction_manager.low
             pressed = [config.data_dir] if low & {thresholds.NODE_DISK, thresholds.NODE_INODES} else []
             if low & {thresholds.IMAGE_DISK, thresholds.IMAGE_INODES}:
                 pressed.append(await stats_provider.images())
-            await self._disk.give_way(pressed)
+            await self.disk.give_way(pressed)
 
         self._eviction_manager = EvictionManager(
             limits,
@@ -338,7 +338,7 @@ class Agent:
             "volume metrics": self.metrics.run,
             "storage summary": self.storage_summary.run,
             "image garbage": self._image_gc.run,
-            "disk room": self._disk.run,
+            "disk room": self.disk.run,
             "evictions": self._run_evictions,
             "allocatable": self._run_allocatable,
             "image list": self._report_images,

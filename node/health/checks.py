@@ -22,6 +22,7 @@ from node.health.claims import ClaimSizeCheck
 from node.health.copies import StrayCopyCheck, write_caches
 from node.health.directories import StrayDirectoryCheck
 from node.health.disks import DiskCheck
+from node.health.growth import GrowthCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
 from node.health.trash import TrashCheck, shortages
@@ -68,7 +69,12 @@ def checks_of(
     replicator = volumes.persistent.replicator
     # Simulated nodes share one host.
     if not isinstance(config.runtime, FakeRuntime):
-        disks = DiskCheck(agent)
+        disks, claims = DiskCheck(agent), ClaimSizeCheck(agent)
+
+        async def folders() -> list[Path]:
+            return [*await disks.folders(), root]
+
+        growth = GrowthCheck(config.data_dir, agent.disk, folders, lambda: claims.sizes, clock, agent.context.blocking)
         directories = StrayDirectoryCheck(volumes.sources.client, config.name, volumes.placement, root, replicator)
         checks += [
             Check("disk writes", disks.look, 10),
@@ -77,7 +83,8 @@ def checks_of(
             Check("volumes", VolumeCheck(agent, lambda: disks.devices).look, 30),
             # The source of a transfer has no volume until it is deleted, so two looks must see a directory.
             Check("directories of volumes", directories.look, 30, after=35),
-            Check("claim sizes", ClaimSizeCheck(agent).look, 30),
+            Check("claim sizes", claims.look, 30),
+            Check("growth of disks", growth.look, 10),
             Check("trash", TrashCheck(volumes.placement.trash, root, replicator, agent.context.blocking).look, 30),
         ]
     if agent.trash is not None:

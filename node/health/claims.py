@@ -43,6 +43,8 @@ class ClaimSizeCheck:
         self._claimed: dict[Path, int] = {}
         self._findings: dict[Ref, Finding] = {}
         self._next_walk = -math.inf
+        # The directory and the bytes of each claim in use, as last measured.
+        self.sizes: dict[Ref, tuple[Path, int]] = {}
 
     async def look(self) -> list[Finding]:
         """Return a warning for each claim in use that is nearly full or overfull.
@@ -55,6 +57,7 @@ class ClaimSizeCheck:
             seconds = sum([await self._measure(claim, path) for claim, path in claims.items()])
             self._next_walk = self._node.clock.monotonic() + seconds / _DUTY_CYCLE
         self._findings = {claim: finding for claim, finding in self._findings.items() if claim in claims}
+        self.sizes = {claim: measured for claim, measured in self.sizes.items() if claim in claims}
         return list(self._findings.values())
 
     async def _measure(self, claim: Ref, path: Path) -> float:
@@ -64,6 +67,7 @@ class ClaimSizeCheck:
             if is_replicated(path) or await volumes.probe(path, lambda: path.is_mount() or not path.is_dir()):
                 return 0.0
             used, seconds = await self._node.blocking(partial(_disk_usage, path))
+            self.sizes[claim] = path, used
             if _is_filling(used, self._claimed.get(path, 0)):
                 document = await self._node.read(CLAIMS, claim.name, claim.namespace) or {}
                 self._claimed[path] = quantity.whole(document.get("status", {}).get("capacity", {}).get("storage"))

@@ -86,7 +86,7 @@ class DiskCheck:
         pending = any(worker.pod.status.phase == "Pending" for worker in self._agent.workers)
         write = now - self._written_at >= (_PENDING_WRITE_INTERVAL if pending else WRITE_INTERVAL)
         broken, full = "", None
-        for folder in await self._folders():
+        for folder in await self.folders():
             own = folder == self._node.config.data_dir
             try:
                 self._spaces[folder] = await self._prober.run(folder, partial(try_folder, folder, own=own, write=write))
@@ -128,7 +128,7 @@ class DiskCheck:
         step = on_node("delete files or enlarge the disk", worst.command(folder))
         return [Finding(reasons.DISK_FILLING, cause, step, severity=worst.severity)]
 
-    async def _folders(self) -> list[Path]:
+    async def folders(self) -> list[Path]:
         """Return the folders to test: the agent's data directory, and the runtime's folders for images and logs."""
         config = self._node.config
         if self._images is None and self._agent.runtime_ready.is_set():

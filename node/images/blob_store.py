@@ -9,6 +9,7 @@ import logging
 import os
 import secrets
 import shutil
+import time
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO
@@ -25,6 +26,8 @@ from node.disk.policy import eviction_level
 log = logging.getLogger(__name__)
 
 _ALGORITHM = "sha256:"
+# The longest step, in seconds, in which a file system keeps times.
+_TIME_STEP = 1.0
 
 # Tries to give the disk of a path this many free bytes.
 MakeRoom = Callable[[Path, int], Awaitable[None]]
@@ -55,6 +58,20 @@ class BlobStore:
         recent = self._clock.monotonic() - UNUSED_TIMEOUT
         self._touched = {key: at for key, at in self._touched.items() if key in digests or at > recent}
         return await self._stat(digests)
+
+    async def version(self) -> str:
+        """A text that differs after a blob has come or gone, also by somebody else's hand."""
+
+        def stat() -> str:
+            with contextlib.suppress(FileNotFoundError):
+                status = self._directory.stat()
+                # A directory's time has coarse steps, so a second change can follow within the same one.
+                is_fresh = 0 <= time.time() - status.st_ctime < _TIME_STEP
+                return "" if is_fresh else f"{status.st_ino}/{status.st_ctime_ns}"
+            return "none"
+
+        with self._disk_errors():
+            return await asyncio.to_thread(stat)
 
     async def touch(self, digests: Iterable[str]) -> list[StoredBlob]:
         """Mark blobs as in use; returns those that are here."""

@@ -60,6 +60,8 @@ class BlobService(images_pb2_grpc.BlobsServicer):
     async def List(self, request: pb.ListBlobsRequest, context: Context) -> pb.ListBlobsResponse:  # noqa: N802
         """See images.proto."""
         async with _admitted(context, GROUP_MASTERS):
+            if request.version_only:
+                return pb.ListBlobsResponse(version=await self.store.version())
             return _listing(await self.store.all())
 
     async def Touch(self, request: pb.TouchBlobsRequest, context: Context) -> pb.ListBlobsResponse:  # noqa: N802

@@ -17,13 +17,14 @@ from rich.text import Text
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import errors
 from kybern.api.errors import StatusError
+from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.client.rest import Api
 from kybern.errors import UserError
-from kybern.formatting import printable
+from kybern.formatting import printable, several
 from kybern.images.push import Progress, Pushed, list_images, push_archive, push_from_docker, remove_image
 
 T = TypeVar("T")
@@ -97,21 +98,48 @@ def show(
 
 @image.command("remove")
 def remove(
-    names: Annotated[list[str], typer.Argument(metavar="IMAGE", help="Name of the image, from `kybern image list`.")],
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="IMAGE", help="Name of the image, from `kybern image list`.")
+    ] = None,
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: ReadOnlyFolderOption = CONFIG_DIR,
+    *,
+    unused: Annotated[
+        bool,
+        typer.Option(
+            "--unused", help="Remove all that no workload or revision names, except each repository's newest image."
+        ),
+    ] = False,
+    yes: YesOption = False,
 ) -> None:
     """Remove pushed images. Pods that run them go on; new pods look for the name in a registry."""
+    if bool(names) == unused:
+        raise typer.BadParameter("name the images, or give --unused", param_hint="IMAGE")
+    access = load_access(kubeconfig, context, Path(folder))
+    chosen = names or _confirmed_unused(access, yes=yes)
 
     async def remove_all(api: Api, _: Progress) -> None:
-        for name in names:
+        for name in chosen:
             warnings = await remove_image(api, name)
             typer.echo(f"removed {name}")
             for warning in warnings:
                 typer.echo(f"warning: {printable(warning)}", err=True)
 
-    _call(load_access(kubeconfig, context, Path(folder)), remove_all)
+    _call(access, remove_all)
+
+
+def _confirmed_unused(access: Access, *, yes: bool) -> list[str]:
+    def unused() -> list[str]:
+        return [found.name for found in _call(access, lambda api, _: list_images(api)) if found.unused]
+
+    if not (names := unused()):
+        typer.echo("no image is unused")
+        return []
+    typer.echo(f"This removes {several(names)}. The restore of an older backup of a namespace may need them.")
+    confirm("yes", yes=yes)
+    # Somebody may have deployed one of them while the question was open.
+    return names if yes else sorted(set(names) & set(unused()))
 
 
 def _report(pushed: Pushed) -> None:

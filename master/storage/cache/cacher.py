@@ -136,6 +136,11 @@ class Cacher:
             raise errors.no_such_path()
         return cache
 
+    @property
+    def caches(self) -> list[ResourceCache]:
+        """The caches of all resources."""
+        return list(self._caches.values())
+
     def follow(self, resource: Resource, listener: Listener) -> None:
         """Notify a listener of every change to a resource's objects, before any reader can see it."""
         self.add(resource)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import contextlib
 import io
 from collections.abc import AsyncIterator
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
 
-from kybern.api.resources import NODES
+from kybern.api.resources import DEPLOYMENTS, NODES
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import PatchType
 from kybern.client.kubeconfig import read_access
@@ -38,6 +39,9 @@ class MovableClock(SystemClock):
 
     def monotonic(self) -> float:
         return self.skipped
+
+    def now(self) -> datetime:
+        return super().now() + timedelta(seconds=self.skipped)
 
 
 class World:
@@ -98,6 +102,12 @@ class World:
         file = io.BytesIO(archive)
         (pushed,) = [p async for p in client.push_archive(api or self.api, file, "a.tar", **options)]  # type: ignore[arg-type]
         return pushed
+
+    async def deploy(self, name: str, image: str) -> None:
+        labels = {"app": name}
+        template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "main", "image": image}]}}
+        spec = {"selector": {"matchLabels": labels}, "template": template}
+        await self.client.create(DEPLOYMENTS, {"metadata": {"name": name}, "spec": spec}, "default")
 
     async def copies(self) -> dict[str, int]:
         return {image.name: image.copies for image in await client.list_images(self.api)}

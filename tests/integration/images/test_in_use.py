@@ -13,17 +13,10 @@ from tests.image_archives import saved
 ONE, TWO = b"one" * 1000, b"two" * 2000
 
 
-async def deploy(world, name, image):
-    labels = {"app": name}
-    template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "main", "image": image}]}}
-    spec = {"selector": {"matchLabels": labels}, "template": template}
-    await world.client.create(DEPLOYMENTS, {"metadata": {"name": name}, "spec": spec}, "default")
-
-
 @pytest.mark.parametrize("written", ["app@{}", "docker.io/library/app:1@{}"])
 async def test_an_image_stays_while_a_workload_names_its_digest(world, written):
     digest = (await world.push(saved("app:1", ONE))).digest
-    await deploy(world, "shop", written.format(digest))
+    await world.deploy("shop", written.format(digest))
     await world.push(saved("app:1", TWO))
     for _ in range(3):
         await world.maintain(after=CHECK_INTERVAL)
@@ -40,7 +33,7 @@ async def test_an_image_stays_while_a_workload_names_its_digest(world, written):
 
 async def test_an_image_stays_for_the_rollback_of_a_compose_project(world):
     digest = (await world.push(saved("app:1", ONE))).digest
-    await deploy(world, "shop", "app:1")
+    await world.deploy("shop", "app:1")
     workload = {"metadata": {}, "spec": {"template": {"spec": {"containers": [{"name": "main", "image": "app:1"}]}}}}
     await world.client.patch(
         DEPLOYMENTS, "shop", keeping_images(workload, None, {"main": f"app:1@{digest}"}), "default"
@@ -51,7 +44,7 @@ async def test_an_image_stays_for_the_rollback_of_a_compose_project(world):
 
 async def test_the_same_digest_in_another_repository_keeps_nothing(world):
     digest = (await world.push(saved("app:1", ONE))).digest
-    await deploy(world, "shop", f"other@{digest}")
+    await world.deploy("shop", f"other@{digest}")
     await world.push(saved("app:1", TWO))
     assert await world.copies() == {"app:1": 2}
 
@@ -59,8 +52,8 @@ async def test_the_same_digest_in_another_repository_keeps_nothing(world):
 async def test_removing_an_image_that_is_in_use_warns(world):
     digest = (await world.push(saved("app:1", ONE))).digest
     await world.push(saved("app:10", TWO))
-    await deploy(world, "by-tag", "app:1")
-    await deploy(world, "by-digest", f"app@{digest}")
+    await world.deploy("by-tag", "app:1")
+    await world.deploy("by-digest", f"app@{digest}")
     assert await client.remove_image(world.api, "app:10") == []
     assert await client.remove_image(world.api, "app:1") == [
         "app:1 is in use by deployment/by-tag in default; new pods look for it in a registry",

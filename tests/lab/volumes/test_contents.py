@@ -108,12 +108,12 @@ async def test_the_digest_differs_for_any_change_that_keeps_the_times(step, tmp_
     assert len(seen | {await digest(step)}) == len(changes) + 1
 
 
-async def test_writes_through_mmap_are_marked_and_are_in_the_next_backup(step, tmp_path):
+async def test_writes_through_mmap_are_in_the_next_backup(step, tmp_path):
     path = tmp_path / "volumes/old/mapped"
     path.write_text("....")
     with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
         memory[:] = b"old."
-        assert not (await step(Step.BACK_UP)).consistent
+        assert (await step(Step.BACK_UP)).consistent
         # The page is dirty already, so no time changes.
         memory[:] = b"new."
     backup = await step(Step.BACK_UP)

@@ -19,7 +19,7 @@ class Site:
     def __init__(self, folder):
         self.root = folder / "volumes"
         self.listing = AsyncMock(return_value=Mock(items=[]))
-        config, agent = Mock(), Mock()
+        config, agent = Mock(data_dir=folder), Mock()
         agent.context.config.eviction = {}
         config.cluster.volumes_dir = str(self.root)
         self.volumes = agent.context.volumes

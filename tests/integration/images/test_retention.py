@@ -1,0 +1,159 @@
+"""Old builds go by themselves, and what a workload, a rollback or a backup needs stays."""
+
+import asyncio
+from datetime import timedelta
+from unittest.mock import AsyncMock
+
+import pytest
+
+from kybern import reasons
+from kybern.api.kinds.apps import REPLICA_SETS
+from kybern.api.resources import DEPLOYMENTS
+from kybern.bootstrap.cluster_file import parse_settings
+from kybern.config.models import Cluster, VolumeBackup
+from kybern.images import push as client
+from kybern.images.manifests import UNUSED_TIMEOUT
+from kybern.problems import PROBLEMS, Problems, problems
+from master.images.expiry import Tag
+from master.images.pinned import CHECK_INTERVAL
+from node.images import blob_store
+from tests.image_archives import saved
+
+DAY = 86_400.0
+TTL = Cluster().image_ttl
+
+
+@pytest.fixture
+async def builds(world):
+    """The builds app:1 to app:4, an hour apart, in a cluster that keeps one."""
+    world.server.settings.set(Cluster(image_keep_last=1))
+    for number in range(1, 5):
+        await world.push(saved(f"app:{number}", b"layer %d" % number))
+        await world.maintain(after=3600)
+    return world
+
+
+async def left_after(world, seconds):
+    await world.maintain(after=CHECK_INTERVAL)
+    await world.maintain(after=seconds)
+    await world.maintain(after=CHECK_INTERVAL)
+    return sorted(await world.copies())
+
+
+async def reported(world):
+    token = PROBLEMS.set(Problems(world.clock.monotonic))
+    await world.maintain(after=CHECK_INTERVAL)
+    await world.maintain(after=CHECK_INTERVAL)
+    found = {finding.reason: finding for finding in problems().current()}
+    PROBLEMS.reset(token)
+    return found
+
+
+async def keep_revision(world, image):
+    owner = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "shop", "uid": "1", "controller": True}
+    template = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "main", "image": image}]}}
+    spec = {"replicas": 0, "selector": {"matchLabels": {"a": "b"}}, "template": template}
+    await world.client.create(
+        REPLICA_SETS, {"metadata": {"name": "shop-1", "ownerReferences": [owner]}, "spec": spec}, "default"
+    )
+
+
+async def test_old_builds_and_their_layers_go_after_their_time(builds):
+    await builds.push(saved("other:1", b"other"))
+    assert len(await left_after(builds, TTL - DAY)) == 5
+    assert await left_after(builds, DAY) == ["app:4", "other:1"]
+    await builds.maintain(after=UNUSED_TIMEOUT)
+    assert (builds.holders(b"layer 1"), builds.holders(b"layer 4")) == ([], ["n1", "n2"])
+
+
+async def test_what_a_workload_or_its_revision_names_stays(builds):
+    digests = {image.name: image.digest for image in await client.list_images(builds.api)}
+    await builds.deploy("shop", f"app@{digests['app:1']}")
+    await keep_revision(builds, "docker.io/library/app:2")
+    assert await left_after(builds, 400 * DAY) == ["app:1", "app:2", "app:4"]
+    assert not any(image.unused for image in await client.list_images(builds.api))
+
+
+async def test_the_time_begins_again_when_a_workload_has_run_the_image(builds):
+    await builds.deploy("shop", "app:1")
+    await left_after(builds, 30 * DAY)
+    await builds.client.delete(DEPLOYMENTS, "shop", "default")
+    assert await left_after(builds, TTL - DAY) == ["app:1", "app:4"]
+    assert await left_after(builds, DAY) == ["app:4"]
+
+
+async def test_a_kept_backup_keeps_what_ran_when_it_was_made(builds):
+    catalog = builds.images.pushed.catalog
+    await builds.deploy("shop", "app:2")
+    await keep_revision(builds, "app:1")
+    await left_after(builds, DAY)
+    await catalog.note_backups([builds.clock.now()])
+    await builds.client.delete(DEPLOYMENTS, "shop", "default")
+    await builds.client.delete(REPLICA_SETS, "shop-1", "default")
+    assert await left_after(builds, 200 * DAY) == ["app:2", "app:4"]
+    await catalog.note_backups([builds.clock.now()])
+    assert await left_after(builds, 0) == ["app:4"]
+
+
+async def test_nothing_goes_while_the_backups_are_not_known(builds):
+    builds.server.settings.set(Cluster(image_keep_last=1, volume_backup=VolumeBackup("/mnt/backup")))
+    assert len(await left_after(builds, 2 * TTL)) == 4
+    assert set(await reported(builds)) == {reasons.IMAGE_EXPIRY_WAITING}
+
+
+async def test_nothing_goes_while_the_gate_is_closed(builds):
+    builds.images.pushed._retention._may_purge = AsyncMock(return_value=False)
+    assert len(await left_after(builds, 2 * TTL)) == 4
+
+
+async def test_a_shorter_retention_that_comes_back_with_a_snapshot_removes_nothing(builds):
+    builds.server.settings.set(Cluster(image_keep_last=3), {"image_keep_last": 2})
+    builds.server.settings.set(Cluster(image_keep_last=1), {"image_keep_last": 1})
+    assert await left_after(builds, 2 * TTL) == ["app:2", "app:3", "app:4"]
+
+
+async def test_a_tag_that_is_pushed_again_meanwhile_stays(builds):
+    catalog = builds.images.pushed.catalog
+    (stale,), _ = await catalog.all("docker.io/library/app:1")
+    await builds.push(saved("app:1", b"new"))
+    assert not await catalog.expire(Tag.of(stale))
+    assert "app:1" in await builds.copies()
+
+
+async def test_a_mark_from_a_clock_that_was_ahead_keeps_no_image_until_then(builds):
+    catalog = builds.images.pushed.catalog
+    (image,), _ = await catalog.all("docker.io/library/app:1")
+    await catalog.mark(Tag.of(image), builds.clock.now() + timedelta(days=3650))
+    assert await left_after(builds, TTL) == ["app:4"]
+
+
+async def test_an_upgraded_cluster_keeps_all_and_is_offered_the_retention(builds):
+    assert parse_settings([]).image_keep_last == 10
+    builds.server.settings.set(parse_settings([], Cluster()))
+    assert not await reported(builds)
+    for number in range(5, 12):
+        builds.clock.skipped += 60
+        await builds.push(saved(f"app:{number}", b"layer"))
+    assert len(await left_after(builds, 400 * DAY)) == 11
+    assert (await reported(builds))[reasons.IMAGE_RETENTION_OFF].next.command == "kybern config set image_keep_last=10"
+
+
+async def test_the_list_says_which_images_are_unused(builds):
+    await builds.deploy("shop", "app:2")
+    assert [image.name for image in await client.list_images(builds.api) if image.unused] == ["app:1", "app:3"]
+
+
+async def test_an_idle_round_reads_no_images_and_still_notices_a_lost_layer(builds, monkeypatch):
+    monkeypatch.setattr(blob_store, "_TIME_STEP", 0.0)
+    await builds.maintain(after=15)
+    catalog = builds.images.pushed.catalog
+    monkeypatch.setattr(catalog, "all", reads := AsyncMock(wraps=catalog.all))
+    revision = await builds.store.revision()
+    for _ in range(3):
+        await builds.maintain(after=CHECK_INTERVAL)
+    assert (reads.call_count, await builds.store.revision()) == (0, revision)
+    # The kernel's clock for files has steps of some milliseconds.
+    await asyncio.sleep(0.02)
+    builds.path("n1", b"layer 4").unlink()
+    await builds.maintain(after=15)
+    assert builds.holders(b"layer 4") == ["n1", "n2"]

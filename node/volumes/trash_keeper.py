@@ -35,6 +35,8 @@ from node.volumes.trash_holds import Holds, holds_for, namespace_of
 log = logging.getLogger(__name__)
 
 _COMPARE_INTERVAL = 30.0
+# A comparison asks for this many volumes by name.
+_LOOKUPS = 4
 _EXPIRY_INTERVAL = 60.0
 _SAVE_INTERVAL = 600.0
 # An eviction or an allocation waits this long for one purge.
@@ -85,6 +87,7 @@ class TrashKeeper(Holder):
         self._measure = usage
         self._prober = PathProber(blocking)
         self._slow_prober = PathProber(blocking, _PURGE_TIMEOUT)
+        self._next_lookup = 0
         self._transfers: dict[Path, _Transfer] = {}
         # These are by the entry's folder. The times are monotonic.
         self._turns: defaultdict[Path, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -116,9 +119,15 @@ class TrashKeeper(Holder):
             await asyncio.sleep(_COMPARE_INTERVAL)
 
     async def compare(self) -> None:
-        """Compare all entries with the cluster's records. Raises OSError if those cannot be read."""
-        entries, _ = await self.entries()
-        await self._through_gate([entry for entry in entries if entry.is_deleted])
+        """Compare all entries with the cluster's records. Raises OSError if those cannot be read.
+
+        A few of them, in turn, are also looked for on other nodes, so that they are reported before their time is over.
+        """
+        deleted = [entry for entry in (await self.entries())[0] if entry.is_deleted]
+        self._next_lookup = self._next_lookup if self._next_lookup < len(deleted) else 0
+        asked = deleted[self._next_lookup :][:_LOOKUPS]
+        self._next_lookup += _LOOKUPS
+        await self._through_gate(deleted, everywhere=asked)
 
     async def entries(self, read: Callable[[Path], list[Entry]] = entries_in) -> tuple[list[Entry], list[str]]:
         """All entries that `read` finds in the trash folders, and a sentence for each folder that cannot be read."""
@@ -255,13 +264,13 @@ class TrashKeeper(Holder):
 
     # --- purging
 
-    async def _through_gate(self, entries: Sequence[Entry], *, everywhere: bool = False) -> list[Entry]:
+    async def _through_gate(self, entries: Sequence[Entry], *, everywhere: Sequence[Entry] = ()) -> list[Entry]:
         """The deleted entries that the records allow to go. The others are set aside. Raises OSError.
 
         The entries must have been listed first, or the records could be from before a volume gave its directory up.
-        With `everywhere`, the volumes of other nodes count too, which takes a request for each entry.
+        For the entries in `everywhere`, the volumes of other nodes count too, which takes a request for each.
         """
-        names = [name for entry in entries if everywhere and (name := trash_gate.volume_of(entry))]
+        names = [name for entry in everywhere if (name := trash_gate.volume_of(entry))]
         try:
             volumes = await self._records(names) if entries else []
         except StatusError as error:
@@ -276,7 +285,7 @@ class TrashKeeper(Holder):
     async def _purge_if_free(self, entry: Entry, why: str, hold: Hold | None = None) -> bool:
         """Purge an entry unless the gate keeps it, or a transfer has got to it since it was chosen with `hold`."""
         async with self._turns[entry.folder]:
-            if not await self._through_gate([entry], everywhere=True):
+            if not await self._through_gate([entry], everywhere=[entry]):
                 return False
             running = [one.holds for one in self._transfers.values() if one.ended_at is None]
             now = await self._prober.run(entry.folder, partial(trash.hold_of, entry))

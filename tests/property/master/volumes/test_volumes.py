@@ -31,3 +31,8 @@ def test_the_simulation_notices_a_retention_that_removes_every_backup():
 def test_a_fault_that_no_longer_fits_the_code_is_an_error(function, right):
     with pytest.raises(LookupError, match=r"gone"):
         plants.search(plants.Plant(function, right, "", mixtures.RETENTION, "backup removed early"))
+
+
+@pytest.mark.parametrize("seed", [1369, 6840])
+def test_a_run_that_has_found_a_fault_passes(seed):
+    assert scenario.play(seed).effects["row committed"]

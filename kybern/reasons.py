@@ -109,6 +109,8 @@ STORE_BACKUP_OLD = _reason("StoreBackupOld", ABOUT_STORE_BACKUP)
 CERTIFICATE_EXPIRING = _reason("CertificateExpiring", FOUND_AT_START, ABOUT_CERTIFICATE)
 # Such a certificate cannot be used.
 CERTIFICATE_EXPIRED = _reason("CertificateExpired", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
+# A [user's kubeconfig](credentials.md#when-a-kubeconfig-expires) expires within 30 days, or has within the last 30.
+USER_EXPIRING = _reason("UserExpiring")
 CERTIFICATE_NOT_YET_VALID = _reason("CertificateNotYetValid", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 CERTIFICATE_UNREADABLE = _reason("CertificateUnreadable", BLOCKS_UPGRADE, ABOUT_CERTIFICATE)
 # A master's clock differs from the others' by more than 5 s; critical from 60 s. A node's clock differs from the

@@ -43,6 +43,8 @@ class User:
     anchors: tuple[Anchor, ...] = field(default=(), compare=False)
     expires: float | None = field(default=None, compare=False)
     join_token_created: str = field(default="", compare=False)
+    # A warning about the credential, which goes with each answer.
+    notice: str = field(default="", compare=False)
 
 
 # Made by the API server itself; authorized for everything.

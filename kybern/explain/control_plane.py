@@ -17,6 +17,7 @@ from kybern.api.types.base import View
 from kybern.bootstrap.health_checks import StoreStatus, store_leader
 from kybern.config import settings
 from kybern.document import Document
+from kybern.explain.calendar import Deadline
 from kybern.findings import CLUSTER, MASTER, STORE, STORE_MEMBER, Finding, Next, Ref, Severity, merged, not_checked
 from kybern.formatting import ago, count, several, size
 from kybern.reasons import (
@@ -291,16 +292,27 @@ def certificates_of(plane: ControlPlane) -> list[tuple[str, Certificate]]:
     return sorted(files, key=lambda pair: pair[1].not_after)
 
 
-def _certificates(plane: ControlPlane, now: datetime) -> Iterator[Finding]:
+def _deadline(host: str, certificate: Certificate) -> Deadline:
     """One command renews all certificates of a host, so they share an identity, as the copies of a CA do."""
+    start, end = certificate.not_before, certificate.not_after
+    if certificate.is_ca:
+        about, name, notice = Ref("CA", certificate.file), f"The cluster's CA {certificate.file}", _CA_NOTICE
+        step = Next("Replace the CAs, from the computer that has the cluster file", "kybern cluster replace-ca")
+    else:
+        about, name = Ref(MASTER, host), f"The certificate {certificate.file} on {host}"
+        notice, step = (end - start) * _OVERDUE_FRACTION, Next(f"Renew it on {host}", "sudo kybern certs renew")
+    return Deadline(name, about, end, max(notice, timedelta(days=14)), step, CERTIFICATE_EXPIRING)
+
+
+def deadlines(plane: ControlPlane) -> list[Deadline]:
+    """The control plane's part of the calendar."""
+    return [_deadline(host, certificate) for host, certificate in certificates_of(plane)]
+
+
+def _certificates(plane: ControlPlane, now: datetime) -> Iterator[Finding]:
     for host, certificate in certificates_of(plane):
-        start, end = certificate.not_before, certificate.not_after
-        if certificate.is_ca:
-            about, name, notice = Ref("CA", certificate.file), f"The cluster's CA {certificate.file}", _CA_NOTICE
-            step = Next("Replace the CAs, from the computer that has the cluster file", "kybern cluster replace-ca")
-        else:
-            about, name = Ref(MASTER, host), f"The certificate {certificate.file} on {host}"
-            notice, step = (end - start) * _OVERDUE_FRACTION, Next(f"Renew it on {host}", "sudo kybern certs renew")
+        deadline, start, end = _deadline(host, certificate), certificate.not_before, certificate.not_after
+        name, about, step = deadline.name, deadline.about, deadline.step
         if end <= now:
             # If it is the asking master's, the others refuse its questions.
             silent = tuple(Ref(MASTER, other) for other in sorted(plane.registered) if not plane.masters.get(other))
@@ -309,9 +321,8 @@ def _certificates(plane: ControlPlane, now: datetime) -> Iterator[Finding]:
         elif start > now:
             cause = f"{name} is valid only from {start:%Y-%m-%d %H:%M} UTC on: a clock is wrong, or was."
             yield Finding(CERTIFICATE_NOT_YET_VALID, cause, step, about)
-        elif end - now < max(notice, timedelta(days=14)):
-            cause = f"{name} expires in {ago(now, end)}, on {end:%Y-%m-%d}."
-            yield Finding(CERTIFICATE_EXPIRING, cause, step, about, severity=_WARNING)
+        elif deadline.is_near(now):
+            yield deadline.warning(now)
 
 
 def _clocks(plane: ControlPlane) -> Iterator[Finding]:

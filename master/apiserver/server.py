@@ -74,6 +74,7 @@ class ApiServer:
         )
         signer = TokenSigner(signing_key or ec.generate_private_key(ec.SECP256R1()), issuer, self.clock)
         authorizer = self.authorizer = Authorizer(lookup)
+        self.revocations = revocations
         self.standing = Standing(lookup, revocations, self.clock)
         self.ledgers = Ledgers(self.storage, self.clock)
         self.authenticator = TokenAuthenticator(lookup, signer, authorizer, self.standing, self.clock, issuers)

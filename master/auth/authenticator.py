@@ -5,13 +5,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import lru_cache
 
 import msgspec
 from typing_extensions import override
 
 from kybern.api import errors, resources
-from kybern.api.helpers import makers
+from kybern.api.helpers import accounts, makers
+from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.api.types import Object, decode
 from kybern.clock import Clock
 from kybern.config.authentication import JwtAuthenticator
 from kybern.pki import identity_of_der
@@ -93,7 +96,21 @@ class TokenAuthenticator(Authenticator):
             raise errors.unauthorized() from error
         user = user_of(subject, ends)
         await self._standing.check(user)
+        if subject.namespace == USERS_NAMESPACE and ends and (notice := self._notice(subject.account.name, ends)):
+            user = replace(user, notice=notice)
         return user, tuple(a for a in audiences or own if a in subject.audiences)
+
+    def _notice(self, name: str, ends: float) -> str:
+        """The warning for a user whose token is about to expire. kubectl and helm print it, also in a CI job's log."""
+        end = datetime.fromtimestamp(ends, UTC)
+        if (left := end - self._clock.now()) >= accounts.NOTICE:
+            return ""
+        entry = self._lookup.cached(resources.SERVICE_ACCOUNTS, USERS_NAMESPACE, name)
+        if entry is None or left >= accounts.notice_for(decode(entry.raw, Object), end):
+            return ""
+        return (
+            f"this kubeconfig expires on {end:%Y-%m-%d}; an administrator gets a new one with: kybern user renew {name}"
+        )
 
     async def _oidc_user(self, token: str, issuer: str) -> User:
         try:

@@ -16,12 +16,13 @@ from kybern import reasons
 from kybern.api import offload, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import backup_state, recovery
+from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from kybern.api.types import ConfigMap, decode
+from kybern.api.types import ConfigMap, Object, decode
 from kybern.clock import Clock
 from kybern.config import settings
 from kybern.config.models import Cluster
-from kybern.explain import control_plane
+from kybern.explain import calendar, control_plane
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
 from kybern.explain.dispatch import concerns, with_reported
@@ -235,9 +236,15 @@ class HealthMonitor:
         outcome, differing = await asyncio.gather(
             self._objects.check(down, self.agents), self._check_node_settings(facts)
         )
-        outcome.findings += [*differing, *await self._backups.get()]
+        outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users()]
         outcome.findings += await self._drains.findings([node.name for node in facts if node.cordoned and node.ready])
         self._outcome = outcome
+
+    def _expiring_users(self) -> list[Finding]:
+        """Return a warning for each user whose kubeconfig is about to expire."""
+        now, entries = self._clock.now(), self._server.lookup.all(resources.SERVICE_ACCOUNTS, USERS_NAMESPACE)
+        deadlines = calendar.of_users((decode(entry.raw, Object) for entry in entries), self._server.revocations(), now)
+        return [deadline.warning(now) for deadline in deadlines if deadline.is_near(now)]
 
     def _version_skew(self, plane: ControlPlane) -> list[Finding]:
         """Return a finding if masters, store members and nodes run different versions of Kybern."""

@@ -166,7 +166,9 @@ class Router:
     async def _respond(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
         try:
             with ExitStack() as lifetime:
-                return await self._dispatch(request, info, lifetime)
+                response = await self._dispatch(request, info, lifetime)
+            notice = info.user.notice
+            return warn(response, [notice]) if notice and not response.prepared else response
         except StatusError as error:
             return respond_error(error)
         except web.HTTPRequestEntityTooLarge:

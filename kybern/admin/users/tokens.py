@@ -28,6 +28,7 @@ class Claims:
     key_id: str
     # The users with whom it ends, including its own.
     makers: Makers = ()
+    issued: datetime | None = None
 
 
 def claims_of(token: str) -> Claims | None:
@@ -39,7 +40,8 @@ def claims_of(token: str) -> Claims | None:
         expires = datetime.fromtimestamp(payload["exp"], UTC)
         key_id = jwt.get_unverified_header(token)["kid"]
         whose = subject["namespace"], account["name"], account["uid"]
-        return Claims(*whose, expires, key_id, of_token(tuple(payload.get(MADE_BY, ())), *whose))
+        issued = datetime.fromtimestamp(payload["iat"], UTC) if "iat" in payload else None
+        return Claims(*whose, expires, key_id, of_token(tuple(payload.get(MADE_BY, ())), *whose), issued)
     except (jwt.PyJWTError, LookupError, TypeError, ValueError, OverflowError):
         return None
 

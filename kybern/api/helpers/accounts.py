@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import msgspec
 
@@ -21,6 +21,9 @@ KEY_ID = "kybern.io/token-key"
 # And the makers of that token.
 TOKEN_MAKERS = "kybern.io/token-makers"  # noqa: S105 - the name of an annotation
 VALID = "valid"
+EXPIRED = "expired"
+# The expiry of a kubeconfig is announced this long ahead.
+NOTICE = timedelta(days=30)
 # Every namespace has this account.
 DEFAULT_ACCOUNT = "default"
 
@@ -80,8 +83,14 @@ def user_of(
     elif key_id not in keys:
         state = "key replaced"
     else:
-        state = VALID if rfc3339(now) < expires else "expired"
+        state = VALID if rfc3339(now) < expires else EXPIRED
     return User(account.name, rights_in(account.name, bindings), state, expires, account.uid, key_id)
+
+
+def notice_for(account: Object, end: datetime) -> timedelta:
+    """How long ahead the expiry of a user's token is announced. A short-term user gets no notice."""
+    created = account.metadata.creation_timestamp
+    return NOTICE if created is None or end - created > 2 * NOTICE else timedelta(0)
 
 
 def shared_key_user(name: str, revocations: Mapping[str, str]) -> User:

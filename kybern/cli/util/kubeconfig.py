@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import sys
 from collections.abc import Coroutine, Mapping, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 from urllib.parse import urlsplit
@@ -18,6 +20,7 @@ from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.quick_import import import_aiohttp
 from kybern.client.kubeconfig import Access, KubeconfigError, default_files, read_access
 from kybern.errors import UserError
+from kybern.formatting import printable
 
 if TYPE_CHECKING:
     from kybern.client.objects import ObjectsClient
@@ -53,8 +56,29 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
     # A host of the cluster reaches its masters directly, as its daemons do. Finding that out takes long.
     has_proxy = any(name.lower().endswith("_proxy") for name in os.environ)
     if has_proxy and os.path.isdir(folder) and _is_own_master(access.server, folder):  # noqa: PTH112 - never raises
-        return dataclasses.replace(access, direct=True)
+        access = dataclasses.replace(access, direct=True)
+    # A CI job's kubeconfig is a copy of a secret, so a renewal there would only end the warning about that secret.
+    if access.token and sys.stdin.isatty() and sys.stderr.isatty() and not os.environ.get("CI"):
+        _renew_if_due(access, files)
     return access
+
+
+def _renew_if_due(access: Access, files: Sequence[Path]) -> None:
+    """The old token stays valid, so the command goes on with it whatever happens here."""
+    import_aiohttp()
+    from kybern.admin.users import renewal  # noqa: PLC0415 - see rest_client
+
+    if not renewal.is_due(access.token, datetime.now(UTC)):
+        return
+    try:
+        end = run_with_spinner("renewing the kubeconfig", renewal.renew(rest_client(access), access.token, files))
+    except (StatusError, OSError, UserError) as error:
+        # Only administrators may renew, and a finding tells them of the others.
+        if not (isinstance(error, StatusError) and error.code == 403):
+            typer.echo(printable(f"warning: the kubeconfig was not renewed: {error}"), err=True)
+    else:
+        if end is not None:
+            typer.echo(f"Renewed this computer's kubeconfig until {end:%Y-%m-%d}.", err=True)
 
 
 def _is_own_master(server: str, folder: Path) -> bool:

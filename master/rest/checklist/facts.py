@@ -55,6 +55,7 @@ class Facts:
     backup_state: Mapping[str, str] | Unknown
     cluster_backups: Mapping[str, str] | Unknown
     alert_secret: Secret | Unknown | None
+    revocations: Mapping[str, str] | Unknown
 
 
 async def gather(handlers: Handlers, monitor: HealthMonitor, user: User, now: datetime) -> Facts:
@@ -74,9 +75,10 @@ async def gather(handlers: Handlers, monitor: HealthMonitor, user: User, now: da
         claims=await _list(client, PERSISTENT_VOLUME_CLAIMS, AnyObject),
         volumes=await _list(client, PERSISTENT_VOLUMES, AnyObject),
         users=await _list(client, resources.SERVICE_ACCOUNTS, Object, credentials.USERS_NAMESPACE),
-        backup_state=await _backup_records(client, backup_state.NAME),
-        cluster_backups=await _backup_records(client, recovery.BACKUPS),
+        backup_state=await _records(client, backup_state.NAME),
+        cluster_backups=await _records(client, recovery.BACKUPS),
         alert_secret=secret,
+        revocations=await _records(client, credentials.REVOCATIONS),
     )
 
 
@@ -103,7 +105,7 @@ async def _get(client: Client, resource: Resource, view: type[T], namespace: str
         return None if error.code == 404 else _unknown(f"the {resource.kind} {name} in {namespace}", error)
 
 
-async def _backup_records(client: Client, name: str) -> Mapping[str, str] | Unknown:
+async def _records(client: Client, name: str) -> Mapping[str, str] | Unknown:
     config_map = await _get(client, resources.CONFIG_MAPS, ConfigMap, recovery.NAMESPACE, name)
     if isinstance(config_map, Unknown):
         return config_map

@@ -15,7 +15,7 @@ from kybern.api.types import Deployment, Node, Object, Pod
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency
 from kybern.config.rules.volume_backup import NEVER
-from kybern.explain import compose, helm
+from kybern.explain import calendar, compose, control_plane, helm
 from kybern.explain.control_plane import MasterReport
 from kybern.explain.kinds import backups
 from kybern.findings import Finding
@@ -284,6 +284,14 @@ def _alerts(facts: Facts) -> _Verdict:
     return _Verdict("done", f"Alerts go to {count(len(alerts.receivers), 'receiver')}, and there is a heartbeat.")
 
 
+def _deadlines(facts: Facts) -> _Verdict:
+    of_users = calendar.of_users(_known(facts.users), _known(facts.revocations), facts.now)
+    deadlines = sorted([*control_plane.deadlines(_known(facts.plane)), *of_users], key=lambda deadline: deadline.end)
+    if near := [deadline for deadline in deadlines if deadline.is_near(facts.now)]:
+        return _open_because(near[0].warning(facts.now))
+    return _Verdict("done", "No CA, master's certificate or user's kubeconfig is about to expire.")
+
+
 def _exposure(_: Facts) -> _Verdict:
     detail = "The cluster cannot see your firewall from outside. Compare what you have published with a port scan."
     return _Verdict("unchecked", detail, "kubectl get services,ingresses --all-namespaces")
@@ -342,7 +350,10 @@ _CHECKS = {
         _Check("databases", "Make the backups of databases consistent", _databases),
         _Check("drill", "Do a drill on a spare machine", _drill),
     ),
-    "So that you hear of trouble": (_Check("alerts", "Switch alerts on, with a heartbeat", _alerts),),
+    "So that you hear of trouble": (
+        _Check("alerts", "Switch alerts on, with a heartbeat", _alerts),
+        _Check("deadlines", "Renew what is about to expire", _deadlines),
+    ),
     "So that it stays yours": (
         _Check("exposure", "Check what a stranger can reach", _exposure),
         _Check("node-traffic", "On a shared network, encrypt the traffic between nodes", _node_traffic, optional=True),

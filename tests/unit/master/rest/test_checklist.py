@@ -49,6 +49,10 @@ def plane(
     return ControlPlane({n: MasterReport(n, True, findings=findings, encrypts_secrets=encrypts) for n in names}, {})
 
 
+def user(expires: str) -> Object:
+    return msgspec.convert({"metadata": {"name": "ci", "annotations": {"kybern.io/token-expires": expires}}}, Object)
+
+
 def node(name: str, allocatable: str = "3Gi", *, cordoned: bool = False, restart_pending: bool = False) -> Node:
     pending = node_findings.encode([Finding(reasons.SETTINGS_PENDING, "It waits.", Next("Restart it", "restart"))])
     metadata = {"name": name, "annotations": {node_findings.ANNOTATION: pending} if restart_pending else {}}
@@ -100,6 +104,7 @@ PREPARED = Facts(
     claims=[claim()],
     volumes=[],
     users=[Object()],
+    revocations={},
     backup_state={},
     cluster_backups={recovery.STATUS: volume_backups.encode(recovery.Status(succeeded=NOW, destination=DESTINATION))},
     alert_secret=Secret(data={"phone": "eA==", "heartbeat": "eA=="}),
@@ -143,6 +148,7 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"plane": plane(fault=reasons.ALERT_DELIVERY_FAILS)}, "alerts", "open", "repair"),
         ({"settings": settings(pod_transport="auto")}, "node-traffic", "open", "pod_transport=wireguard"),
         ({"nodes": [node("n1"), node("n2", restart_pending=True)]}, "node-traffic", "open", "restart"),
+        ({"users": [user("2030-01-20T00:00:00Z")]}, "deadlines", "open", "kybern user renew ci"),
         ({"users": []}, "accounts", "open", "kybern user add"),
         ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
         ({"plane": plane(encrypts=False)}, "secrets", "open", "kybern cluster encrypt"),

@@ -1,0 +1,61 @@
+"""Renews the token in an administrator's kubeconfig with that token itself, so that a laptop in use never expires."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+
+from kybern import atomic_file
+from kybern.admin.users import accounts, tokens
+from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.client.objects import ObjectsClient
+
+# A token is renewed when this share of its life is left, as the machines' certificates are.
+_RENEWAL_SHARE = 1 / 3
+# A token with a shorter life was meant to end.
+_MIN_LIFETIME = timedelta(days=365)
+
+
+def is_due(token: str, now: datetime) -> bool:
+    """Whether this is a user's token for a year or more, and in the last third of its life. Pure."""
+    claims = tokens.claims_of(token)
+    if claims is None or claims.issued is None or claims.namespace != USERS_NAMESPACE:
+        return False
+    lifetime = claims.expires - claims.issued
+    return lifetime >= _MIN_LIFETIME and timedelta(0) < claims.expires - now < lifetime * _RENEWAL_SHARE
+
+
+async def renew(api: ObjectsClient, token: str, files: Sequence[Path]) -> datetime | None:
+    """Replace a token in the kubeconfigs that have it. Returns the new expiry; None if no file has the token.
+
+    Only the token changes, so comments and other clusters' entries stay as they are.
+
+    Raises:
+        StatusError: when the API refuses, as it does for a user who is no administrator.
+        OSError: when a file cannot be written.
+    """
+    claims, holders = tokens.claims_of(token), _holding(token, files)
+    if claims is None or not holders:
+        return None
+    # The new token is noted on the account, which ends the warning. So it is asked for only if it can be saved.
+    for file in holders:
+        _replace(file, token, token)
+    credential = await accounts.issue(api, claims.name, _MIN_LIFETIME)
+    for file in holders:
+        _replace(file, token, credential.token)
+    return credential.expires
+
+
+def _holding(token: str, files: Sequence[Path]) -> list[Path]:
+    return [file.resolve() for file in files if file.is_file() and token.encode() in file.read_bytes()]
+
+
+def _replace(file: Path, old: str, new: str) -> None:
+    status = file.stat()
+    # Under sudo, the new file must not become root's.
+    with atomic_file.replacing(
+        file, mode=status.st_mode & 0o777, verify=lambda made: os.chown(made, status.st_uid, -1)
+    ) as stream:
+        stream.write(file.read_bytes().replace(old.encode(), new.encode()))

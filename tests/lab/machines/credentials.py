@@ -10,7 +10,8 @@ from tests.lab.machines.asking import ADMIN
 from tests.lab.machines.hosts import CHECKOUT, Host
 
 _SCRIPT = Path(__file__).with_name("every_credential.py")
-_RUN = f"/opt/kybern/bin/python {_SCRIPT.name}"
+# -P keeps the checkout, in which it lies, from hiding the installed version.
+_RUN = f"/opt/kybern/bin/python -P {_SCRIPT.name}"
 _OF_A_USER = {"own", "dashboard", "requested", "requested-in-turn", "token-secret", "bound-to-pod", "bound-to-secret"}
 _JOIN_TOKENS = {"join-node", "join-master", "join-in-turn"}
 _CERTIFICATES = {"certificate", "certificate-in-turn", "joined-machine"}

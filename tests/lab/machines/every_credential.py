@@ -171,7 +171,7 @@ def accepting(file: Path, master: str) -> Iterator[str]:
     if _completes_handshake(master, PORTS.grpc, file):
         pem = file.read_bytes()
         with _channel(master, PORTS.grpc, grpc.ssl_channel_credentials(authority, pem, pem)) as channel:
-            if _is_recognized(channel.unary_unary("/kybern.v1.Objects/List"), b""):
+            if _is_recognized(channel.unary_unary("/kybern.v1.Objects/Get"), b""):
                 yield "gRPC"
 
 

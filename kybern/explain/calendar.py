@@ -53,8 +53,9 @@ def of_users(users: Iterable[Object], revocations: Mapping[str, str], now: datet
             continue
         # An administrator can write anything into the annotation.
         with contextlib.suppress(ValueError, TypeError):
-            end, name = datetime.fromisoformat(user.expires), argument(user.name)
+            end = datetime.fromisoformat(user.expires)
             if (notice := accounts.notice_for(account, end)) and now - end < _REMINDER_PERIOD:
-                step = Next("Write a new one and hand it over, or remove the user", f"kybern user renew {name}")
+                command = f"kybern user renew {argument(user.name)}"
+                step = Next("Write a new one and hand it over, or remove the user", command)
                 about = Ref("ServiceAccount", account.name, account.namespace)
                 yield Deadline(f"The kubeconfig of {user.name}", about, end, notice, step, reasons.USER_EXPIRING)

@@ -53,6 +53,7 @@ jobs:
           - compare-node
           - compare-compose
           - reboots
+          - drains
           - fresh-install
           - from-laptop
           - team

@@ -1,4 +1,4 @@
-"""Cordons a node and evicts its pods, like `kubectl drain --ignore-daemonsets --delete-emptydir-data --force`.
+"""Cordons a node, and has the masters drain it: `master/controllers/nodes/draining.py` decides which pod goes when.
 
 A node's own certificate is enough for its own Node and pods.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -14,15 +15,18 @@ import msgspec
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers import replication
+from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.reboots import DRAIN, LEAVE_SECONDS, Turn
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
-from kybern.api.types import Pod, decode
+from kybern.api.types import Object, Pod, decode
 from kybern.api.types.pods import MIRROR
 from kybern.client.interface import Client
 from kybern.errors import UserError
 
-# Seconds: for all pods to leave, and between two attempts.
+# Seconds: for the next pod to leave, for the masters to begin, and between two looks.
 DRAIN_TIMEOUT = 300.0
+_ANSWER_TIMEOUT = 60.0
 _RETRY_INTERVAL = 1.0
 
 
@@ -57,32 +61,58 @@ async def cordon(client: Client, node: str, *, on: bool = True) -> bool:
 
 
 async def evict(client: Client, node: str, report: Callable[[str], None]) -> int:
-    """Evict a node's pods as their disruption budgets allow, and wait until they are gone; returns their number.
+    """Have the masters evict a cordoned node's pods, and wait until they are gone; returns their number.
 
     Raises:
-        UserError: when some are left after `DRAIN_TIMEOUT` seconds.
+        UserError: when some are left, and none has gone for `DRAIN_TIMEOUT` seconds.
     """
-    evicted: set[str] = set()
-    reported: set[str] = set()
-    deadline = asyncio.get_running_loop().time() + DRAIN_TIMEOUT
-    while True:
-        try:
-            remaining = await _evict_once(client, node)
-            evicted |= remaining.keys()
-        except StatusError as error:
-            remaining = {"the API": error.message}
-        if not remaining:
-            return len(evicted)
-        for line in sorted(
-            {f"waiting for {subject}: {reason}" for subject, reason in remaining.items() if reason} - reported
-        ):
-            reported.add(line)
-            report(line)
-        if asyncio.get_running_loop().time() > deadline:
-            raise UserError(
-                f"{node} is not drained after {DRAIN_TIMEOUT:.0f} s, because of {', '.join(sorted(remaining))}"
-            )
-        await asyncio.sleep(_RETRY_INTERVAL)
+    time = asyncio.get_running_loop().time
+    first: set[str] | None = None
+    left, since, reported = dict[str, Pod](), time(), {""}
+    try:
+        while True:
+            try:
+                turn, pods = await _follow(client, node, asks=first is None)
+                first = set(pods) if first is None else first
+                # A pod that comes in spite of the cordon would only come again.
+                pods = {uid: pod for uid, pod in pods.items() if uid in (first if turn.pods is None else turn.pods)}
+                since = time() if turn.pods is not None and len(pods) < len(left) else since
+                left, note = pods, turn.note
+                # Even an empty node gives the masters a moment to take it out of load balancers.
+                if not left and not note and (turn.pods is not None or time() - since > LEAVE_SECONDS):
+                    await asyncio.sleep(LEAVE_SECONDS)
+                    return len(first)
+                if turn.pods is None and time() - since > _ANSWER_TIMEOUT:
+                    # Legacy (0.3.0): its masters drain no node, and the node itself cannot see the replacements.
+                    refusals = [await evict_pod(client, pod) for pod in left.values() if not pod.deleting]
+                    note = next(filter(None, refusals), "no master has begun, so all pods are evicted at once")
+            except StatusError as error:
+                note = f"the API: {error.message}"
+            if note not in reported:
+                reported.add(note)
+                report(f"draining: {note}")
+            if time() - since > DRAIN_TIMEOUT:
+                if first is not None and not left:
+                    report(f"warning: {node} is drained, but {note}")
+                    return len(first)
+                pods_left = ", ".join(sorted(f"pod {pod.key}" for pod in left.values())) or "the API"
+                raise UserError(f"{node} is not drained after {DRAIN_TIMEOUT:.0f} s, because of {pods_left}")
+            await asyncio.sleep(_RETRY_INTERVAL)
+    finally:
+        # The masters stop with the command, also after Ctrl-C. Otherwise they do once the node is uncordoned.
+        with suppress(StatusError, TimeoutError):
+            async with asyncio.timeout(5 * _RETRY_INTERVAL):
+                await client.patch(resources.NODES, node, {"metadata": {"annotations": {DRAIN: None}}})
+
+
+async def _follow(client: Client, node: str, *, asks: bool) -> tuple[Turn, dict[str, Pod]]:
+    """How far the drain is, and by UID the pods that it has to evict. Asks for the drain if the Node does not."""
+    listed = (decode(item, Pod) for item in (await client.list(resources.PODS, fields=f"spec.nodeName={node}")).items)
+    annotations = decode(await client.get(resources.NODES, node), Object).metadata.annotations
+    if asks or (turn := volume_backups.decode(annotations.get(DRAIN), Turn)) is None:
+        turn = Turn()
+        await client.patch(resources.NODES, node, {"metadata": {"annotations": {DRAIN: volume_backups.encode(turn)}}})
+    return turn, {pod.uid: pod for pod in listed if should_evict(pod)}
 
 
 async def last_copies(client: Client, node: str) -> list[str]:
@@ -116,15 +146,6 @@ def require_other_copies(node: str, claims: Sequence[str]) -> None:
             f"{node} has the only current copy of {', '.join(claims)}, so it stays in the cluster",
             "wait for a second copy (`kybern status`), or delete the claim; --no-drain goes on without the data",
         )
-
-
-async def _evict_once(client: Client, node: str) -> dict[str, str]:
-    """The pods that are still there, each with the reason why its eviction was refused, if it was."""
-    pods = await client.list(resources.PODS, fields=f"spec.nodeName={node}")
-    remaining = {}
-    for pod in filter(should_evict, (decode(item, Pod) for item in pods.items)):
-        remaining[f"pod {pod.key}"] = "" if pod.deleting else await evict_pod(client, pod)
-    return remaining
 
 
 async def evict_pod(client: Client, pod: Pod, *, dry_run: bool = False) -> str:

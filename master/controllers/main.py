@@ -44,6 +44,7 @@ from master.controllers.network.endpoints.v1_endpoints import EndpointsControlle
 from master.controllers.network.gateways.controller import GatewayController
 from master.controllers.network.ingresses import IngressController
 from master.controllers.network.load_balancers import LoadBalancerController
+from master.controllers.nodes.draining import DrainController
 from master.controllers.nodes.legacy_tolerations import LegacyTolerationController
 from master.controllers.nodes.lifecycle import NodeLifecycleController
 from master.controllers.nodes.monitor import NodeMonitor
@@ -116,6 +117,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         StatefulSetController,
         DaemonSetController,
         JobController,
+        DrainController,
         CronJobController,
         EndpointSliceController,
         EndpointsController,

@@ -263,6 +263,12 @@ SUITES = (
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(
+        "drains",
+        "the reboot, upgrade and removal of a node with both replicas of a Deployment, under load",
+        full="pytest -s tests/lab/machines/drains.py",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
         "fresh-install",
         "installing on a bare Debian 13",
         full="python -m tests.lab.machines.fresh --suite trixie",

@@ -20,6 +20,10 @@ STATE = "state"
 REVISION = "revision"
 # On a Node: what was changed there for its reboot and is to be undone, with commas between the words.
 CHANGES = "kybern.io/reboot-changes"
+# On a cordoned Node: a `Turn`. An empty one asks for a drain, which is over once it has `pods` and no `note`.
+DRAIN = "kybern.io/drain"
+# Seconds in which proxies drop a drained node's endpoints, and load balancers its address.
+LEAVE_SECONDS = 3.0
 REBOOTED = "rebooted"
 # A command that changes machines over ssh locks this file on the masters. No machine is rebooted meanwhile.
 CLUSTER_LOCK_FILE = "/run/kybern-cluster.lock"

@@ -43,13 +43,12 @@ from kybern.client.kinds import Kind
 from kybern.config.rules.reboots import Window, next_window
 from kybern.errors import UserError
 from kybern.formatting import sentence
-from kybern.host import drain
 from kybern.key import Key
 from kybern.pb.v1.machine_pb2 import MachineDescription
 from kybern.problems import FindingSet
 from kybern.struct import replace
+from master.controllers.nodes.draining import Drains
 from master.controllers.reboots import marks, requests, turns, window
-from master.controllers.reboots.draining import Drains
 from master.controllers.reboots.findings import findings
 from master.controllers.reboots.machines import Machine, MachineAccess, Masters, machines_of, namesakes
 from master.controllers.reboots.safety import Situation
@@ -312,18 +311,14 @@ class RebootController(Controller):
             return ""
         if turn.pods is None or not turns.may_disrupt(now):
             return "the drain has not begun"
-        step = self._drains.next_step(node.name, turn, self.clock.now(), patient=patient)
-        refusals, note = [], step.note
-        for pod, dry_run in (*((pod, False) for pod in step.evict), *((pod, True) for pod in step.ask)):
-            if refusal := await drain.evict_pod(self.client, pod, dry_run=dry_run):
-                refusals.append(f"pod {pod.key} cannot be evicted: {sentence(refusal)}")
-            elif not dry_run:
-                note, self._timers.since = note or f"evicting pod {pod.key}", self.clock.monotonic()
-        if note or not refusals or now.run.force:
+        step = await self._drains.step(node.name, turn, may_stay=True, patient=patient)
+        if step.evicted:
+            self._timers.since = self.clock.monotonic()
+        if step.note or not step.refusals or now.run.force:
             self._timers.refused_since = math.inf
-            return note
+            return step.note
         self._timers.refused_since = min(self._timers.refused_since, self.clock.monotonic())
-        return refusals[0]
+        return step.refusals[0]
 
     async def _mark_nodes(self, run: Run | None) -> None:
         """A node that was given up keeps its marks until it is ready again."""

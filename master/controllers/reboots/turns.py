@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kybern.api.helpers.reboots import REBOOTED, Phase, Run, Turn, Workload
+from kybern.api.helpers.reboots import LEAVE_SECONDS, REBOOTED, Phase, Run, Turn, Workload
 from kybern.struct import replace
 from master.controllers.reboots import marks, safety
 from master.controllers.reboots.safety import Situation
 
-# Seconds in which proxies drop the node's endpoints, and load balancers its address.
-LEAVE_SECONDS = 3.0
 # An order is repeated if it may have been lost. Without a limit, a machine whose boot id is stuck would reboot forever.
 _MAX_ORDERS = 3
 # In these, the machine has not been told to reboot.

@@ -9,6 +9,7 @@ from playwright.async_api import expect
 from kybern import findings
 from kybern.api import resources
 from kybern.api.helpers import node_findings
+from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.findings import Finding, Next, Severity
 from kybern.reasons import DISK_FILLING
 from tests.integration.ui.cluster import EVIL, token
@@ -118,3 +119,20 @@ async def test_all_is_not_well_while_a_list_cannot_be_read(browse):
     page = await window.open("/?ns=kube-public")
     await expect(page.get_by_role("heading", level=1)).to_have_text("1 thing needs attention")
     await expect(page.get_by_role("row", name="Service objects")).to_contain_text("the store does not answer")
+
+
+async def test_a_narrow_role_sees_what_it_may_list(browse, cluster):
+    rule = {
+        "apiGroups": ["", "apps"],
+        "resources": ["pods", "services", "deployments"],
+        "verbs": ["get", "list", "watch"],
+    }
+    await cluster.world.client.create(CLUSTER_ROLES, {"metadata": {"name": "narrow"}, "rules": [rule]})
+    window = await browse(token=await token(cluster.world, "narrow", "narrow", "default"))
+    window.refusals.add(403)
+    for place in ("/?ns=default", "/workloads?ns=default", "/application/Deployment/default/web"):
+        page = await window.open(place)
+        await expect(page.locator("main .unseen")).to_contain_text("StatefulSet, DaemonSet, CronJob, Job")
+        await expect(page.get_by_role("link", name="web", exact=True).first).to_be_visible()
+    page = await window.open("/")
+    await expect(page.locator("main")).to_contain_text("Choose a namespace above.")

@@ -5,7 +5,7 @@ import { useNodeStats } from "../answers.js";
 import { bytes, cores, quantity } from "../format.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
-import { Card, Facts, Meter } from "../parts/basics.js";
+import { Card, Facts, ListNote, Meter } from "../parts/basics.js";
 import { Usage } from "./usage.js";
 import { Conditions, Metadata } from "./general.js";
 import { Pods } from "./pods.js";
@@ -13,11 +13,12 @@ import { Pods } from "./pods.js";
 export function NodeSummary({ object }) {
   const { metadata, spec = {}, status = {} } = object;
   const fields = `spec.nodeName=${metadata.name}`;
-  const pods = useList(byId.value.get("pods"), { fields, whole: true }).all.value.map((row) => row.object);
+  const pods = useList(byId.value.get("pods"), { fields, whole: true });
   const disk = useNodeStats(metadata.name, useAllowed("get", byId.value.get("nodes"), { subresource: "proxy" })).value?.node?.fs;
   const info = status.nodeInfo ?? {};
   return html`
-    <${Card} title="Requested by pods"><${Promised} pods=${pods} allocatable=${status.allocatable ?? {}} /><//>
+    <${Card} title="Requested by pods"><${ListNote} list=${pods} />
+      ${!pods.error.value && html`<${Promised} pods=${pods.all.value.map((row) => row.object)} allocatable=${status.allocatable ?? {}} />`}<//>
     <${Usage} kind="nodes" namespace="" name=${metadata.name} />
     <${Card} title="Host"><${Facts} of=${[
       ["Addresses", (status.addresses ?? []).map((one) => one.address).join(", ")],

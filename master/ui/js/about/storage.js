@@ -14,8 +14,8 @@ function classOf({ storageClassName }) {
 
 export function ClaimSummary({ object }) {
   const { metadata, spec, status = {} } = object;
-  const pods = useList(byId.value.get("pods"), { namespace: metadata.namespace, whole: true }).all.value;
-  const users = pods.filter((row) => row.object.spec.volumes?.some((one) => one.persistentVolumeClaim?.claimName === metadata.name));
+  const pods = useList(byId.value.get("pods"), { namespace: metadata.namespace, whole: true });
+  const users = pods.all.value.filter((row) => row.object.spec.volumes?.some((one) => one.persistentVolumeClaim?.claimName === metadata.name));
   const answer = useSummary("applications", metadata.namespace, { version: metadata.resourceVersion });
   return html`
     <${Card} title="Data and backups" wide><${Answered} answer=${answer}>${(summary) => html`
@@ -25,7 +25,7 @@ export function ClaimSummary({ object }) {
       ["Size", status.capacity?.storage ?? `${spec.resources?.requests?.storage} requested`],
       ["Class", classOf(spec)],
       ["Access", spec.accessModes?.join(", ")],
-      ["Used by", users.length > 0 && html`<ul class="bare">${users.map((row) => html`<li key=${row.uid}><a href=${linkTo("pods", row.namespace, row.name)}>${row.name}</a></li>`)}</ul>`],
+      ["Used by", pods.error.value ? "Unknown: the pods cannot be listed" : users.length > 0 && html`<ul class="bare">${users.map((row) => html`<li key=${row.uid}><a href=${linkTo("pods", row.namespace, row.name)}>${row.name}</a></li>`)}</ul>`],
     ]} /><//>
     <${Metadata} object=${object} /><${Conditions} object=${object} />`;
 }

@@ -15,7 +15,9 @@ const MIN_SPAN = 3_600_000;
 
 /** Each listing starts restic on the master, so it is repeated only for another `version`. */
 function useBackups(namespace, options) {
-  return useAnswer("/kybern/v1/volumebackups", { namespace }, { every: 0, ...options });
+  const answer = useAnswer("/kybern/v1/volumebackups", { namespace }, { every: 0, ...options });
+  // Those of an earlier namespace of this name are other people's data, which no button should offer.
+  return { ...answer, value: answer.value?.filter((backup) => !backup.earlier) };
 }
 
 /** `summary` is the server's, and `volumes` are some of its volumes. `withDeleted` adds claims that only backups still have. */

@@ -6,7 +6,7 @@ import { revisions } from "../actions.js";
 import { useSummary } from "../answers.js";
 import { judgeApplication, progress, worstOf } from "../health.js";
 import { byId } from "../kinds.js";
-import { Age, Answered, Badge, Bar, Card, Empty, ListNote, Table, Tabs } from "../parts/basics.js";
+import { Age, Answered, Badge, Bar, Card, Empty, ListsNote, Note, Table, Tabs } from "../parts/basics.js";
 import { Addresses } from "../parts/summary.js";
 import { link, linkTo, route } from "../route.js";
 import { usageOf, useUse } from "../use.js";
@@ -37,7 +37,6 @@ function Known({ application, summary, volumes }) {
   const verdicts = useVerdicts(members.map((member) => ({ ...member, namespace, judged: {}, version: `${member.resourceVersion} ${version}` })));
   const use = useUse("pods", namespace);
   const mayLogs = useAllowed("get", byId.value.get("pods"), { namespace, subresource: "log" });
-  const waiting = lists.find((list) => list.state.value !== "live");
   const sources = members.filter((member) => member.podLabels).map((member) => ({ kind: kindIdOf(member), name: member.name }));
   return html`
     <div class="object-bar">
@@ -55,7 +54,7 @@ function Known({ application, summary, volumes }) {
         <div><dt>Usage</dt><dd>${usageOf(use, namespace, members) || "Not measured"}</dd></div>
         <div><dt>Data</dt><dd><${DataState} application=${application} unseen=${summary.unseen} /></dd></div>
       </dl>
-      <${Card} title="Services">${waiting && html`<${ListNote} list=${waiting} />`}
+      <${Card} title="Services"><${ListsNote} lists=${lists} />
         <${Services} application=${application} workloads=${workloads} verdicts=${verdicts} use=${use} /><//>
       ${volumes.length > 0 && html`<${Card} title="Volumes"><${Volumes} namespace=${namespace} summary=${summary} volumes=${volumes} /><//>`}
       ${workloads.length > 0 && html`<${Changes} objects=${workloads.map((row) => row.object).filter((object) => ROLLED.has(object.kind))} />`}`}`;
@@ -95,7 +94,11 @@ function Changes({ objects }) {
   useEffect(() => {
     let isCurrent = true;
     const read = async (object) => (await revisions(byId.value.get(kindIdOf(object)), object)).map((one) => ({ ...one, service: object.metadata.name }));
-    Promise.all(objects.map(read)).then((lists) => ({ value: lists.flat() }), (error) => ({ error })).then((result) => isCurrent && setAnswer(result));
+    Promise.allSettled(objects.map(read)).then((results) => {
+      const lists = results.filter(({ value }) => value).map(({ value }) => value);
+      const error = results.find(({ reason }) => reason)?.reason;
+      if (isCurrent) setAnswer(lists.length ? { value: lists.flat(), lacking: error } : { error });
+    });
     return () => void (isCurrent = false);
   }, [objects.map(({ metadata, status }) => `${metadata.uid} ${status?.observedGeneration}`).join()]);
   const cells = (one) => [
@@ -107,5 +110,5 @@ function Changes({ objects }) {
   const latest = (changes) => [...changes].sort((a, b) => b.created.localeCompare(a.created)).slice(0, MAX_CHANGES);
   return objects.length > 0 && html`<${Card} title="Recent changes"><${Answered} answer=${answer}>
     ${(changes) => html`<${Table} columns=${["Service", "Revision", "Image", "First rolled out"]} rows=${latest(changes).map(cells)} empty="Nothing has been rolled out yet." />`}
-  <//><//>`;
+  <//>${answer.lacking && html`<${Note}>Some are not shown: ${answer.lacking.message}<//>`}<//>`;
 }

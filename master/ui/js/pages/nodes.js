@@ -48,10 +48,10 @@ export function Nodes() {
         const roles = Object.keys(row.labels).filter((name) => name.startsWith(ROLE)).map((name) => name.slice(ROLE.length)).join(", ");
         return {
           ...row, roles, judged: judgeNode(row.object), has: { cpu: quantity(cpu), memory: quantity(memory) },
-          use: use?.get(`/${row.name}`), pods: counts.get(row.name) ?? 0, text: judgeNode(row.object).word,
+          use: use?.get(`/${row.name}`), pods: pods.error.value ? "–" : counts.get(row.name) ?? 0, text: judgeNode(row.object).word,
         };
       }),
-    [all, use, counts],
+    [all, use, counts, pods.error.value],
   );
   const found = filter(rows, q);
   const columns = useMemo(() => COLUMNS.filter((one) => use || !["CPU", "Memory"].includes(one.title)), [Boolean(use)]);

@@ -7,7 +7,7 @@ import { plural } from "../format.js";
 import { byVerdict, judgeClaim, judgeNode, judgePod, judgeServices, speaksFor } from "../health.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
-import { Age, Badge, Card, ListNote, Note } from "../parts/basics.js";
+import { Age, Badge, Card, isRefused, ListsNote, Note } from "../parts/basics.js";
 import { link, linkTo, linkToList, route } from "../route.js";
 import { MAX_MEASURED, useUse } from "../use.js";
 import { useVerdicts } from "../verdicts.js";
@@ -48,8 +48,11 @@ export function Overview() {
   };
   const asked = Object.values(guessed).flat().filter(isAsked);
   const verdicts = useVerdicts(asked);
-  const broken = [...lists, pods].find((list) => list.error.value);
-  if (broken) return html`<h1>Overview</h1><${ListNote} list=${broken} />${!namespace && html`<${Note}>Choose a namespace above.<//>`}`;
+  const main = [...lists, pods, services, claims];
+  const refused = main.filter(isRefused);
+  const choose = !namespace && refused.length > 0 && html`<${Note}>Choose a namespace above.<//>`;
+  const seesMore = mayNodes || routes.some((list) => list.kind);
+  if (refused.length === main.length && !seesMore) return html`<h1>Overview</h1><${ListsNote} lists=${main} />${choose}`;
   const found = Object.fromEntries(Object.entries(guessed).map(([name, rows]) => [name, rows.map((row) => withVerdict(row, verdicts))]));
   const all = [...lists, ...routes, nodes, pods, services, claims];
   const waiting = loading || all.some((list) => list.state.value === "loading");
@@ -65,12 +68,13 @@ export function Overview() {
   const onlyWarnings = further.filter(({ severity }) => severity === "Warning").length === bad;
   const warnings = events.rows.filter((row) => row.type === "Warning");
   return html`
-    <${Verdict} waiting=${waiting || (partial && !bad)} bad=${bad} onlyWarnings=${onlyWarnings} busy=${pending.length} unchecked=${unchecked} />
+    <${Verdict} waiting=${waiting || (partial && !bad)} bad=${bad} onlyWarnings=${onlyWarnings} busy=${pending.length} unchecked=${unchecked} whole=${!refused.length} />
+    ${refused.length > 0 && html`<${ListsNote} lists=${main} />`}${choose}
     <div class="tiles">
       ${mayNodes && html`<${Tile} name="Nodes" rows=${found.nodes} lists=${[nodes]} to=${linkToList("nodes")} />`}
       <${Tile} name="Workloads" rows=${found.workloads} lists=${lists} to=${link(["workloads"])} />
       <${Tile} name="Pods" rows=${found.pods} lists=${[pods]} to=${linkToList("pods")} />
-      <${Tile} name="Services" rows=${found.services} lists=${[services, pods]} to=${linkToList("services")} />
+      <${Tile} name="Services" rows=${found.services} lists=${isRefused(services) ? [services] : [services, pods]} to=${linkToList("services")} />
       <${Tile} name="Volume claims" rows=${found.claims} lists=${[claims]} to=${linkToList("persistentvolumeclaims")} />
       <${BackupTile} summary=${summary} />
     </div>
@@ -132,10 +136,13 @@ function useJudgedServices(list, pods, workloads) {
   const there = pods.all.value;
   // Who is not there yet may be in the rest of the list.
   const complete = pods.state.value === "live";
+  const isBlind = isRefused(pods);
   return useMemo(() => {
+    // The page cannot guess without the pods, so the server's verdict is all there is.
+    if (isBlind) return rows.map((row) => ({ ...row, kind: "services", judged: { tone: "good", word: "Exists" } }));
     const made = workloads.map(({ namespace, object: { spec } }) => ({ namespace, labels: (spec.jobTemplate?.spec ?? spec).template?.metadata?.labels ?? {} }));
     return judgeServices(complete ? rows : [], [...made, ...there]).map((row) => ({ ...row, kind: "services" }));
-  }, [rows, there, complete, workloads]);
+  }, [rows, there, complete, isBlind, workloads]);
 }
 
 function latest(rows) {
@@ -150,12 +157,12 @@ function listed({ nodes, workloads, pods, services, routes, claims }, tone) {
   return [...[...nodes, ...workloads, ...services, ...routes, ...claims].filter(matches), ...alone];
 }
 
-function Verdict({ waiting, bad, onlyWarnings, busy, unchecked }) {
+function Verdict({ waiting, bad, onlyWarnings, busy, unchecked, whole }) {
   const left = unchecked > 0 && html`<p>${plural(unchecked, "object")} still to check.</p>`;
   if (waiting) return html`<div class="verdict"><h1>Looking…</h1>${left}</div>`;
   if (bad) return html`<div class="verdict ${onlyWarnings ? "busy" : "bad"}"><h1>${plural(bad, "thing needs", "things need")} attention</h1>${left}</div>`;
   if (busy) return html`<div class="verdict busy"><h1>${plural(busy, "thing is", "things are")} in progress</h1></div>`;
-  return html`<div class="verdict good"><h1>All is well</h1><p>Everything is running as it should.</p></div>`;
+  return html`<div class="verdict good"><h1>All is well</h1><p>Everything ${whole ? "" : "that you may see "}is running as it should.</p></div>`;
 }
 
 function TileWithoutFigure({ name, error }) {
@@ -175,7 +182,8 @@ function BackupTile({ summary: { value, error } }) {
 }
 
 function Tile({ name, rows, lists, to }) {
-  const waiting = !rows.length && lists.find((list) => list.state.value !== "live");
+  const allowed = lists.filter((list) => !isRefused(list));
+  const waiting = !rows.length && (allowed.length ? allowed : lists).find((list) => list.state.value !== "live");
   if (waiting) return html`<${TileWithoutFigure} name=${name} error=${waiting.error.value} />`;
   const count = (tone) => rows.filter((row) => row.judged.tone === tone).length;
   const [bad, busy, good] = [count("bad"), count("busy"), count("good")];

@@ -5,7 +5,7 @@ import { judgeWorkload, progress } from "../health.js";
 import { byId } from "../kinds.js";
 import { useList } from "../lists.js";
 import { ListBar } from "../parts/bar.js";
-import { Age, Badge, Bar, ListNote } from "../parts/basics.js";
+import { Age, Badge, Bar, isRefused, ListsNote } from "../parts/basics.js";
 import { Grid } from "../parts/grid.js";
 import { linkTo, route } from "../route.js";
 
@@ -62,11 +62,12 @@ export function Workloads() {
   const { rows, lists } = useWorkloads(namespace);
   const found = useMemo(() => filter(rows, q), [rows, q]);
   const columns = namespace ? COLUMNS.slice(1) : COLUMNS;
-  const waiting = lists.find((list) => list.state.value !== "live");
+  const allowed = lists.filter((list) => !isRefused(list));
+  const waiting = (allowed.length ? allowed : lists).find((list) => list.state.value !== "live");
   return html`<${ListBar} title="Workloads" count=${found.length} total=${rows.length} />
-    ${waiting && html`<${ListNote} list=${waiting} />`}
+    <${ListsNote} lists=${lists} />
     <${Grid} fill label="Workloads" columns=${columns} rows=${found} link=${(row) => linkTo(kindIdOf(row.object), row.namespace, row.name)}
-      list=${waiting} empty=${q ? "Nothing matches the filter." : "Nothing runs here yet."} />`;
+      list=${waiting} empty=${q ? "Nothing matches the filter." : allowed.length < lists.length ? "Nothing that you may see runs here." : "Nothing runs here yet."} />`;
 }
 
 const IDS = { Deployment: 0, StatefulSet: 1, DaemonSet: 2, CronJob: 3, Job: 4 };

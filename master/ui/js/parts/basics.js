@@ -54,6 +54,20 @@ export function ListNote({ list }) {
   return list.state.value === "loading" ? html`<${Loading} />` : null;
 }
 
+export function isRefused(list) {
+  return list.error.value?.code === 403;
+}
+
+/** As ListNote, for lists that are shown together. A kind that the user may not list hides none of the others. */
+export function ListsNote({ lists }) {
+  const refused = lists.filter(isRefused);
+  const rest = lists.filter((list) => !isRefused(list));
+  if (!rest.length) return html`<${ListNote} list=${lists[0]} />`;
+  const waiting = rest.find((list) => list.error.value) ?? rest.find((list) => list.state.value === "loading");
+  return html`${waiting && html`<${ListNote} list=${waiting} />`}
+    ${refused.length > 0 && html`<p class="note unseen">Not shown, because you may not list them: ${refused.map(({ kind }) => kind.kind).join(", ")}.</p>`}`;
+}
+
 export function Loading({ children = "Loading…" }) {
   return html`<p class="note loading">${children}</p>`;
 }

@@ -67,7 +67,7 @@ FIELDS: Mapping[type[Record], Mapping[str, Rule]] = {
     ),
     transfers.Hints: _rows(Who.TENANT, claim=["id"], node=["size", "node"]),
     recovery.Awaited: _rows(Who.TENANT, claim=["min_nodes"], namespace=["backup", "source"], grant=["granted"]),
-    transfers.Grant: _rows(Who.ADMINISTRATOR, cluster=["into", "namespace", "backups", "destination"]),
+    transfers.Grant: _rows(Who.ADMINISTRATOR, cluster=["into", "into_uid", "namespace", "backups", "destination"]),
     backup_state.Request: _rows(Who.ADMINISTRATOR, cluster=["action", "repository", "backups"]),
     reboots.Request: _rows(Who.ADMINISTRATOR, cluster=["id", "action", "machines", "force"]),
 }

@@ -15,6 +15,7 @@ from datetime import UTC
 
 import msgspec
 
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.pb.v1 import node_agent_pb2 as pb
 
@@ -148,4 +149,5 @@ def _backup(snapshot: pb.VolumeBackup, mark: pb.VolumeBackup | None, cluster: st
         consistent=notes.consistent,
         together=notes.together,
         moment=notes.moment,
+        namespace_uid=tags.get(namespace_uids.TAG, ""),
     )

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from kybern.api import metadata, wellknown
 from kybern.api.helpers import default_classes, replication
-from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.backups import namespace_uids, recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.pods import pod_security
@@ -37,6 +37,8 @@ _JOB_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
 _SLICE_MANAGERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
 # The field manager of a restored object until its saved managedFields are put back.
 MANAGER = "kybern-restore"
+# On a Namespace whose RoleBindings are still to be restored: the short id of the backup.
+RESTORING = "kybern.io/restoring"
 _HELM_NAMESPACE = "meta.helm.sh/release-namespace"
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
@@ -187,6 +189,7 @@ def rewritten(stored: Stored, target: str, backup: str) -> Document:
         case "namespaces":
             document["metadata"]["name"] = target
             document["metadata"].get("labels", {}).pop("kubernetes.io/metadata.name", None)
+            annotate(document, {namespace_uids.EARLIER_UIDS: None, RESTORING: None})
             annotate(document, {RESERVED_HOSTS: None} if source != target else {})
         case "storageclasses":
             annotate(document, dict.fromkeys(default_classes.STORAGE))

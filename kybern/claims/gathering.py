@@ -11,6 +11,7 @@ import msgspec
 
 from kybern.api import offload, resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.volume_backups import LIST_PATH, Backup
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
@@ -18,7 +19,7 @@ from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
-from kybern.api.types import decode
+from kybern.api.types import Object, decode
 from kybern.claims.whereabouts import Facts, Place
 from kybern.client.interface import ListResult
 
@@ -91,11 +92,12 @@ async def gather(
     async def listed() -> tuple[Sequence[Backup], str]:
         return await _read_backups(api, namespace, patience) if backups is None else (backups, "")
 
-    facts, (items, no_trash), (saved, no_backups) = await asyncio.gather(
-        gather_live(api, namespace), entries(), listed()
+    facts, (items, no_trash), (saved, no_backups), uids = await asyncio.gather(
+        gather_live(api, namespace), entries(), listed(), _read_uids(api, namespace, patience)
     )
     unseen = {**facts.unseen, Place.TRASH: no_trash, Place.BACKUP: no_backups}
-    return replace(facts, trash=items, backups=saved, unseen={place: why for place, why in unseen.items() if why})
+    unseen = {place: why for place, why in unseen.items() if why}
+    return replace(facts, trash=items, backups=saved, unseen=unseen, uids=uids)
 
 
 async def read_trash(api: Searcher, patience: float = PATIENT) -> tuple[Sequence[Item], str]:
@@ -108,6 +110,11 @@ async def read_trash(api: Searcher, patience: float = PATIENT) -> tuple[Sequence
 async def _read_backups(api: Searcher, namespace: str, patience: float) -> tuple[Sequence[Backup], str]:
     answer, problem = await _search(api, LIST_PATH, {"namespace": namespace}, patience)
     return msgspec.convert(answer or [], list[Backup]), problem
+
+
+async def _read_uids(api: Searcher, namespace: str, patience: float) -> frozenset[str] | None:
+    found, _ = await _search(api, f"/api/v1/namespaces/{namespace}", {}, patience)
+    return namespace_uids.lineage_of(msgspec.convert(found, Object)) if found else None
 
 
 async def _search(api: Searcher, path: str, query: Mapping[str, str], patience: float) -> tuple[Any, str]:

@@ -41,9 +41,14 @@ def of_filling(facts: Facts, name: str, incoming: Copy | None, now: datetime, *,
         yield f"warning: the newest data of claim {name} is in {newest}. To use that instead, afterwards: {way_back}"
 
 
-def of_namespace_restore(facts: Facts, time: datetime, target: str, reused: Collection[str]) -> Iterator[str]:
-    """The data of a namespace's claims that is newer than its backup. The `reused` volumes go back to their claims."""
-    for found in locate_all(facts):
+def of_namespace_restore(
+    facts: Facts, time: datetime, target: str, reused: Collection[str], only: Collection[str] | None = None
+) -> Iterator[str]:
+    """The data of a namespace's claims, or of `only` some, that is newer than its backup.
+
+    The `reused` volumes go back to their claims.
+    """
+    for found in locate_all(facts) if only is None else (locate(facts, name) for name in sorted(only)):
         if (copy := found.given_up) is None or copy.name in reused or (copy.time and copy.time <= time):
             continue
         key, way_back = f"{facts.namespace}/{found.name}", copy.way_back(found.name, target, overwrite=True)

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import Any
 
-from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
@@ -50,6 +50,14 @@ class Facts:
     unseen: Mapping[Place, str] = field(default_factory=dict)
     # Data outlives its namespace, but no claim can be created for it until that exists again.
     has_namespace: bool = True
+    # The UIDs whose data is the namespace's; None if it does not exist or cannot be read.
+    uids: frozenset[str] | None = None
+    # The earlier namespaces of its name whose data counts too, because an administrator asks about it; None for all.
+    adopted: frozenset[str] | None = frozenset()
+
+    def counts(self, uid: str) -> bool:
+        """Whether data with this namespace's UID is of interest."""
+        return namespace_uids.belongs(uid, self.uids) or namespace_uids.belongs(uid, self.adopted)
 
     @cached_property
     def users(self) -> Mapping[str, Sequence[User]]:
@@ -71,6 +79,8 @@ class Copy:
     time: datetime | None = None
     # Whether it is a replicated volume's second copy, which may lack writes.
     secondary: bool = False
+    # Whether it is of an earlier namespace of the same name.
+    earlier: bool = False
 
     def __str__(self) -> str:
         what = {
@@ -80,7 +90,7 @@ class Copy:
             Place.TRASH: f"{'a secondary copy in ' if self.secondary else ''}the trash",
             Place.BACKUP: f"backup {self.name[:8]}",
             Place.SOURCE: self.name,
-        }[self.place]
+        }[self.place] + (" of an earlier namespace of that name" if self.earlier else "")
         return f"{what}, from {self.time.astimezone(UTC):%Y-%m-%d %H:%M} UTC" if self.time else what
 
     def is_newer_than(self, other: Copy) -> bool:
@@ -166,18 +176,27 @@ def _copies(facts: Facts, name: str, claim: StorageObject | None) -> Iterator[Co
     key, bound = f"{facts.namespace}/{name}", claim.spec.get("volumeName", "") if claim is not None else ""
     if bound:
         yield Copy(Place.VOLUME, name, bound)
+
+    def is_earlier(uid: str) -> bool:
+        return not namespace_uids.belongs(uid, facts.uids)
+
     for volume in facts.volumes:
-        is_retained = volume.spec.get("persistentVolumeReclaimPolicy") == "Retain"
+        place = Place.RETAINED if volume.spec.get("persistentVolumeReclaimPolicy") == "Retain" else Place.RELEASED
         owner = (volume.spec.get("claimRef") or {}).get("uid")
+        uid = volume.metadata.annotations.get(namespace_uids.NAMESPACE_UID, "")
         # The phase may still be Bound, because the controller releases a volume only after its claim has gone.
-        if owner and claim_key(volume) == key and (claim is None or claim.uid != owner):
-            yield Copy(Place.RETAINED if is_retained else Place.RELEASED, name, volume.name, _released(volume))
-    entries = [item for item in facts.trash if item.claim == key]
+        if owner and claim_key(volume) == key and (claim is None or claim.uid != owner) and facts.counts(uid):
+            yield Copy(place, name, volume.name, _released(volume), earlier=is_earlier(uid))
+    entries = [item for item in facts.trash if item.claim == key and facts.counts(item.namespace_uid)]
     primaries = {item.path.rpartition("/")[2] for item in entries if not item.secondary}
     for item in entries:
         if not item.secondary or item.path.rpartition("/")[2] not in primaries:
-            yield Copy(Place.TRASH, name, item.name, item.time, item.secondary)
-    backups = [Copy(Place.BACKUP, name, each.id, each.time) for each in facts.backups if each.claim == name]
+            yield Copy(Place.TRASH, name, item.name, item.time, item.secondary, is_earlier(item.namespace_uid))
+    backups = [
+        Copy(Place.BACKUP, name, each.id, each.time, earlier=is_earlier(each.namespace_uid))
+        for each in facts.backups
+        if each.claim == name and facts.counts(each.namespace_uid)
+    ]
     yield from backups
     last = volume_backups.last_backup(claim.metadata.annotations) if claim is not None else None
     if not backups and last is not None and last.succeeded is not None:

@@ -63,6 +63,8 @@ class Claim(msgspec.Struct, frozen=True):
     # Whether a restore or import has replaced the files, and the claim has lived on.
     # Legacy (0.3.0): its agents do not say.
     replaced: bool | None = None
+    # The UID of the claim's namespace; empty if that is unknown.
+    namespace_uid: str = ""
 
 
 class Record(msgspec.Struct, frozen=True):

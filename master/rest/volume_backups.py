@@ -10,10 +10,12 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from kybern.api import errors
+from kybern.api import errors, resources
+from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.backup_state import Overview
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.syntax import names
+from kybern.api.types import Object, decode
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.client.interface import Client
 from kybern.clock import SystemClock
@@ -63,18 +65,36 @@ class BackupListHandler:
         name = query.get("repository", namespace)
         async with self._turns.setdefault(name, asyncio.Lock()), self._limit:
             try:
-                return await (self._backups(name) if query else self._overview())
+                return await (self._backups(user, name) if query else self._overview())
             except BackupError as error:
                 raise errors.bad_request(str(error)) from error
 
-    async def _backups(self, name: str) -> bytes:
+    async def _backups(self, user: User, name: str) -> bytes:
         destination = await self._destinations.open()
         try:
-            return msgspec.json.encode(await destination.repository(name).backups())
+            backups = await destination.repository(name).backups()
         except NoRepositoryError as error:
             if name in await self._destinations.namespaces_backed_up(destination.location):
                 raise BackupError(f"{error}, which had backups; is it mounted there?") from error
             return b"[]"
+        uids = await self._lineage(name)
+        try:
+            await self._handlers.permit(user, "list", Target(PERSISTENT_VOLUME_CLAIMS))
+        except errors.StatusError as error:
+            if error.reason != errors.Reason.FORBIDDEN:
+                raise
+            backups = [backup for backup in backups if namespace_uids.belongs(backup.namespace_uid, uids or ())]
+        return msgspec.json.encode(volume_backups.marked(backups, uids))
+
+    async def _lineage(self, name: str) -> frozenset[str] | None:
+        """The UIDs of the namespace that has a repository's name; None if there is no such namespace."""
+        try:
+            found = None if names.label(name) else await self._client.get(resources.NAMESPACES, name)
+        except errors.StatusError as error:
+            if error.reason != errors.Reason.NOT_FOUND:
+                raise
+            return None
+        return namespace_uids.lineage_of(decode(found, Object)) if found is not None else None
 
     async def _overview(self) -> bytes:
         destination = await self._destinations.open()

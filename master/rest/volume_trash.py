@@ -10,10 +10,11 @@ import msgspec
 
 from kybern.api import errors, resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.volume_trash import Item, Listing, Piece, Room
 from kybern.api.resources import Resource
 from kybern.api.syntax import names
-from kybern.api.types import Node, decode
+from kybern.api.types import Node, Object, decode
 from kybern.client.interface import Client
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer
@@ -67,8 +68,15 @@ class TrashHandler:
     async def _list(self) -> Listing:
         nodes = [decode(item, Node) for item in (await self._client.list(resources.NODES)).items]
         listings = await asyncio.gather(*map(self._list_node, nodes))
+        namespaces = (decode(item, Object) for item in (await self._client.list(resources.NAMESPACES)).items)
+        lineages = {namespace.name: namespace_uids.lineage_of(namespace) for namespace in namespaces}
+
+        def marked(item: Item) -> Item:
+            uids = lineages.get(item.claim.partition("/")[0])
+            return msgspec.structs.replace(item, earlier=not namespace_uids.belongs(item.namespace_uid, uids))
+
         return Listing(
-            tuple(item for listing in listings for item in listing.items),
+            tuple(marked(item) for listing in listings for item in listing.items),
             tuple(warning for listing in listings for warning in listing.warnings),
             tuple(item for listing in listings for item in listing.undeleted),
         )
@@ -115,4 +123,5 @@ def _item_of(node: str, entry: pb.TrashEntry) -> Item:
         storage_class=entry.storage_class,
         access_modes=tuple(entry.access_modes),
         secondary=entry.secondary,
+        namespace_uid=entry.namespace_uid,
     )

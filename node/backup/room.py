@@ -26,11 +26,13 @@ class Room:
         self._keeper = keeper
         self._disk = keeper.disk
 
-    async def forecast(self, path: Path, snapshot: pb.VolumeBackup, size: int | None) -> pb.VolumeResponse:
+    async def forecast(
+        self, path: Path, snapshot: pb.VolumeBackup, size: int | None, uids: Sequence[str] = ()
+    ) -> pb.VolumeResponse:
         """Say what filling a directory with so many bytes would do to the trash. This changes nothing."""
         spare, warnings = max(await self._disk.spare(path.parent), 0), []
         if size is not None:
-            warnings = await self._forecast(await self._holds(path, snapshot), size)
+            warnings = await self._forecast(await self._holds(path, snapshot, uids), size)
         elif any(entry.is_deleted for entry in (await self._keeper.entries())[0]):
             limit = format_size(spare)
             warnings = [f"the size of the files is not known, and more than {limit} may push entries out of the trash"]
@@ -38,10 +40,10 @@ class Room:
 
     @contextlib.asynccontextmanager
     async def receiving(
-        self, path: Path, snapshot: pb.VolumeBackup, size: int, *, releases: bool
+        self, path: Path, snapshot: pb.VolumeBackup, size: int, uids: Sequence[str] = (), *, releases: bool
     ) -> AsyncIterator[None]:
         """Make room for a directory that the block fills. `releases` ends the holds of the claim's older entries."""
-        holds = await self._holds(path, snapshot)
+        holds = await self._holds(path, snapshot, uids)
         holds = holds if releases else replace(holds, released=frozenset())
         if size:
             await self._forecast(holds, size)
@@ -52,14 +54,14 @@ class Room:
                 _check_fit(path, size, (await self._disk.space(path.parent)).free_bytes, ())
             yield
 
-    async def check(self, path: Path, snapshot: pb.VolumeBackup) -> None:
+    async def check(self, path: Path, snapshot: pb.VolumeBackup, uids: Sequence[str] = ()) -> None:
         """Refuse a directory that has been filled, if `forecast` would have refused its real size."""
-        await self._forecast(await self._holds(path, snapshot), 0)
+        await self._forecast(await self._holds(path, snapshot, uids), 0)
 
-    async def _holds(self, path: Path, snapshot: pb.VolumeBackup) -> Holds:
+    async def _holds(self, path: Path, snapshot: pb.VolumeBackup, uids: Sequence[str]) -> Holds:
         entries, _ = await self._keeper.entries()
         since = snapshot.time.ToDatetime(UTC) if snapshot.HasField("time") else None
-        return holds_for(path, entries, Path(snapshot.path) if snapshot.path else None, since)
+        return holds_for(path, entries, Path(snapshot.path) if snapshot.path else None, since, uids)
 
     async def _forecast(self, holds: Holds, size: int) -> list[str]:
         path = holds.path

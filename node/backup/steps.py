@@ -194,7 +194,9 @@ class VolumeSteps:
     async def _forecast(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Say what a restore or import would push out of the trash, or fail if it would be refused."""
         size = request.size if request.HasField("size") else _number(request.snapshot.tags, ROOM) or None
-        return await self._room.forecast(_path(request), request.snapshot, size) if self._room else pb.VolumeResponse()
+        if self._room is None:
+            return pb.VolumeResponse()
+        return await self._room.forecast(_path(request), request.snapshot, size, request.directory.namespace_uids)
 
     async def _import(self, request: pb.VolumeRequest) -> None:
         """Create a new volume directory from the tar archive or the entry of the trash that comes during this call."""
@@ -274,13 +276,14 @@ class VolumeSteps:
         inner, source = (snapshot.path, snapshot) if snapshot is not None else (_IMPORTED, pb.VolumeBackup())
         # An undelete says that it takes no room.
         takes_room = not request.HasField("size") or request.size > 0
-        receiving = self._room.receiving(path, source, room, releases=takes_room) if self._room else None
+        uids = request.directory.namespace_uids
+        receiving = self._room.receiving(path, source, room, uids, releases=takes_room) if self._room else None
         async with receiving or contextlib.nullcontext():
             staging = await self._prober.run(path, lambda: directories.begin_restore(path))
             try:
                 yield staging
                 if self._room is not None:
-                    await self._room.check(path, source)
+                    await self._room.check(path, source, uids)
                 await run_in_thread(lambda: directories.finish_restore(self._trash, path, inner, identity, size))
                 # The old directory may be removed next, and neither restic nor tar syncs.
                 await command.run_async(["sync", "--file-system", path], timeout=None)
@@ -334,8 +337,9 @@ class VolumeSteps:
         if not entry.claim or self._keeper is None or not self._keeper.retention:
             return None
         return Claim(
-            entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name, replaced=True
-        )
+            entry.claim, entry.storage, entry.storage_class, tuple(entry.access_modes), path.name,
+            replaced=True, namespace_uid=entry.namespace_uid,
+        )  # fmt: skip
 
 
 async def snapshot_to_restore(restic: Restic, request: pb.VolumeRequest) -> pb.VolumeBackup:

@@ -203,4 +203,5 @@ def _message_of(entry: Entry) -> pb.TrashEntry:
             message.claim, message.secondary = claim.key, claim.secondary
             message.storage, message.storage_class = claim.storage, claim.storage_class
             message.access_modes.extend(claim.access_modes)
+            message.namespace_uid = claim.namespace_uid
     return message

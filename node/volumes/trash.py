@@ -19,6 +19,7 @@ from pathlib import Path
 import msgspec
 
 from kybern import atomic_file
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
 from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.api.helpers.volume_binding import StorageObject, claim_key, host_path_of
@@ -72,6 +73,7 @@ def claim_to_keep(volume: StorageObject, retention: float, *, secondary: bool = 
         directory=Path(host_path_of(volume)).name,
         secondary=secondary,
         replaced=False,
+        namespace_uid=volume.metadata.annotations.get(namespace_uids.NAMESPACE_UID, ""),
     )
 
 

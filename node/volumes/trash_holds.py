@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.syntax.names import FILE_NAME_LENGTH
 from kybern.formats.trash import Entry
 from node.disk.policy import Amount, Hold, Item, Kind
@@ -28,6 +29,12 @@ class Holds:
     held: frozenset[Path]
     # The claim's other entries. An earlier transfer may have held them, and a claim must not pile up held entries.
     released: frozenset[Path]
+    # The entries that count as the namespace's share, whichever of its UIDs they have.
+    shared: frozenset[Path] = frozenset()
+
+    def share_of(self, item: Item) -> Item:
+        """An item as part of the share of the transfer's namespace, if that is where it belongs."""
+        return replace(item, namespace=self.namespace) if Path(item.key) in self.shared else item
 
     def applied_to(self, items: Iterable[Item]) -> list[Item]:
         """A disk's items as they count while the transfer runs."""
@@ -39,17 +46,28 @@ class Holds:
                 return replace(item, hold=Hold.FIRM)
             return replace(item, hold=Hold.NONE) if Path(item.key) in self.released else item
 
-        return [applied(item) for item in items]
+        return [applied(self.share_of(item)) for item in items]
 
     def stand_in(self, replaced: Amount) -> Item:
         """An item for the files that the transfer replaces, which count as trash before they are there."""
         return Item(Kind.TRASH, str(self.path), replaced, namespace=self.namespace, hold=Hold.FIRM)
 
 
-def holds_for(path: Path, entries: Sequence[Entry], origin: Path | None = None, since: datetime | None = None) -> Holds:
-    """The holds of a transfer. A restore also gives the directory that was backed up, and the backup's time."""
+def holds_for(
+    path: Path,
+    entries: Sequence[Entry],
+    origin: Path | None = None,
+    since: datetime | None = None,
+    uids: Sequence[str] = (),
+) -> Holds:
+    """The holds of a transfer. A restore also gives the directory that was backed up, and the backup's time.
+
+    `uids` are those of the transfer's namespace, if they are known. It releases no entry of an earlier namespace.
+    """
+    name = _claim_in(path)[0]
+    ours = {e for e in entries if namespace_of(e) == name and namespace_uids.belongs(_uid_of(e), uids or None)}
     times = {entry: entry.record.time for entry in entries if entry.record is not None and entry.is_deleted}
-    own = [entry for entry in times if _is_of(entry, path)]
+    own = [entry for entry in times if _is_of(entry, path) and entry in ours]
     held = set()
     for named in filter(None, (path, origin)):
         of_claim = sorted((entry for entry in times if _is_of(entry, named)), key=times.__getitem__)
@@ -60,7 +78,14 @@ def holds_for(path: Path, entries: Sequence[Entry], origin: Path | None = None, 
             # The restore of a namespace comes to those claims next.
             held |= {last, *(e for e in together if since and not _was_replaced(e) and _are_neighbours(e, last))}
     folders = frozenset(entry.folder for entry in held)
-    return Holds(path, _claim_in(path)[0], folders, frozenset(entry.folder for entry in own) - folders)
+    # What is held of an earlier namespace counts too: others must not pay for it.
+    shared = frozenset(entry.folder for entry in (*ours, *held) if namespace_of(entry) == name)
+    return Holds(path, name, folders, frozenset(entry.folder for entry in own) - folders, shared)
+
+
+def share_of(entry: Entry) -> str:
+    """Whose share of the trash an entry counts towards. A new namespace of the same name has a share of its own."""
+    return f"{namespace_of(entry)}/{_uid_of(entry)}" if _uid_of(entry) else namespace_of(entry)
 
 
 def namespace_of(entry: Entry) -> str:
@@ -74,6 +99,10 @@ def _are_neighbours(one: Entry, other: Entry) -> bool:
 
 def _key_of(entry: Entry) -> str:
     return entry.record.claim.key if entry.record and entry.record.claim else ""
+
+
+def _uid_of(entry: Entry) -> str:
+    return entry.record.claim.namespace_uid if entry.record and entry.record.claim else ""
 
 
 def _was_replaced(entry: Entry) -> bool:

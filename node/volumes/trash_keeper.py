@@ -30,7 +30,7 @@ from node.volumes import trash, trash_gate
 from node.volumes.fs import tree
 from node.volumes.fs.prober import PathProber, as_os_error
 from node.volumes.interface import Blocking, VolumeError, run_in_thread
-from node.volumes.trash_holds import Holds, holds_for, namespace_of
+from node.volumes.trash_holds import Holds, holds_for, share_of
 
 log = logging.getLogger(__name__)
 
@@ -240,11 +240,11 @@ class TrashKeeper(Holder):
         for rank, entry in enumerate(entries):
             age = now - self._deleted_at.get(entry.folder, now) - rank * _TIE_BREAK
             amount = await self.usage(entry)
-            items.append(Item(Kind.TRASH, str(entry.folder), amount, age, namespace_of(entry), holds[entry]))
+            items.append(Item(Kind.TRASH, str(entry.folder), amount, age, share_of(entry), holds[entry]))
         self._forget_transfers()
         for path, transfer in list(self._transfers.items()):
-            if transfer.ended_at is None:
-                items = transfer.holds.applied_to(items)
+            is_running = transfer.ended_at is None
+            items = transfer.holds.applied_to(items) if is_running else list(map(transfer.holds.share_of, items))
             if path.parent == folder.parent:
                 items.append(transfer.holds.stand_in(await self.replaced_by(path)))
         return [replace(item, hold=Hold.FIRM) if self._is_held(Path(item.key)) else item for item in items]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Collection
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import msgspec
@@ -49,7 +50,8 @@ async def consequences(
 
     async def facts_of(namespace: str) -> Facts:
         async with limit:
-            return await gathering.gather(api, namespace, trash=trash)
+            # A setting also purges the data of earlier namespaces.
+            return replace(await gathering.gather(api, namespace, trash=trash), adopted=None)
 
     try:
         if expires:

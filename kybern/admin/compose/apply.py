@@ -237,7 +237,9 @@ class Applier:
         api, namespace = self._client.api, self._client.namespace
         if any(not claim.startswith(COPY_PREFIX) for claim in copying.new_claims(converted, state.filled)):
             patience = gathering.PATIENT if any(copy.is_data for copy in copies) else gathering.BRIEF
-            return await gathering.gather(api, namespace, patience=patience)
+            # The project may have had an earlier namespace, and must not start on stale files. Only administrators
+            # see that data, and they are told whose it is.
+            return replace(await gathering.gather(api, namespace, patience=patience), adopted=None)
         if claim_changes.changes_mounts(converted, state.workloads):
             return await gathering.gather_live(api, namespace)
         claims = [msgspec.convert(claim, StorageObject) for claim in state.claims.values()]

@@ -290,11 +290,12 @@ def _each_backup(
     for name, backups in listed.items():
         for b in sorted(backups, key=lambda backup: backup.claim):
             facts = b.short_id, f"{b.time:%Y-%m-%d %H:%M:%S}", _age(b.time, now), format_size(b.size), b.origin
+            whose = ["of an earlier namespace"] if b.earlier else []
             broken = name in tended and b.short_id in tended[name].broken
             yield (
                 *_what(name, b.claim),
                 *facts,
-                "; ".join(("it lacks data",) if broken else (*_unknown(name, b), *b.warnings)),
+                "; ".join(("it lacks data",) if broken else (*whose, *_unknown(name, b), *b.warnings)),
             )
 
 
@@ -320,6 +321,7 @@ def _each_claim(
             *(["the check failed"] if record is not None and record.damage else []),
             *(["some lack data"] if record is not None and claim in record.broken.values() else []),
             *([] if uid in uids or name in _TITLES else ["the claim is gone"]),
+            *(["of an earlier namespace"] if newest.earlier else []),
             *([] if newest.own else [f"from {newest.origin}"]),
             *_unknown(name, newest),
             *([NOT_CONSISTENT] if newest.consistent is False else ["has warnings"] if newest.warnings else []),

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import tempfile
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -24,6 +24,7 @@ from kybern.api.helpers.backups import drills
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.syntax import names
 from kybern.backups.errors import BackupError
+from kybern.backups.namespace_plan import Choice
 from kybern.bootstrap import settings_editor
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.certificates import ADMIN_USER
@@ -53,7 +54,10 @@ _FOR_CLUSTER = {
     "takes_over": "--take-over", "start": "--no-start", "data": "--data-dir", "api_address": "--api-address",
     "tokens": "--no-tokens",
 }  # fmt: skip
-_FOR_NAMESPACE = {"target": "--as", "kubeconfig": "--kubeconfig", "kube_context": "--context"}
+_FOR_NAMESPACE = {
+    "target": "--as", "kubeconfig": "--kubeconfig", "kube_context": "--context", "only": "--only", "merge": "--merge",
+    "role_bindings": "--role-bindings", "dry_run": "--dry-run",
+}  # fmt: skip
 # They hold the cluster's own settings, passwords and heartbeats.
 _SYSTEM_NAMESPACES = ("kube-system", "kube-node-lease", "kube-public")
 
@@ -110,6 +114,19 @@ def restore(
         str, typer.Option("--namespace", "-n", help="Restore only this namespace, into a running cluster.")
     ] = "",
     target: Annotated[str, typer.Option("--as", metavar="NAME", help="Give the namespace another name.")] = "",
+    only: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KIND/NAME", help="Restore only this object of the namespace, with its claims. Repeatable."
+        ),
+    ] = None,
+    role_bindings: Annotated[
+        bool, typer.Option("--role-bindings", help="Also bring RoleBindings back into a namespace that is in use.")
+    ] = False,
+    merge: Annotated[
+        bool, typer.Option("--merge", help="Go on although the namespace's name has passed to other users.")
+    ] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the namespace's plan; change nothing.")] = False,
     kubeconfig: KubeconfigOption = None,
     kube_context: ContextOption = "",
     folder: FolderOption = CONFIG_DIR,
@@ -132,7 +149,11 @@ def restore(
             asyncio.run(_list(given.source()))
         elif source_namespace:
             api = ObjectsClient(load_access(kubeconfig, kube_context, layout.folder))
-            asyncio.run(_restore_namespace(api, given, source_namespace, target or source_namespace, backup))
+            choice = Choice(
+                source_namespace, target or source_namespace, backup, foreign=False, only=tuple(only or ()),
+                role_bindings=role_bindings, merge=merge, dry_run=dry_run,
+            )  # fmt: skip
+            asyncio.run(_restore_namespace(api, given, choice))
         else:
             check_api_address(api_address)
             if fresh := not cluster.is_prepared(layout):
@@ -198,8 +219,12 @@ def _complete(layout: Layout, daemons: list[str], backup: str, *, takes_over: bo
         )
 
 
-async def _restore_namespace(api: ObjectsClient, given: _Given, source_name: str, target: str, backup: str) -> None:
-    for option, name in (("--namespace", source_name), ("--as", target)):
+async def _restore_namespace(api: ObjectsClient, given: _Given, choice: Choice) -> None:
+    target = choice.target
+    for word in choice.only:
+        if word.count("/") != 1 or not all(word.split("/")):
+            raise UserError(printable(f"--only {word}: name an object as KIND/NAME, such as configmap/settings"))
+    for option, name in (("--namespace", choice.namespace), ("--as", target)):
         if problems := names.label(name):
             raise UserError(f"{option} {name}: {problems[0]}")
         if name in _SYSTEM_NAMESPACES:
@@ -218,11 +243,18 @@ async def _restore_namespace(api: ObjectsClient, given: _Given, source_name: str
             )
             source = _Given(location, given.password_file, given.credentials, given.cache).source(password, credentials)
             foreign = source.password != password.strip()
-        failures = await namespace.restore(api, source, namespace.Choice(source_name, target, backup, foreign), _tell)
+        failures = await namespace.restore(api, source, replace(choice, foreign=foreign), _tell)
+        if choice.dry_run:
+            _tell("Nothing was changed, because of --dry-run.")
+            return
         for failure in failures:
             typer.echo(printable(f"error: {failure}"), err=True)
         await progress.follow(api, target, _tell)
         await namespace.drop_grant(api, target)
     if failures:
         raise UserError(f"namespace {target} is restored only in part", "fix that, and type the command again")
-    _tell(f"Namespace {target} is restored.")
+    _tell(
+        f"Restored in namespace {target}: {', '.join(choice.only)}."
+        if choice.only
+        else f"Namespace {target} is restored."
+    )

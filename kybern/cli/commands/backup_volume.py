@@ -33,7 +33,7 @@ from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
 from kybern.duration import format_age
 from kybern.errors import UserError
-from kybern.formatting import printable
+from kybern.formatting import printable, several
 
 volume = typer.Typer(help="Back up, list and restore single claims.", no_args_is_help=True)
 
@@ -137,7 +137,8 @@ def restore(
         if to:
             await requests.check_node(node_name("--to", to))
         incoming = {name: Copy(Place.BACKUP, one.claim, one.id, one.time) for name, one in chosen.items()}
-        await tell_stakes(requests, incoming, overwrite=overwrite, backups=backups)
+        earlier = {one.namespace_uid for one in chosen.values() if one.earlier}
+        await tell_stakes(requests, incoming, overwrite=overwrite, backups=backups, earlier=earlier)
         if fence:
             await requests.fence(node_name("--fence", fence), wanted)
         common = {"action": "restore", "source": origin, "node": to, "overwrite": overwrite}
@@ -171,11 +172,14 @@ def _table(backups: Sequence[Backup]) -> str:
 
 
 def _notes(claims: Sequence[StorageObject], backups: Sequence[Backup]) -> Iterator[str]:
+    for uid in sorted({backup.namespace_uid for backup in backups if backup.earlier}):
+        ids = several([backup.short_id for backup in backups if backup.namespace_uid == uid])
+        yield f"note: only administrators see the backups of the earlier namespace with the UID {uid}: {ids}"
     for claim in claims:
         last = volume_backups.last_backup(claim.metadata.annotations)
         if last is not None and last.error:
             yield f"warning: the last backup of {claim.name} failed: {last.error}"
-        elif all(backup.claim != claim.name for backup in backups):
+        elif all(backup.claim != claim.name or backup.earlier for backup in backups):
             yield f"warning: {claim.name} has no backup"
         elif last is not None:
             yield from (f"warning: {claim.name}: {warning}" for warning in last.warnings)

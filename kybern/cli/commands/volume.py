@@ -186,7 +186,8 @@ def import_(
                 name, size or item.storage or _DEFAULT_SIZE, storage_class or item.storage_class, item.access_modes
             )
             incoming = Copy(Place.TRASH, name, item.name, item.time)
-            await tell_stakes(requests, {name: incoming}, overwrite=overwrite, trash=listing.items)
+            earlier = [item.namespace_uid] if item.earlier else []
+            await tell_stakes(requests, {name: incoming}, overwrite=overwrite, trash=listing.items, earlier=earlier)
         else:
             await tell_stakes(requests, {name: None}, overwrite=overwrite)
         fields = {name: {"action": "import", "node": to, "overwrite": overwrite}}

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
@@ -96,8 +97,17 @@ async def tell_stakes(
     overwrite: bool,
     trash: Sequence[Item] | None = None,
     backups: Sequence[Backup] | None = None,
+    earlier: Collection[str] = (),
 ) -> None:
-    """Print what filling these claims replaces or passes over. `trash` and `backups` spare listing those again."""
+    """Print what filling these claims replaces or passes over. `trash` and `backups` spare listing those again.
+
+    `earlier` has the UIDs of the earlier namespaces that the files are from.
+    """
+    for uid in sorted(earlier):
+        tell(
+            f"warning: these files are of an earlier namespace of that name, and the users of {requests.namespace} get "
+            f"them. Its UID was {uid}"
+        )
     claims = [await requests.find(name) for name in incoming]
     if all(claim is not None and claim.spec.get("volumeName") for claim in claims):
         if not overwrite:
@@ -107,6 +117,7 @@ async def tell_stakes(
     facts = await gathering.gather(
         requests.api, requests.namespace, trash=trash, backups=backups, patience=gathering.BRIEF
     )
+    facts = replace(facts, adopted=frozenset(earlier))
     for name, copy in incoming.items():
         for line in stakes.of_filling(facts, name, copy, datetime.now(UTC), overwrite=overwrite):
             tell(line)

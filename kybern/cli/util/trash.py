@@ -68,6 +68,7 @@ def table(items: Sequence[Item], now: datetime) -> str:
     for item in items:
         age = format_age(max((now - item.time).total_seconds(), 0)) if item.time else "-"
         reason = f"{item.reason} (secondary copy)" if item.secondary else item.reason or "-"
+        reason += " (earlier namespace)" if item.earlier else ""
         rows.append(
             (item.name, item.claim or item.path.rpartition("/")[2], item.node, item.storage or "-", age, reason)
         )

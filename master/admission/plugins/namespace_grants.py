@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from kybern.api import errors, resources
+from kybern.api.helpers.backups.namespace_uids import EARLIER_UIDS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest
 from master.auth.attributes import AccessRequest
@@ -19,10 +21,16 @@ class NamespaceGrants:
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Refuse a change of them by a user who may write the Namespace only through a RoleBinding."""
-        if request.resource != resources.NAMESPACES or request.document is None or request.old is None:
+        if request.resource != resources.NAMESPACES or request.document is None:
             return
-        changed = _grants(request.document) ^ _grants(request.old)
-        if not changed:
+        changed = _grants(request.document) ^ _grants(request.old or {})
+        # Somebody who may create namespaces has no right to the data of those that are gone.
+        if any(key == EARLIER_UIDS for key, _ in changed & _grants(request.document)):
+            everywhere = AccessRequest(request.user, "patch", PERSISTENT_VOLUME_CLAIMS)
+            if not (await self._authorizer.decide(everywhere)).allowed:
+                why = f"setting the annotation {EARLIER_UIDS} takes the right to patch claims in all namespaces"
+                raise errors.forbidden("namespaces", "", request.name, why)
+        if not changed or request.old is None:
             return
         for verb in ("update", "patch"):
             access = AccessRequest(request.user, verb, request.resource, "", request.name, request.subresource)

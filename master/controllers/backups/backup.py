@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from kybern.api.errors import StatusError
-from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, LastBackup, Unfinished
 from kybern.api.helpers.backups.volume_transfers import MAX_GROUP, Directory, kept_annotations
 from kybern.api.helpers.replication import Replication, of_volume
@@ -351,8 +351,10 @@ class Backups:
 
     def _request(self, claim: Item) -> pb.VolumeRequest:
         """Return the fields of the step BACK_UP that describe one claim."""
+        namespace = self.caches.namespaces.get(Key("", claim.namespace))
         tags = [
             f"uid={claim.uid}",
+            *([f"{namespace_uids.TAG}={namespace.uid}"] if namespace is not None else []),
             f"storage={((claim.spec.get('resources') or {}).get('requests') or {}).get('storage', '')}",
             f"class={record.storage_class if (record := self.replication(claim)) else class_of(claim)}",
             f"modes={'+'.join(claim.spec.get('accessModes') or ())}",

@@ -64,6 +64,7 @@ class VolumeBackupController(Controller):
             classes=self.read(Kind(STORAGE_CLASSES, Item)),
             nodes=self.read(kinds.NODES),
             pods=self.read(kinds.PODS),
+            namespaces=self.read(kinds.NAMESPACES),
         )
 
     @property

@@ -6,14 +6,15 @@ Reads grants: the Secrets with which an administrator gives access to another na
 from __future__ import annotations
 
 import base64
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.backups import namespace_uids, volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Grant, Request
-from kybern.api.types import Node, Secret, decode
+from kybern.api.types import Node, Object, Secret, decode
 from kybern.backups.errors import BackupError, NoRepositoryError
 from kybern.backups.keys import SYSTEM
 from kybern.key import Key
@@ -58,9 +59,8 @@ class Sources:
         try:
             listing = await repository.listing_with(request.backup)
             await repository.check_seen_by(node)
-            backup = volume_backups.choose(
-                listing.backups, name, request.backup, original.uid if original is not None else ""
-            )
+            backups = listing.backups if request.grant else await self._permitted(claim, listing.backups)
+            backup = volume_backups.choose(backups, name, request.backup, original.uid if original is not None else "")
         except LookupError as error:
             raise BackupError(f"{error}; `kybern backup volume list` shows the backups") from error
         except NoRepositoryError as error:
@@ -70,6 +70,19 @@ class Sources:
         # The node holds the entries of its trash that are newer.
         snapshot.time.FromDatetime(backup.time)
         return Source(repository, snapshot), backup
+
+    async def _permitted(self, claim: Item, backups: Sequence[Backup]) -> list[Backup]:
+        """The backups that a claim's request may take. Those of an earlier namespace need an administrator."""
+        backups = volume_backups.marked(backups, namespace_uids.lineage_of(await self._namespace(claim)))
+        is_tenant = volume_transfers.REQUEST_TENANT in claim.metadata.annotations
+        return [backup for backup in backups if not (backup.earlier and is_tenant)]
+
+    async def _namespace(self, claim: Item) -> Object:
+        """Read a claim's namespace, because a cache may have the earlier one. One that is gone has no UID."""
+        listed = await self._backups.controller.client.list(
+            resources.NAMESPACES, fields=f"metadata.name={claim.namespace}"
+        )
+        return next((decode(item, Object) for item in listed.items), Object())
 
     async def _grant(self, claim: Item, request: Request) -> tuple[Grant, dict[str, bytes]]:
         """Read and verify the grant that a request names. Return the grant and the other data of its Secret.
@@ -85,6 +98,8 @@ class Sources:
             if error.reason not in (Reason.NOT_FOUND, Reason.BAD_REQUEST):
                 raise
         grant = volume_backups.decode(data.pop(volume_transfers.GRANT_KEY, b"").decode(errors="replace"), Grant)
+        if grant is not None and grant.into_uid and grant.into_uid != (await self._namespace(claim)).uid:
+            grant = None
         if grant is None or grant.into != claim.namespace or not request.backup or request.backup not in grant.backups:
             raise BackupError(f"no administrator has granted this backup to namespace {claim.namespace}")
         return grant, data

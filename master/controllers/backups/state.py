@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from kybern.api.types import Node, Pod
+from kybern.api.helpers.backups import namespace_uids
+from kybern.api.types import Namespace, Node, Pod
 from kybern.client.informer import Informer
 from kybern.key import Key
 from master.controllers.util import indices
@@ -20,9 +21,15 @@ class ClusterCaches:
     classes: Informer[Item]
     nodes: Informer[Node]
     pods: Informer[Pod]
+    namespaces: Informer[Namespace]
 
     def __post_init__(self) -> None:
         indices.by_claim(self.pods)
+
+    def lineage(self, name: str) -> frozenset[str]:
+        """The UIDs whose data is that of the namespace with this name."""
+        namespace = self.namespaces.get(Key("", name))
+        return namespace_uids.lineage_of(namespace) if namespace is not None else frozenset()
 
     def claims_in(self, namespace: str) -> list[Item]:
         """A namespace's claims, in the order of their last change."""

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import replication
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import (
     LEFTOVER_EVENT,
@@ -410,6 +411,7 @@ def _overwritten(volume: Item) -> pb.TrashEntry | None:
         storage=str((volume.spec.get("capacity") or {}).get("storage", "")),
         storage_class=volume.spec.get("storageClassName", ""),
         access_modes=volume.spec.get("accessModes"),
+        namespace_uid=volume.metadata.annotations.get(namespace_uids.NAMESPACE_UID, ""),
     )
 
 

@@ -87,11 +87,14 @@ class _Part:
     # Set by `_begin`.
     transfer: Transfer = field(init=False)
     warnings: list[str] = field(default_factory=list)
+    namespace_uids: Sequence[str] = ()
 
     @property
     def directory(self) -> pb.VolumeDirectory:
         """The claim's new directory, as the message for its node."""
-        return message_of(self.transfer.target)
+        message = message_of(self.transfer.target)
+        message.namespace_uids.extend(self.namespace_uids)
+        return message
 
 
 class Transfers:
@@ -421,12 +424,14 @@ class Transfers:
         # The new volumes are built before anything is written, because building one may be refused.
         documents = [None if part.old is not None else self._new_volume(part) for part in parts]
         for part, document in zip(parts, documents, strict=True):
+            part.namespace_uids = sorted(self._caches.lineage(part.claim.namespace))
             # A new replicated volume takes all of its room as soon as it is created.
             if document is not None and (record := replication.record_of(document["metadata"]["annotations"])):
                 beside = PurePosixPath(record.folder).with_name(
                     f"copy_{part.claim.namespace}_{part.claim.name}"[:FILE_NAME_LENGTH]
                 )
-                warnings = await self._forecast(part, pb.VolumeDirectory(path=str(beside)), size=record.size)
+                copy = pb.VolumeDirectory(path=str(beside), namespace_uids=part.namespace_uids)
+                warnings = await self._forecast(part, copy, size=record.size)
                 await progress(part.claim, "creating the replicated volume", warnings)
         for part, document in zip(parts, documents, strict=True):
             claim, name = part.claim, _volume_name(part.claim)

@@ -13,6 +13,7 @@ from typing import Any
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import default_classes, replication, volume_binding
+from kybern.api.helpers.backups.namespace_uids import NAMESPACE_UID
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER, reference, size
@@ -47,6 +48,7 @@ _STORAGE_PROVISIONER = "volume.kubernetes.io/storage-provisioner", "volume.beta.
 _NO_PROVISIONER = "kubernetes.io/no-provisioner"
 # Indexes of volumes, and of claims. What names no claim, node or volume is under "".
 _BY_CLAIM = "claim"
+_BY_NAMESPACE = "claim-namespace"
 _BY_NODE = "node"
 _BY_VOLUME = "volume"
 # The index of pods without a node, by the keys of their claims.
@@ -187,11 +189,13 @@ class PersistentVolumeController(Controller):
         self._volumes = context.informers.of(Kind(PERSISTENT_VOLUMES, Item))
         self._volumes.index(_BY_CLAIM, lambda volume: (volume_binding.claim_key(volume),))
         self._volumes.index(_BY_NODE, lambda volume: (node_of(volume),))
+        self._volumes.index(_BY_NAMESPACE, lambda volume: (volume_binding.claim_key(volume).partition("/")[0],))
         self._claims.index(_BY_VOLUME, lambda claim: (claim.spec.get("volumeName") or "",))
         self._pods = self.read(kinds.PODS)
         self._pods.index(_UNSCHEDULED, _awaited_claims)
         self.watch(self._claims.kind, self._of_claim)
         self.watch(self._volumes.kind, self._of_volume)
+        self._namespaces = self.watch(kinds.NAMESPACES, self._of_namespace, facts=lambda namespace: namespace.uid)
         self._classes = self.watch(Kind(STORAGE_CLASSES, Item), lambda _: [_ALL_UNBOUND])
         self._nodes = self.watch(
             kinds.NODES,
@@ -206,6 +210,9 @@ class PersistentVolumeController(Controller):
         keys = [volume.key, *(claim.key for claim in self._claims.indexed(_BY_VOLUME, volume.name))]
         owner = volume.spec.get("claimRef")
         return [*keys, Key(owner.get("namespace", ""), owner.get("name", "")) if owner else _ALL_UNBOUND]
+
+    def _of_namespace(self, namespace: Object) -> Iterable[Key]:
+        return [volume.key for volume in self._volumes.indexed(_BY_NAMESPACE, namespace.name)]
 
     def _of_node(self, node: Node) -> Iterable[Key]:
         names = {node.name, node.metadata.labels.get(wellknown.LABEL_HOSTNAME, node.name)}
@@ -397,9 +404,22 @@ class PersistentVolumeController(Controller):
             return None
         if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
             return None
-        if await self._convert(volume):
+        if await self._convert(volume) or (now == "Bound" and await self._note_namespace(volume)):
             return None
         return await self._reclaim(volume, released=now == "Released" and deletes)
+
+    async def _note_namespace(self, volume: Item) -> bool:
+        """Write the UID of its claim's namespace on a bound volume, for the trash. Returns whether that was new."""
+        name = volume.spec["claimRef"].get("namespace", "")
+        namespace = self._namespaces.get(Key("", name))
+        if namespace is None or volume.metadata.annotations.get(NAMESPACE_UID) == namespace.uid:
+            return False
+        # The cache may still have the claim of an earlier namespace of that name.
+        if not await self._claim_exists(volume.spec["claimRef"]):
+            return False
+        meta = {"resourceVersion": volume.metadata.resource_version, "annotations": {NAMESPACE_UID: namespace.uid}}
+        await self.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": meta})
+        return True
 
     async def _convert(self, volume: Item) -> bool:
         """Legacy (0.2.0): its `hostPath` volumes become `local` ones with their node. Returns whether this one did."""

@@ -281,6 +281,20 @@ async def test_a_role_binding_cannot_grant_its_namespace_hosts_or_addresses(api:
     await ann.patch(resources.NAMESPACES, "shop", {"metadata": {"annotations": {"a": "b"}}}, namespace="")
 
 
+async def test_who_may_create_namespaces_cannot_give_them_the_data_of_earlier_ones(api: Api) -> None:
+    await api.bootstrap()
+    ann = await _tenant(api, "view")
+    rule = {"apiGroups": [""], "resources": ["namespaces"], "verbs": ["create"]}
+    await api.create(rbac.CLUSTER_ROLES, {"metadata": {"name": "founder"}, "rules": [rule]}, "")
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "founder"}
+    binding = {"metadata": {"name": "founder"}, "roleRef": role, "subjects": [{"kind": "User", "name": ann.user.name}]}
+    await api.create(rbac.CLUSTER_ROLE_BINDINGS, binding, "")
+    heir = {"metadata": {"name": "heir", "annotations": {"kybern.io/earlier-uids": "a"}}}
+    await forbidden(ann.create(resources.NAMESPACES, heir, ""), "kybern.io/earlier-uids")
+    await ann.create(resources.NAMESPACES, {"metadata": {"name": "plain"}}, "")
+    await api.create(resources.NAMESPACES, heir, "")
+
+
 async def test_a_namespace_admin_may_only_read_their_namespace_object(api: Api) -> None:
     await api.bootstrap()
     # No controller aggregates roles here.

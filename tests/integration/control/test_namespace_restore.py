@@ -9,18 +9,24 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from kybern.admin.backups.restoring import namespace, progress
+from kybern.admin.backups.restoring import images, namespace, progress
 from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
+from kybern.api.helpers.backups.namespace_uids import EARLIER_UIDS
 from kybern.api.helpers.backups.volume_backups import Backup, LastBackup
 from kybern.api.helpers.backups.volume_transfers import RESULT, Result
+from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
+from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS, ROLES
 from kybern.api.types import Object
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.backups.cluster_state import SavedState
+from kybern.backups.namespace_plan import Choice
+from kybern.claims import gathering
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
 from tests.integration.control.served import serving
 from tests.integration.rest.serving import serve
 from tests.unit.kybern.backups.saved import DELETED, claim_and_volume, keys_of, pod_with, stored
@@ -39,17 +45,30 @@ class Cluster:
     def __init__(self, client, api):
         self.client, self.api = client, api
 
-    async def restore(self, *objects, target="shop", backups=(), keys=None):
-        """Returns what the command prints."""
+    async def restore(self, *objects, target="shop", backups=(), keys=None, older=None, **options):
+        """Returns what the command prints. `older` are the objects of a backup before the newest."""
         source = Mock(location="/mnt/backup")
-        source.states = AsyncMock(return_value=[Backup("state", "cluster", NOW)])
-        source.read = AsyncMock(return_value=SavedState({}, keys_of(SHOP, *objects) | (keys or {})))
+        states = {"state": keys_of(SHOP, *objects) | (keys or {})} | ({"older": keys_of(*older)} if older else {})
+        source.states = AsyncMock(return_value=[Backup(name, "cluster", NOW) for name in states])
+        source.read = AsyncMock(side_effect=lambda backup: SavedState({}, states[backup.id]))
         source.destination.repository().backups = AsyncMock(return_value=backups)
         source.awaited = lambda *arguments: Source.awaited(source, *arguments)
         lines: list[str] = []
-        choice = namespace.Choice("shop", target, "state", foreign=False)
+        choice = Choice("shop", target, "state", foreign=False, **options)
         failures = await namespace.restore(self.api, source, choice, lines.append)
         return "\n".join([*lines, *(f"error: {failure}" for failure in failures)])
+
+    async def names(self, resource, place="shop"):
+        return sorted(json.loads(item)["metadata"]["name"] for item in (await self.api.list(resource, place)).items)
+
+    async def annotations(self, name="shop"):
+        return json.loads(await self.api.read(resources.NAMESPACES, name))["metadata"].get("annotations", {})
+
+    async def create(self, *objects):
+        """Create a new namespace `shop` with these objects."""
+        await self.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
+        for one in objects:
+            await self.client.create(one.resource, {**one.document, "metadata": {"name": one.name}}, "shop")
 
     def claim_annotations(self):
         (claim,) = self.client.all(PERSISTENT_VOLUME_CLAIMS)
@@ -209,3 +228,103 @@ async def test_a_retained_volume_goes_back_to_its_claim_or_is_named(cluster, tar
     assert (retained["spec"]["claimRef"]["uid"] == restored["metadata"]["uid"]) == is_back
     assert (restored["spec"].get("volumeName") == "pv-data") == is_back
     assert ("newer data than the backup in the retained volume pv-data" in said) != is_back
+
+
+def binding_of(user, role="edit", kind="ClusterRole"):
+    return stored(
+        f"rolebindings/shop/{user}", "RoleBinding", f"{RBAC}/v1",
+        roleRef={"apiGroup": RBAC, "kind": kind, "name": role}, subjects=[{"kind": "User", "name": user}],
+    )  # fmt: skip
+
+
+SETTINGS, SECRET = stored("configmaps/shop/settings", "ConfigMap"), stored("secrets/shop/password", "Secret")
+ADA = "rolebinding/ada gives the clusterrole edit to user ada"
+
+
+async def test_a_role_that_was_taken_away_comes_back_only_on_request(cluster):
+    objects = binding_of("ada"), SETTINGS
+    assert f"access comes back: {ADA}" in await cluster.restore(*objects)
+    await cluster.api.delete(ROLE_BINDINGS, "ada", "shop")
+    await cluster.api.delete(resources.CONFIG_MAPS, "settings", "shop")
+    assert f"the namespace is in use: {ADA}" in await cluster.restore(*objects)
+    assert (await cluster.names(ROLE_BINDINGS), await cluster.names(resources.CONFIG_MAPS)) == ([], ["settings"])
+    for request in ({"role_bindings": True}, {"only": ("rolebinding/ada",)}):
+        assert f"access comes back: {ADA}" in await cluster.restore(*objects, **request)
+        await cluster.api.delete(ROLE_BINDINGS, "ada", "shop")
+
+
+async def test_a_deleted_role_does_not_come_back_to_a_binding_that_was_left(cluster):
+    roles = stored("roles/shop/a", "Role", f"{RBAC}/v1"), stored("clusterroles/b", "ClusterRole", f"{RBAC}/v1")
+    objects = binding_of("ada", "a", "Role"), binding_of("bob", "b"), *roles
+    await cluster.restore(*objects)
+    await cluster.api.delete(ROLES, "a", "shop")
+    await cluster.api.delete(CLUSTER_ROLES, "b")
+    assert "role/a is named by a RoleBinding" in await cluster.restore(*objects)
+    assert not await cluster.names(ROLES)
+    assert "b" not in await cluster.names(CLUSTER_ROLES, "")
+
+
+async def test_an_interrupted_restore_is_completed_with_its_role_bindings(cluster, monkeypatch):
+    with monkeypatch.context() as patched:
+        patched.setattr(images, "push_missing", AsyncMock(side_effect=ConnectionError))
+        with pytest.raises(ConnectionError):
+            await cluster.restore(binding_of("ada"))
+    await cluster.restore(binding_of("ada"))
+    assert await cluster.names(ROLE_BINDINGS) == ["ada"]
+
+
+@pytest.mark.parametrize(("target", "uids"), [("shop", "uid-Namespace-shop"), ("copy", None)])
+async def test_only_the_namespace_itself_inherits_the_uid(cluster, target, uids):
+    await cluster.restore(target=target)
+    assert (await cluster.annotations(target)).get(EARLIER_UIDS) == uids
+
+
+@pytest.mark.parametrize("there", [(), (binding_of("ada"),)])
+async def test_a_namespace_that_was_only_created_again_is_restored(cluster, there):
+    await cluster.create(*there)
+    assert "an earlier namespace" in await cluster.restore(binding_of("ada"), SECRET)
+    assert (await cluster.names(ROLE_BINDINGS), await cluster.names(resources.SECRETS)) == (["ada"], ["password"])
+    assert (await cluster.annotations())[EARLIER_UIDS] == "uid-Namespace-shop"
+
+
+async def test_other_users_of_the_name_get_nothing_without_the_administrators_word(cluster):
+    await cluster.create(binding_of("bob"))
+    with pytest.raises(UserError, match=r"an earlier namespace shop.*: user bob"):
+        await cluster.restore(binding_of("ada"), SECRET)
+    assert (await cluster.names(resources.SECRETS), await cluster.annotations()) == ([], {})
+    await cluster.restore(binding_of("ada"), SECRET, merge=True)
+    assert (await cluster.names(ROLE_BINDINGS), await cluster.names(resources.SECRETS)) == (["bob"], ["password"])
+
+
+async def test_a_dry_run_shows_the_plan_and_changes_nothing(cluster):
+    said = await cluster.restore(binding_of("ada"), SECRET, dry_run=True)
+    assert said.splitlines()[1:3] == ["to restore: secret/password, rolebinding/ada", f"access comes back: {ADA}"]
+    assert "shop" not in await cluster.names(resources.NAMESPACES, "")
+
+
+async def test_a_single_object_comes_from_the_last_backup_of_its_own_namespace_that_has_it(cluster):
+    stranger = stored("namespaces/shop", "Namespace", meta={"uid": "another"})
+    with pytest.raises(UserError, match="has no cm/settings"):
+        await cluster.restore(SECRET, older=(stranger, SETTINGS), only=("cm/settings",))
+    await cluster.restore(SECRET, older=(SHOP, SETTINGS, SECRET), only=("cm/settings",))
+    assert (await cluster.names(resources.CONFIG_MAPS), await cluster.names(resources.SECRETS)) == (["settings"], [])
+
+
+async def test_a_single_workload_brings_its_claims(cluster):
+    pod = {
+        "containers": [{"name": "a", "image": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
+    }
+    spec = {"selector": {"matchLabels": {"a": "a"}}, "template": {"metadata": {"labels": {"a": "a"}}, "spec": pod}}
+    web = stored("deployments/shop/web", "Deployment", "apps/v1", spec=spec)
+    said = await cluster.restore(*data(), web, SECRET, only=("deployment/web",))
+    assert "to restore: persistentvolumeclaim/data, deployment/web\n" in said
+    assert "error" not in said
+
+
+@pytest.mark.parametrize(("uid", "is_named"), [("uid-Namespace-shop", True), ("", True), ("another", False)])
+async def test_the_advice_names_only_the_namespaces_own_data(cluster, monkeypatch, uid, is_named):
+    entry = Item("entry", "n1", "/a", "Deleted", NOW + timedelta(hours=1), "shop/data", namespace_uid=uid)
+    monkeypatch.setattr(gathering, "read_trash", AsyncMock(return_value=([entry], "")))
+    said = await cluster.restore(*data(), backups=[Backup("namesake", "data", NOW, namespace_uid=uid)])
+    assert ("--from-trash entry" in said, "namesake" in said) == (is_named, is_named)

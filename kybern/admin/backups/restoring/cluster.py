@@ -110,7 +110,8 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
         if claim.deleting:
             files.notes.append(f"claim {claim.namespace}/{claim.name} was being deleted, and is not restored")
     cluster.leave_machines_behind()
-    awaited = await source.awaited(cluster.all("persistentvolumeclaims"), backup if prefix else None, tell)
+    claims, namespaces = cluster.all("persistentvolumeclaims"), cluster.all("namespaces")
+    awaited = await source.awaited(claims, backup if prefix else None, tell, namespaces)
     cluster.hold_claims({key: msgspec.structs.replace(one, min_nodes=master.min_nodes) for key, one in awaited.items()})
     _store_recovery_record(cluster, backup, master.name, withheld, file.restore_id)
     for note in (*files.notes, *notes_on_credentials(cluster)):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
@@ -16,17 +16,20 @@ from kybern.admin.backups.restoring.source import Source, Tell, describe, keyrin
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import volume_binding
-from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.backups import namespace_uids, recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Grant
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.resources import Resource
 from kybern.api.types import Object, decode
-from kybern.backups import namespace_objects, saved_claims
+from kybern.backups import namespace_objects, namespace_plan, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored, objects_in, unreadable
 from kybern.backups.helm_releases import ReleaseError
+from kybern.backups.namespace_plan import Choice, Live, Plan
+from kybern.backups.new_cluster import annotate
 from kybern.claims import gathering, stakes
 from kybern.claims.whereabouts import Facts, Place, locate
 from kybern.client.objects import ObjectsClient, path
@@ -36,19 +39,6 @@ from kybern.key import Key
 
 # The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
 _RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
-
-
-@dataclass(frozen=True, slots=True)
-class Choice:
-    """The options for restoring a namespace: its saved name, its new name, and a prefix of the backup's id.
-
-    `foreign` means that the destination is not the cluster's own.
-    """
-
-    namespace: str
-    target: str
-    prefix: str
-    foreign: bool
 
 
 @dataclass(slots=True)
@@ -76,32 +66,46 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
         UserError, BackupError: when the backup cannot be read or lacks the namespace. Nothing is changed then.
         StatusError: when the API refuses the namespace itself, or the user.
     """
-    backup, state, objects = await _find_backup(source, choice)
+    backup, state, objects, saved, undeleted = await _find_backup(source, choice)
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
     for warning in backup.warnings:
         tell(f"warning: {warning}")
-    undeleted = saved_claims.undelete_in_use([stored for stored in objects if stored.namespace == choice.namespace])
-    own = namespace_objects.chosen(objects, choice.namespace)
+    live = await _look(api, choice.target, namespace_objects.chosen(objects, choice.namespace))
+    plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
+    own = list(plan.objects)
     if choice.target != choice.namespace and (sharing := list(filter(namespace_objects.shares_files, own))):
         tell(f"warning: these mount the same nfs, csi or hostPath volumes as the original: {_listed(sharing)}")
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
-    awaited = await source.awaited(claims, backup if choice.prefix else None, tell)
+    awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])
     facts = await gathering.gather(api, choice.namespace, backups=())
+    # The data in question is the saved namespace's, whoever has its name by now.
+    uids = namespace_plan.lineage_of(saved)
+    facts = replace(facts, uids=uids | facts.uids if facts.uids and facts.uids & uids else uids)
     # A copy of the namespace must not take the volumes that the original may want back.
     retained = _retained_volumes(facts, claims, awaited) if choice.target == choice.namespace else {}
-    for line in stakes.of_namespace_restore(facts, backup.time, choice.target, retained.values()):
+    only = {claim.name for claim in claims} if choice.only else None
+    newer = stakes.of_namespace_restore(facts, backup.time, choice.target, retained.values(), only)
+    for line in (*plan.lines(choice.target), *newer):
         tell(line)
+    if choice.dry_run:
+        return []
     restorer = _Restorer(api, objects, backup, choice, awaited, retained, tell)
-    await restorer.create_namespace()
+    await restorer.create_namespace(plan, live)
     if awaited:
         await _grant(api, source, choice, awaited.values())
     failures = await images.push_missing(api, source, state, backup, own, tell)
-    outcome = await restorer.create([*namespace_objects.needed(objects, own), *own])
+    outcome = await restorer.create([*plan.needed, *own])
+    if plan.fills and all(s.key in outcome.created for s in plan.missing if s.plural == "rolebindings"):
+        await api.patch(
+            resources.NAMESPACES, choice.target, {"metadata": {"annotations": {namespace_objects.RESTORING: None}}}
+        )
     for claim in undeleted:
         if claim.key in outcome.created:
             tell(saved_claims.undeleted_note(claim))
     _tell_outcome(outcome, choice, awaited, tell)
     await _give_back(api, facts, retained, tell)
+    if choice.only:
+        return [*failures, *outcome.failed.values()]
     for reason, skipped in namespace_objects.left_out(objects, choice.namespace).items():
         tell(f"left out, because {reason}: {_listed(skipped)}")
     if bindings := namespace_objects.bindings_for(objects, choice.namespace):
@@ -151,18 +155,58 @@ async def _give_back(api: ObjectsClient, facts: Facts, retained: Mapping[str, st
             tell(f"the retained volume {name} belongs to {claim.key} again")
 
 
-async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored]]:
-    """Return the newest cluster backup that contains the namespace, with its state and its objects."""
+async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored], Stored, list[Stored]]:
+    """Return the newest cluster backup that contains the namespace and the objects that are asked for.
+
+    The result also has its state, its objects, the Namespace, and the deleted claims that are restored all the same.
+    """
+    uids: frozenset[str] = frozenset()
+    lacking: list[str] = []
     for backup in await source.states(choice.prefix):
         state = await source.read(backup)
         objects = list(objects_in(state.keys, keyring_of(state)))
         namespaces = (o for o in objects if o.plural == "namespaces" and not o.deleting)
-        if any(namespace.name == choice.namespace for namespace in namespaces):
-            if lost := [key for key in unreadable(state.keys, objects, choice.namespace) if key.startswith("secrets/")]:
-                raise UserError(f"{len(lost)} Secrets in backup {backup.short_id} cannot be decrypted with its keys")
-            return backup, state, objects
+        if (saved := next((one for one in namespaces if one.name == choice.namespace), None)) is None:
+            continue
+        # The search for an object does not go on into an earlier namespace of that name.
+        if (uids := uids or namespace_plan.lineage_of(saved)).isdisjoint(namespace_plan.lineage_of(saved)):
+            break
+        if lost := [key for key in unreadable(state.keys, objects, choice.namespace) if key.startswith("secrets/")]:
+            raise UserError(f"{len(lost)} Secrets in backup {backup.short_id} cannot be decrypted with its keys")
+        undeleted = saved_claims.undelete_in_use([stored for stored in objects if stored.namespace == saved.name])
+        own = namespace_objects.chosen(objects, saved.name)
+        if not (absent := [word for word in choice.only if not any(namespace_plan.is_named(o, word) for o in own)]):
+            return backup, state, objects, saved, undeleted
+        lacking = lacking or absent
     which = f"backup {choice.prefix}" if choice.prefix else f"any backup in {source.location}"
+    if lacking:
+        hint = "--dry-run without --only lists what a backup can restore"
+        raise UserError(f"--only: namespace {choice.namespace} has no {_listed(lacking)} to restore in {which}", hint)
     raise UserError(f"--namespace: there is no namespace {choice.namespace} in {which}")
+
+
+async def _look(api: ObjectsClient, target: str, own: Iterable[Stored]) -> Live | None:
+    """Read the target namespace, with its objects of the saved kinds and of those that show it is in use."""
+    try:
+        metadata = msgspec.json.decode(await api.read(resources.NAMESPACES, target))["metadata"]
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+        return None
+    if "deletionTimestamp" in metadata:
+        raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
+    usual = (ROLE_BINDINGS, resources.SECRETS, resources.CONFIG_MAPS, resources.PODS, PERSISTENT_VOLUME_CLAIMS)
+    listed: dict[str, Sequence[bytes]] = {}
+    for name, resource in {r.qualified: r for r in (*(stored.resource for stored in own), *usual)}.items():
+        try:
+            listed[name] = (await api.list(resource, target)).items
+        except StatusError as error:
+            # A custom resource's definition or conversion webhook may come only with the restore.
+            if resource in usual or (error.code != 404 and error.code < 500):
+                raise
+    objects = {(name, decode(item, Object).name) for name, items in listed.items() for item in items}
+    roles = {decode(item, Object).name for item in (await api.list(CLUSTER_ROLES)).items}
+    return Live(metadata, objects, [msgspec.json.decode(item) for item in listed[ROLE_BINDINGS.qualified]], roles)
 
 
 async def _grant(api: ObjectsClient, source: Source, choice: Choice, awaited: Iterable[Awaited]) -> None:
@@ -171,15 +215,16 @@ async def _grant(api: ObjectsClient, source: Source, choice: Choice, awaited: It
     The Secret is deleted when the claims have their data, or together with the namespace.
     """
     backups, name = tuple(one.backup for one in awaited), recovery.grant_of(choice.target)
+    namespace = decode(await api.read(resources.NAMESPACES, choice.target), Object)
     grant = Grant(
         into=choice.target,
+        into_uid=namespace.uid,
         namespace=choice.namespace,
         backups=backups,
         destination=source.location if choice.foreign else "",
     )
     extra = {**source.credentials, "password": source.password.encode()} if choice.foreign else {}
     secret = volume_transfers.grant_secret(name, grant, extra=extra)
-    namespace = decode(await api.read(resources.NAMESPACES, choice.target), Object)
     owner = {"apiVersion": "v1", "kind": "Namespace", "name": namespace.name, "uid": namespace.uid}
     secret["metadata"]["ownerReferences"] = [owner]
     try:
@@ -240,26 +285,32 @@ class _Restorer:
         self._tell = tell
         self._outcome = _Outcome()
 
-    async def create_namespace(self) -> None:
-        """Create the target namespace from the backup, or add the missing labels and annotations if it exists."""
+    async def create_namespace(self, plan: Plan, live: Live | None) -> None:
+        """Create the target namespace from the backup, or add the missing labels and annotations if it exists.
+
+        Either fails if another namespace has got the name since the plan was made.
+        """
         stored, target = self._outside["namespaces", self._choice.namespace], self._choice.target
-        try:
-            await _post(self._api, resources.NAMESPACES, "", namespace_objects.rewritten(stored, target, self._backup))
-        except StatusError as error:
-            if error.reason != Reason.ALREADY_EXISTS:
-                raise
-            await self._complete_namespace(stored)
-        else:
+        notes: dict[str, str | None] = {namespace_objects.RESTORING: self._backup} if plan.fills else {}
+        if plan.inherited:
+            before = live.lineage - {live.metadata["uid"]} if live is not None else frozenset()
+            notes[namespace_uids.EARLIER_UIDS] = ",".join(sorted(before | plan.inherited))
+        if live is None:
+            document = namespace_objects.rewritten(stored, target, self._backup)
+            annotate(document, notes)
+            await _post(self._api, resources.NAMESPACES, "", document)
             # The field managers say whose namespace this is, such as a Compose project's.
             if relations := namespace_objects.relations(stored, {}):
                 await self._api.patch(resources.NAMESPACES, target, {"metadata": relations})
+            return
+        meta = {"uid": live.metadata["uid"], "annotations": notes}
+        await self._api.patch(resources.NAMESPACES, target, {"metadata": meta})
+        if not self._choice.only:
+            await self._complete_namespace(stored, live.metadata)
 
-    async def _complete_namespace(self, stored: Stored) -> None:
+    async def _complete_namespace(self, stored: Stored, live: Document) -> None:
         """Give a namespace that exists its labels and annotations back, before its users get their rights back."""
         target = self._choice.target
-        live = msgspec.json.decode(await self._api.read(resources.NAMESPACES, target))["metadata"]
-        if "deletionTimestamp" in live:
-            raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
         for part in ("labels", "annotations"):
             added, lacking = namespace_objects.namespace_changes(stored, live, part)
             if added:

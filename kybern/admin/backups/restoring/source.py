@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
-from kybern.api.helpers.backups import volume_backups
+from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.backups import cluster_state, consistency, saved_claims
+from kybern.backups import cluster_state, consistency, namespace_plan, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored
 from kybern.backups.destination import CLUSTER, Destination, access_to
 from kybern.backups.errors import BackupError, NoRepositoryError, WrongPasswordError
@@ -72,11 +72,15 @@ class Source:
         restic = Restic(await self.destination.repository(CLUSTER).access(), self.cache)
         return await cluster_state.read_state(restic, backup.id)
 
-    async def awaited(self, claims: Iterable[Stored], state: Backup | None, tell: Tell) -> dict[Key, Awaited]:
+    async def awaited(
+        self, claims: Iterable[Stored], state: Backup | None, tell: Tell, objects: Iterable[Stored]
+    ) -> dict[Key, Awaited]:
         """Choose the volume backup for each claim that has backups, and report any warnings.
 
-        The choice is the backup that matches the cluster backup `state`, or the newest if `state` is None.
+        The choice is the backup that matches the cluster backup `state`, or the newest if `state` is None. It is among
+        the backups of the claim's own Namespace, which is one of the saved `objects`.
         """
+        uids = {o.name: namespace_plan.lineage_of(o) for o in objects if o.plural == "namespaces"}
         by_namespace: dict[str, list[Stored]] = {}
         for claim in claims:
             by_namespace.setdefault(claim.namespace, []).append(claim)
@@ -92,6 +96,7 @@ class Source:
                     Key(namespace, claim.name): _last_known(claim) for claim in own if claim.spec.get("volumeName")
                 }
                 continue
+            backups = [one for one in backups if namespace_uids.belongs(one.namespace_uid, uids.get(namespace))]
             chosen = []
             for claim in own:
                 if (backup := saved_claims.backup_for(claim, backups, state)) is not None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime
 from typing import Annotated, TypeVar
 
 import msgspec
 
 from kybern.api import wellknown
+from kybern.api.helpers.backups.namespace_uids import belongs
 from kybern.api.types import Object, Pod
 
 T = TypeVar("T")
@@ -102,6 +103,10 @@ class Backup(Record, frozen=True):
     # The other claims that were backed up together with it, and a random id that all those backups share.
     together: tuple[str, ...] = ()
     moment: str = ""
+    # See `namespace_uids`.
+    namespace_uid: str = ""
+    # In a listing: it is of an earlier namespace, whose name another one has. Only administrators see such backups.
+    earlier: bool = False
 
     @property
     def order(self) -> tuple[int, datetime, str]:
@@ -164,6 +169,11 @@ def lasting_users(claim: Object, pods: Iterable[Pod]) -> list[Pod]:
     ]
 
 
+def marked(backups: Iterable[Backup], uids: Collection[str] | None) -> list[Backup]:
+    """The backups of a repository, with `earlier` set on those that are not of the namespace with this lineage."""
+    return [msgspec.structs.replace(one, earlier=not belongs(one.namespace_uid, uids)) for one in backups]
+
+
 def choose(backups: Iterable[Backup], claim: str, prefix: str, uid: str = "") -> Backup:
     """The backup of a claim whose id begins with `prefix`; without one, its newest.
 
@@ -177,6 +187,7 @@ def choose(backups: Iterable[Backup], claim: str, prefix: str, uid: str = "") ->
         raise LookupError(f"claim {claim} has no backup {prefix}".rstrip())
     if prefix and len(matching) > 1:
         raise LookupError(f"the ids of {len(matching)} backups of claim {claim} begin with {prefix}")
+    matching = [backup for backup in matching if not backup.earlier] or matching
     matching.sort(key=lambda backup: backup.order)
     # A restored cluster has the uids of the original, and both may have made backups since.
     if own := [backup for backup in matching if uid and backup.claim_uid == uid]:

@@ -101,6 +101,8 @@ class Grant(Record, frozen=True):
     backups: tuple[str, ...]
     # Where they are, if not at the cluster's destination. The Secret then also has `password` and the credentials.
     destination: str = ""
+    # The UID of the namespace `into`, so that the grant ends with it.
+    into_uid: str = ""
 
 
 class Result(Record, frozen=True):

@@ -26,6 +26,9 @@ class Item(msgspec.Struct, frozen=True, rename="camel"):
     storage_class: str = ""
     access_modes: tuple[str, ...] = ()
     secondary: bool = False
+    namespace_uid: str = ""
+    # It is of an earlier namespace, whose name another one has.
+    earlier: bool = False
 
 
 class Listing(msgspec.Struct, frozen=True):

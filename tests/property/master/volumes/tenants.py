@@ -14,6 +14,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.backups.cluster_state import SavedState
 from kybern.backups.destination import Destination, access_to
 from kybern.backups.keys import Password
+from kybern.backups.namespace_plan import Choice
 from kybern.cli.commands import backup_volume, volume
 from kybern.cli.util.claims import tell
 from tests.property.master.volumes.actions import Actions, keys_of
@@ -138,7 +139,7 @@ class Tenants(Actions):
         newer = {data for *_, data in self._in_trash() if any(number_of(r) > self._saved_at_row for r in rows_in(data))}
 
         async def command(api):
-            await restoring.restore(api, self._source(), restoring.Choice(name, name, "", foreign=False), tell)
+            await restoring.restore(api, self._source(), Choice(name, name, "", foreign=False), tell)
 
         outcome = await self.terminal.run(f"backup restore --namespace {name}", command)
         if outcome.has_succeeded:

@@ -4,12 +4,19 @@ import asyncio
 
 import pytest
 
-from kybern.api.helpers.backups.volume_transfers import TRANSFER
+from kybern.api import errors, resources
+from kybern.api.helpers.backups.namespace_uids import EARLIER_UIDS
+from kybern.api.helpers.backups.volume_backups import LIST_PATH
+from kybern.api.helpers.backups.volume_transfers import REQUEST_TENANT, TRANSFER
+from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.kinds.apps import STATEFUL_SETS
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
+from kybern.claims import gathering
+from kybern.claims.whereabouts import locate
+from kybern.cli.commands import backup_volume
 from kybern.formats.trash import FOLDER, entries_in
-from tests.property.master.volumes import invariant, scenario
-from tests.property.master.volumes.mixtures import EVERYTHING
+from tests.property.master.volumes import invariant, rest, scenario
+from tests.property.master.volumes.mixtures import EVERYTHING, TRASH
 from tests.property.master.volumes.store import annotations_of, node_of
 from tests.unit.master.cluster import NAMESPACE
 
@@ -75,3 +82,59 @@ def test_a_new_claim_without_pods_waits_for_the_node_that_may_have_its_data(stor
         assert not invariant.unused(rig)
 
     scenario.play(0, script, EVERYTHING)
+
+
+@pytest.mark.parametrize("word", ["command", "annotation"])
+def test_a_new_namespace_of_the_same_name_gets_nothing_without_an_administrators_word(word, monkeypatch):
+    async def permit_tenant(_user, _verb, target):
+        if not target.namespace:
+            raise errors.forbidden("persistentvolumeclaims", "", "", "at the cluster scope")
+
+    async def script(rig, actions):
+        async def listed_for_tenant():
+            with monkeypatch.context() as patched:
+                patched.setattr(rest, "_permit", permit_tenant)
+                return await rest.Rest(rig).get(LIST_PATH, {"namespace": "shop"})
+
+        async def command(function, *arguments, **options):
+            return await actions.terminal.volume_command("", function, *arguments, namespace="shop", **options)
+
+        async def restore_as_tenant():
+            """The simulation has no admission, which notes who has asked."""
+            ask = rest.Rest.ask
+
+            async def noting(api, method, path, query, body=None, *more, **options):
+                if body and b'"annotations":{' in body:
+                    body = body.replace(b'"annotations":{', b'"annotations":{"%s":"ada",' % REQUEST_TENANT.encode())
+                return await ask(api, method, path, query, body, *more, **options)
+
+            with monkeypatch.context() as patched:
+                patched.setattr(rest.Rest, "ask", noting)
+                return await command(backup_volume.restore, ["data-db-0"])
+
+        await actions.add_tenant("shop", 5)
+        await rig.until(rig.ledger.owed)
+        await actions.back_up_all()
+        assert await listed_for_tenant()
+        uid = rig.client.read(resources.NAMESPACES, "shop")["metadata"]["uid"]
+        await actions.delete_namespace()
+        await rig.until(lambda: trash_of(rig) and not rig.client.read(resources.NAMESPACES, "shop"))
+        await rig.client.create(resources.NAMESPACES, {"metadata": {"name": "shop"}})
+
+        assert not await listed_for_tenant()
+        assert (await restore_as_tenant()).says("claim data-db-0 has no backup")
+        (entry,) = (await rest.Rest(rig).get(TRASH_PATH, {}))["items"]
+        assert (entry["namespaceUid"], entry["earlier"]) == (uid, True)
+        await rig.until(lambda: not rig.client.stored(PERSISTENT_VOLUME_CLAIMS, "shop"))
+        facts = await gathering.gather(rest.Rest(rig), "shop")
+        assert not locate(facts, "data-db-0").copies
+
+        if word == "annotation":
+            await rig.client.patch(resources.NAMESPACES, "shop", {"metadata": {"annotations": {EARLIER_UIDS: uid}}})
+            assert await listed_for_tenant()
+        outcome = await (restore_as_tenant() if word == "annotation" else command(backup_volume.restore, ["data-db-0"]))
+        assert (outcome.has_succeeded, outcome.says("--from-trash")) == (True, True)
+        assert outcome.says("these files are of an earlier namespace") == (word == "command")
+        await actions.redeploy()
+
+    scenario.play(0, script, TRASH)

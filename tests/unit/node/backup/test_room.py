@@ -39,9 +39,9 @@ def disk(tmp_path, monkeypatch):
     return Disk(tmp_path)
 
 
-def delete(disk, key, size, *, replaced=False):
+def delete(disk, key, size, *, replaced=False, uid=""):
     name = f"pvc-{len(disk.names())}_{key.replace('/', '_')}"
-    return disk.discard(name, content=bytes(size), claim=Claim(key, replaced=replaced))
+    return disk.discard(name, content=bytes(size), claim=Claim(key, replaced=replaced, namespace_uid=uid))
 
 
 def keys(disk):
@@ -274,3 +274,19 @@ async def test_an_undelete_that_is_called_off_puts_the_files_back(disk, monkeypa
     await steps.run(Step(step=step, directory=directory))
     assert (entries_in(folder.parent), undeleted_in(folder.parent)) == (before, [])
     assert identity.read(before[0].data).identity == "old"
+
+
+@virtual
+async def test_an_earlier_namespace_of_the_same_name_has_its_own_share_and_is_not_named(disk):
+    delete(disk, "shop/first-team", 20, uid="first")
+    await asyncio.sleep(10)
+    delete(disk, "shop/second-team", 35, uid="second")
+    room, path = Room(disk.keeper()), disk.root / "pvc-new_shop_db_0"
+    (warning,) = (await room.forecast(path, backup_of_yesterday(), 40, ["second"])).warnings
+    assert ("shop/second-team" in warning, "first-team" in warning, "other namespaces" in warning) == (
+        True,
+        False,
+        False,
+    )
+    (warning,) = (await room.forecast(path, backup_of_yesterday(), 70, ["second"])).warnings
+    assert ("first-team" in warning, "1 entry of other namespaces" in warning) == (False, True)

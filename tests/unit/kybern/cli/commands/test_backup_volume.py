@@ -49,7 +49,7 @@ async def test_the_restore_of_a_namespace_names_a_backup_that_is_not_consistent(
     source, told = Mock(), list[str]()
     source.destination.repository.return_value.backups = AsyncMock(return_value=BACKUPS)
     claim: Any = SimpleNamespace(namespace="shop", name="data", metadata={"uid": "data"}, annotations={})
-    await Source.awaited(source, [claim], None, told.append)
+    await Source.awaited(source, [claim], None, told.append, ())
     assert len(told) == 1
     assert "backup b1 of claim data is not consistent" in told[0]
     assert "the newest consistent one is a1" in told[0]

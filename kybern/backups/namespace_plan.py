@@ -1,0 +1,177 @@
+"""Decides what the restore of a namespace creates, and whom it gives access, before anything is written. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from kybern.api.helpers.backups import namespace_uids
+from kybern.api.resources import BUILT_IN
+from kybern.backups import namespace_objects
+from kybern.backups.cluster_state import Stored
+from kybern.claims.users import users_in
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.formatting import several
+
+# Controllers put these into every namespace.
+_ALWAYS_THERE = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The options for restoring a namespace: its saved name, its new name, and a prefix of the backup's id."""
+
+    namespace: str
+    target: str
+    prefix: str
+    # The destination is not the cluster's own.
+    foreign: bool
+    # The objects to restore, as KIND/NAME; empty for all.
+    only: tuple[str, ...] = ()
+    role_bindings: bool = False
+    merge: bool = False
+    dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Live:
+    """The target namespace as it is: its metadata, its objects by qualified resource and name, and its RoleBindings."""
+
+    metadata: Document
+    objects: Collection[tuple[str, str]]
+    bindings: Sequence[Document]
+    cluster_roles: Collection[str]
+
+    @property
+    def lineage(self) -> frozenset[str]:
+        """The UIDs whose data is this namespace's."""
+        return namespace_uids.lineage(self.metadata["uid"], self.metadata.get("annotations") or {})
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a restore does."""
+
+    # The namespace's objects in the order of their creation, and those of them that it lacks.
+    objects: Sequence[Stored]
+    missing: Sequence[Stored]
+    # The objects outside the namespace that those depend on.
+    needed: Sequence[Stored]
+    # The missing objects that stay away, because they would give somebody access.
+    withheld: Sequence[Stored]
+    # The UIDs that the target gets, so that the saved namespace's backups and trash are its own.
+    inherited: frozenset[str]
+    # Whether the target has only the saved namespace's name.
+    is_namesake: bool
+    # Whether the restore fills an empty namespace, so that a second run may complete its RoleBindings.
+    fills: bool
+
+    def lines(self, target: str) -> Iterator[str]:
+        """The plan in words."""
+        if self.is_namesake:
+            yield f"warning: the backup is of an earlier namespace {target}, and its objects go into the present one"
+        plain = [stored for stored in self.missing if stored.plural not in namespace_objects.HISTORY]
+        yield f"to restore: {', '.join(map(str, plain)) or 'nothing'}"
+        for stored in self.missing:
+            if stored.plural == "rolebindings":
+                yield f"access comes back: {_access(stored, target)}"
+        for stored in self.withheld:
+            yield f"not restored without --role-bindings, because the namespace is in use: {_access(stored, target)}"
+
+
+def lineage_of(namespace: Stored) -> frozenset[str]:
+    """The UIDs whose data was a saved namespace's."""
+    return namespace_uids.lineage(namespace.metadata["uid"], namespace.annotations)
+
+
+def make(saved: Stored, state: Sequence[Stored], live: Live | None, choice: Choice, backup: str) -> Plan:
+    """Plan the restore of the Namespace `saved`, given all objects of the backup with this short id.
+
+    Raises:
+        UserError: when other people have the name by now.
+    """
+    own = namespace_objects.chosen(state, saved.name)
+    uids, same_name = lineage_of(saved), choice.target == saved.name
+    is_same = live is not None and not live.lineage.isdisjoint(uids)
+    is_namesake = live is not None and same_name and not is_same
+    # Whoever names another cluster's destination knows that its namespace is another one.
+    if live is not None and is_namesake and not (choice.merge or choice.foreign):
+        _require_same_people(own, live, choice.target, backup)
+    present = live.objects if live is not None else ()
+    is_resumed = (
+        live is not None and (live.metadata.get("annotations") or {}).get(namespace_objects.RESTORING) == backup
+    )
+    fills = is_resumed or not (is_same or set(present) - _ALWAYS_THERE)
+    objects = _with_dependents(own, choice.only) if choice.only else list(own)
+    missing = [stored for stored in objects if _identity(stored) not in {*_ALWAYS_THERE, *present}]
+    withheld = []
+    if live is not None and not (fills or choice.role_bindings):
+        bound = {(one["roleRef"]["kind"], one["roleRef"]["name"]) for one in live.bindings}
+        roles = [s for s in namespace_objects.needed(state, objects) if s.name not in live.cluster_roles]
+        gives = (s for s in (*missing, *roles) if s.plural == "rolebindings" or (s.document["kind"], s.name) in bound)
+        withheld = [stored for stored in gives if not any(is_named(stored, word) for word in choice.only)]
+    away = {stored.key for stored in withheld}
+    objects, missing = ([stored for stored in some if stored.key not in away] for some in (objects, missing))
+    needed = [stored for stored in namespace_objects.needed(state, objects) if stored.key not in away]
+    inherits = same_name and not (is_namesake and choice.only)
+    inherited = uids - (live.lineage if live is not None else frozenset()) if inherits else frozenset()
+    return Plan(objects, missing, needed, withheld, inherited, is_namesake, fills and not choice.only)
+
+
+def is_named(stored: Stored, word: str) -> bool:
+    """Whether KIND/NAME means this object. The kind is written as for kubectl."""
+    kind, _, name = word.partition("/")
+    if name != stored.name:
+        return False
+    resource = stored.resource
+    short = (one for known in BUILT_IN if known.qualified == resource.qualified for one in known.short_names)
+    names = (resource.kind.lower(), resource.plural, *short)
+    return kind.lower() in (*names, *(f"{one}.{resource.group}" for one in names))
+
+
+def _identity(stored: Stored) -> tuple[str, str]:
+    return stored.resource.qualified, stored.name
+
+
+def _with_dependents(own: Sequence[Stored], words: Sequence[str]) -> list[Stored]:
+    """The named objects, what they control, and the claims that they mount, which would otherwise start empty."""
+    taken = {stored.key: stored for stored in own if any(is_named(stored, word) for word in words)}
+    while True:
+        owners = {stored.metadata.get("uid") for stored in taken.values()}
+        more = {s.key: s for s in own if s.key not in taken and s.controller and s.controller.get("uid") in owners}
+        if not more:
+            break
+        taken |= more
+    claims = {stored.name: stored for stored in own if stored.plural == "persistentvolumeclaims"}
+    workloads = [s.document for s in taken.values() if namespace_objects.pod_spec(s) and not s.controller]
+    taken |= {claim.key: claim for user in users_in(workloads, claims) if (claim := claims.get(user.claim))}
+    return [stored for stored in own if stored.key in taken]
+
+
+def _require_same_people(own: Iterable[Stored], live: Live, name: str, backup: str) -> None:
+    """A namespace that was only created again has no users that the saved one lacked."""
+    before = {one for stored in own if stored.plural == "rolebindings" for one in _subjects(stored.document, name)}
+    now = {one for binding in live.bindings for one in _subjects(binding, name)}
+    # The namespace's own accounts are those of its applications.
+    if newcomers := sorted(one for one in now - before if not one.startswith(f"serviceaccount {name}/")):
+        raise UserError(
+            f"backup {backup} has an earlier namespace {name}, and the present one has other users, who would get its "
+            f"Secrets and files: {several(newcomers)}",
+            "`kybern backup run` backs the present one up. --as NAME restores the earlier one beside it, and --merge "
+            "into it",
+        )
+
+
+def _subjects(binding: Document, namespace: str) -> Iterator[str]:
+    for subject in binding.get("subjects") or ():
+        home = f"{subject.get('namespace') or namespace}/" if subject["kind"] == "ServiceAccount" else ""
+        yield f"{subject['kind'].lower()} {home}{subject['name']}"
+
+
+def _access(stored: Stored, target: str) -> str:
+    if stored.plural != "rolebindings":
+        return f"{stored} is named by a RoleBinding that exists"
+    binding = namespace_objects.rewritten(stored, target, "")
+    role = f"{binding['roleRef']['kind'].lower()} {binding['roleRef']['name']}"
+    return f"{stored} gives the {role} to {', '.join(_subjects(binding, target)) or 'nobody'}"

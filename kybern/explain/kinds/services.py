@@ -199,6 +199,8 @@ def _without_selector(world: ClusterState, service: Service, about: Ref) -> Diag
         return fine(
             about, f"has no selector; {count(number, 'endpoint')} {'was' if number == 1 else 'were'} given to it"
         )
+    if not world.may_find(ENDPOINT_SLICES, service.namespace, labels=_slices_of(service)):
+        return fine(about, "has no selector")
     cause = f"Service {service.name} has no selector and no endpoints."
     line = kubectl(service.namespace, "set", "selector", f"service/{service.name}", "LABEL=VALUE")
     return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, cause, Next("Set a selector", line)))
@@ -209,6 +211,8 @@ def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
     number = ready_endpoints(world, service)
     if number:
         return fine(about, f"has {count(number, 'endpoint')}")
+    if not world.may_find(ENDPOINT_SLICES, service.namespace, labels=_slices_of(service)):
+        return fine(about, "exists")
     line = kubectl(service.namespace, "get", "pods", "--selector", labels(service.spec.selector))
     step = Next("Ask someone with access to check the pods", line)
     return broken(about, "has no endpoints", Finding(reasons.NO_ENDPOINTS, "No ready pod is behind the Service.", step))
@@ -216,10 +220,12 @@ def _by_slices(world: ClusterState, service: Service, about: Ref) -> Diagnosis:
 
 def ready_endpoints(world: ClusterState, service: Service) -> int:
     """How many its EndpointSlices have."""
-    slices = world.find(
-        ENDPOINT_SLICES, EndpointSlice, service.namespace, labels=f"{wellknown.LABEL_SERVICE_NAME}={service.name}"
-    )
+    slices = world.find(ENDPOINT_SLICES, EndpointSlice, service.namespace, labels=_slices_of(service))
     return sum(e.conditions.ready is not False for s in slices for e in s.endpoints)
+
+
+def _slices_of(service: Service) -> str:
+    return f"{wellknown.LABEL_SERVICE_NAME}={service.name}"
 
 
 def _no_address(world: ClusterState, service: Service, about: Ref) -> Diagnosis:

@@ -44,6 +44,8 @@ def explain_deployment(world: ClusterState, deployment: AnyObject) -> Diagnosis:
         if s.controller is not None and s.controller.uid == deployment.uid
     ]
     newest = max(sets, key=_revision, default=None)
+    if not sets and not world.may_find(REPLICA_SETS, deployment.namespace):
+        return _by_own_status(world, deployment, about, desired)
     if deployment.wanted.get("paused"):
         return _paused(deployment, about, newest, desired)
     if newest is None:
@@ -64,6 +66,17 @@ def explain_deployment(world: ClusterState, deployment: AnyObject) -> Diagnosis:
     if below.state is State.WAITING or int(status.get("availableReplicas") or 0) < desired or old or current < desired:
         return waiting(about, f"{says}; it is being rolled out", below)
     return fine(about, says if desired else "is scaled to 0 on purpose", below)
+
+
+def _by_own_status(world: ClusterState, deployment: AnyObject, about: Ref, desired: int) -> Diagnosis:
+    """For users who may not list ReplicaSets."""
+    available = int(deployment.found.get("availableReplicas") or 0)
+    says = f"{available} of {desired} replicas are available"
+    pods = world.selected(PODS, Pod, deployment.namespace, deployment.wanted.get("selector"))
+    below = explain_pods(world, _of_interest(deployment, pods))
+    if any(verdict.state is State.BROKEN for verdict in below):
+        return broken(about, says, *below)
+    return waiting(about, says, *below) if available < desired or below else fine(about, says)
 
 
 def _with_rollback(verdict: Diagnosis, about: Ref) -> Diagnosis:

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from urllib.parse import urljoin
 
 import pytest
 from playwright.async_api import expect
@@ -128,11 +129,16 @@ async def test_a_narrow_role_sees_what_it_may_list(browse, cluster):
         "verbs": ["get", "list", "watch"],
     }
     await cluster.world.client.create(CLUSTER_ROLES, {"metadata": {"name": "narrow"}, "rules": [rule]})
-    window = await browse(token=await token(cluster.world, "narrow", "narrow", "default"))
+    narrow = await token(cluster.world, "narrow", "narrow", "default")
+    window = await browse(token=narrow)
     window.refusals.add(403)
     for place in ("/?ns=default", "/workloads?ns=default", "/application/Deployment/default/web"):
         page = await window.open(place)
         await expect(page.locator("main .unseen")).to_contain_text("StatefulSet, DaemonSet, CronJob, Job")
         await expect(page.get_by_role("link", name="web", exact=True).first).to_be_visible()
-    page = await window.open("/")
-    await expect(page.locator("main")).to_contain_text("Choose a namespace above.")
+    # What the role may not read is not taken for missing.
+    for kind, name in (("deployment", "web"), ("service", "kubernetes")):
+        why = f"/kybern/v1/why?kind={kind}&namespace=default&name={name}"
+        answer = await page.request.get(urljoin(window.url, why), headers={"Authorization": f"Bearer {narrow}"})
+        assert not re.search("no ReplicaSet|no endpoints", text := await answer.text())
+        assert "you may not read it" in text

@@ -15,6 +15,7 @@ import typer
 from kybern.admin.backups.backup_requests import take_over
 from kybern.admin.backups.restoring import cluster, namespace, progress
 from kybern.admin.backups.restoring.api_access import api_answers, read_system_secret, wait_for_record
+from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.source import Source
 from kybern.admin.host.identity import check_api_address, default_address, host_name
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
@@ -24,7 +25,6 @@ from kybern.api.helpers.backups import drills
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.syntax import names
 from kybern.backups.errors import BackupError
-from kybern.backups.namespace_plan import Choice
 from kybern.bootstrap import settings_editor
 from kybern.bootstrap.bundles import read_cluster
 from kybern.bootstrap.certificates import ADMIN_USER

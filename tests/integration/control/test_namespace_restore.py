@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from kybern.admin.backups.restoring import images, namespace, progress
+from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
@@ -22,7 +23,6 @@ from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS, ROLES
 from kybern.api.types import Object
 from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.backups.cluster_state import SavedState
-from kybern.backups.namespace_plan import Choice
 from kybern.claims import gathering
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient

@@ -11,7 +11,8 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from kybern.admin.backups.restoring import images
+from kybern.admin.backups.restoring import images, namespace_plan
+from kybern.admin.backups.restoring.namespace_plan import Choice, Live, Plan
 from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
@@ -25,10 +26,9 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.resources import Resource
 from kybern.api.types import Object, decode
-from kybern.backups import namespace_objects, namespace_plan, saved_claims
+from kybern.backups import namespace_objects, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored, objects_in, unreadable
 from kybern.backups.helm_releases import ReleaseError
-from kybern.backups.namespace_plan import Choice, Live, Plan
 from kybern.backups.new_cluster import annotate
 from kybern.claims import gathering, stakes
 from kybern.claims.whereabouts import Facts, Place, locate

@@ -8,10 +8,11 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
+from kybern.admin.backups.restoring import namespace_plan
 from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.backups import cluster_state, consistency, namespace_plan, saved_claims
+from kybern.backups import cluster_state, consistency, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored
 from kybern.backups.destination import CLUSTER, Destination, access_to
 from kybern.backups.errors import BackupError, NoRepositoryError, WrongPasswordError

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from kybern.admin.backups.restoring import namespace as restoring
+from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.source import Source
 from kybern.api import resources
 from kybern.api.helpers.backups.volume_backups import Backup
@@ -14,7 +15,6 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.backups.cluster_state import SavedState
 from kybern.backups.destination import Destination, access_to
 from kybern.backups.keys import Password
-from kybern.backups.namespace_plan import Choice
 from kybern.cli.commands import backup_volume, volume
 from kybern.cli.util.claims import tell
 from tests.property.master.volumes.actions import Actions, keys_of

@@ -70,6 +70,14 @@ async def test_forbidden_reads_are_reported() -> None:
     assert placed.finding.reason == "AntiAffinity"
 
 
+async def test_a_deployment_is_explained_by_its_pods_to_users_who_may_not_list_replica_sets() -> None:
+    cluster = recorded()
+    cluster.hidden = {"replicasets"}
+    explanation = await cluster.why("deploy", "crash", "failing")
+    assert explanation.finding is not None
+    assert explanation.finding.reason == "Crashes"
+
+
 async def test_static_pod_events_are_found() -> None:
     cluster = recorded()
     (pod,) = (p for p in cluster.all(PODS) if p["metadata"]["name"].startswith("readiness-"))

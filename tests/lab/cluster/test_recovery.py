@@ -111,6 +111,11 @@ def test_a_namespace_is_copied_and_a_drill_leaves_the_original_alone(cluster, de
     assert "grant" not in cluster.kubectl("get", "secrets", "-n", "kube-system")
     cluster.kubectl("delete", "namespace", "copy", "--wait=false")
 
+    cluster.kubectl("delete", "-n", "shop", "service/db")
+    single = typed("kybern backup restore --namespace shop --only deployment/web", **{"deployment/web": "svc/db"})
+    assert "to restore: service/db\n" in shell(cluster, f"{single} --dry-run").stdout
+    assert "namespace shop: 1 objects restored" in shell(cluster, single).stdout
+
     password = destination.with_name("password")
     shell(cluster, f"{PASSWORD} >{password}")
     before = files_in(destination)

@@ -48,6 +48,9 @@ class TrashSteps:
 
     async def list(self, _: pb.VolumeRequest) -> pb.VolumeResponse:
         """Return all entries of the trash, with warnings about what could not be listed."""
+        # People purge what this calls deleted, so it must not miss a restore of the store that has just happened.
+        with contextlib.suppress(OSError):
+            await self._keeper.compare()
         entries, failures = await self._keeper.entries()
         undeleted = (await self._keeper.entries(undeleted_in))[0]
         return pb.VolumeResponse(

@@ -21,6 +21,7 @@ SUBCOMMANDS = {
     },
     "cluster": {
         "reboot": ("cluster_reboot", "reboot"),
+        "lock-out": ("cluster_keys", "lock_out"),
         "replace-ca": ("cluster_keys", "replace_ca"),
         "encrypt": ("cluster_keys", "encrypt"),
     },

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import getpass
+import os
 import re
 import secrets
 import shlex
 import socket
 from collections.abc import Sequence
 from datetime import timedelta
+from pathlib import Path
 
 import msgspec
 import yaml
@@ -23,21 +25,34 @@ from kybern.pki import utc_now
 # A third of a token's lifetime, as for the machines' certificates.
 _MIN_TIME_LEFT = timedelta(days=122)
 _MAX_NAME_PREFIX_LENGTH = 40
+# Most CI systems set the first. Jenkins, Azure Pipelines and TeamCity set the others.
+_CI_VARIABLES = ("CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERSION")
 # Legacy (0.2.0): it has no `kybern user`, and a script that begins with this prints nothing there.
 _IF_SUPPORTED = "kybern user --help >/dev/null 2>&1 || exit 0; "
 
 
-async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, report: Report) -> str:
+def is_job(kubeconfig: Path) -> bool:
+    """Whether this run is a job, which may throw its kubeconfig away, and not a person's computer, which keeps it."""
+    if any(os.environ.get(name, "").lower() not in ("", "0", "false") for name in _CI_VARIABLES):
+        return True
+    has_terminal = any(map(os.isatty, (0, 1, 2)))
+    return not has_terminal and kubeconfig.resolve() != Path("~/.kube/config").expanduser().resolve()
+
+
+async def laptop_token(
+    masters: Sequence[Shell], cluster: str, present: str, report: Report, *, job: bool = False
+) -> str:
     """Return the API token for the user's computer: `present` while that is valid long enough, or a new token.
 
-    The result is empty if the computer has to use the administrator's shared key.
+    The result is empty if the computer has to use the administrator's shared key. A `job` without a user gets no
+    new one, because each run would leave another administrator behind.
 
     A failure is only reported. A webhook may refuse the new user, and repairing that webhook takes a kubeconfig.
     """
     failures = []
     for master in masters:
         try:
-            return await _token_from(master, cluster, present, report)
+            return await _token_from(master, cluster, present, report, job=job)
         except HostError as error:
             failures.append(error)
     for line in str(failures[0]).splitlines():
@@ -49,20 +64,18 @@ async def laptop_token(masters: Sequence[Shell], cluster: str, present: str, rep
     return present
 
 
-async def _token_from(master: Shell, cluster: str, present: str, report: Report) -> str:
+async def _token_from(master: Shell, cluster: str, present: str, report: Report, *, job: bool) -> str:
     """Check this computer's token on one master, add or renew its user if needed, and return the token to use."""
-    output = await master.ask(_IF_SUPPORTED + _command(master, cluster, "list", "--output=json"))
-    if not output.strip():
+    if (listed := await users(master, cluster)) is None:
         if not present:
             report("This computer gets the shared key. After an upgrade, `kybern cluster up` gives it its own.")
         return present
     claims = claims_of(present)
-    try:
-        users = msgspec.json.decode(output, type=list[User])
-    except msgspec.MsgspecError as error:
-        raise HostError(f"{master.name}: unexpected output of `kybern user list`: {error}") from error
-    user = next((user for user in users if claims is not None and user.uid == claims.uid), None)
+    user = next((user for user in listed if claims is not None and user.uid == claims.uid), None)
     if claims is None or user is None:
+        if job:
+            report("This is a job, so its kubeconfig has the shared key, and no user was added.")
+            return ""
         name = new_name(_login(), socket.gethostname())
         token = await _issue(master, cluster, "add", name, "--role=cluster-admin", "--all-namespaces")
         report(f"This computer is the user {name}.")
@@ -70,6 +83,29 @@ async def _token_from(master: Shell, cluster: str, present: str, report: Report)
     if user.state == VALID and user.key_id == claims.key_id and claims.expires - utc_now() > _MIN_TIME_LEFT:
         return present
     return await _issue(master, cluster, "renew", user.name)
+
+
+async def users(master: Shell, cluster: str) -> list[User] | None:
+    """The cluster's users, with the shared key; None if the master's version has no users.
+
+    Raises:
+        HostError: when the master does not list them.
+    """
+    output = await master.ask(_IF_SUPPORTED + _command(master, cluster, "list", "--output=json"))
+    try:
+        return msgspec.json.decode(output, type=list[User]) if output.strip() else None
+    except msgspec.MsgspecError as error:
+        raise HostError(f"{master.name}: unexpected output of `kybern user list`: {error}") from error
+
+
+async def remove_user(master: Shell, cluster: str, name: str, report: Report) -> None:
+    """Remove a user, or revoke the shared key.
+
+    Raises:
+        HostError: when that fails.
+    """
+    for line in (await master.ask(_command(master, cluster, "remove", "--yes", name))).splitlines():
+        report(line)
 
 
 def new_name(login: str, host: str) -> str:

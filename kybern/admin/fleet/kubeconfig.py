@@ -14,9 +14,11 @@ from typing import Any
 import yaml
 
 from kybern import atomic_file, pki
+from kybern.admin.users.tokens import claims_of
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import recovery
+from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.client.kubeconfig import Access
 from kybern.client.objects import path
 from kybern.client.rest import Api
@@ -162,6 +164,12 @@ def token_of(document: Document, name: str) -> str:
     return str(_entries(document, "users").get(name, {}).get("token") or "")
 
 
+def user_names(documents: Iterable[Document]) -> set[str]:
+    """The names of the users whose tokens these kubeconfigs have."""
+    tokens = (token_of(document, name) for document in documents for name in _entries(document, "users"))
+    return {claims.name for claims in map(claims_of, tokens) if claims and claims.namespace == USERS_NAMESPACE}
+
+
 def merged(
     document: Document,
     name: str,
@@ -196,7 +204,9 @@ def merged(
         entries += [{"name": entry} for entry in ours[section] if entry not in _entries(document, section)]
         for entry in entries:
             if values := ours[section].get(str(entry.get("name"))):
-                kept = {key: value for key, value in (entry.get(field) or {}).items() if key not in shared_key}
+                kept = {
+                    key: value for key, value in (entry.get(field) or {}).items() if key not in (*shared_key, "token")
+                }
                 entry[field] = {**kept, **values}
         result[section] = entries
     if result.get("current-context") in gone:

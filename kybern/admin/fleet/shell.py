@@ -71,6 +71,8 @@ class Shell:
     # The host that ssh dials according to the user's configuration, and the machine's own address for the connection.
     hostname: str = ""
     arrives_at: str = ""
+    # The fingerprints of the keys that ssh has logged in with, also on jump hosts. None if they are not known.
+    login_keys: frozenset[str] | None = None
 
     async def ask(self, script: str, files: Files | None = None) -> str:
         """Run a read-only or very short script without the machine's lock, and return its standard output.

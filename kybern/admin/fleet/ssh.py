@@ -87,6 +87,8 @@ class Login:
     accept_host_keys: bool = False
     sudo_password: str = ""
     ask_password: Callable[[str], str] | None = None
+    # Whether to find out `Shell.login_keys`.
+    notes_keys: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +156,7 @@ async def _log_in(
         # An agent with many keys would use up the attempts that sshd allows.
         ssh += ["-i", login.identity, "-oIdentitiesOnly=yes"]
     batch, target = ["-oBatchMode=yes"], destination.arguments()
-    login_mode = [] if interactive else batch
+    login_mode = [*(() if interactive else batch), *(["-v", "-oFingerprintHash=sha256"] if login.notes_keys else ())]
     arguments = [*ssh, "-oControlMaster=yes", *login_mode, *target, shlex.join(["sh", "-c", _GREET])]
     errors, pipe = socket.with_suffix(".log"), asyncio.subprocess.PIPE
     try:
@@ -176,14 +178,27 @@ async def _log_in(
                 if words[:1] == [_GREETING]:
                     shell = Shell(name, (*ssh, "-oControlMaster=no", *batch, *target), arrives_at="".join(words[4:5]))
                     shell.hostname = await _hostname(destination)
+                    shell.login_keys = login_keys(errors.read_text(errors="replace"))
                     return shell, words[1]
                 said.append(" ".join(words))
     except TimeoutError:
-        last = _last_lines([*said, *errors.read_text(errors="replace").splitlines()])
+        last = _last_lines([*said, *_errors_in(errors)])
         hint = "does the user's shell wait for input when it starts?"
         raise HostError(f"{name}: the login timed out: {last}", hint) from None
     await process.wait()
-    raise _login_error(name, destination, login, [*said, *errors.read_text(errors="replace").splitlines()])
+    raise _login_error(name, destination, login, [*said, *_errors_in(errors)])
+
+
+def login_keys(log: str) -> frozenset[str] | None:
+    """The fingerprints of the keys that servers have accepted, from the log of `ssh -v`; None if it omits one. Pure."""
+    methods = re.findall(r'^(?:debug1: Authentication succeeded \(|Authenticated to .* using ")([\w-]+)', log, re.M)
+    keys = re.findall(r"^debug1: Server accepts key: .* (SHA256:\S+)", log, re.MULTILINE)
+    return frozenset(keys) if methods and len(keys) >= methods.count("publickey") else None
+
+
+def _errors_in(log: Path) -> list[str]:
+    """The lines of ssh's log, without those that `-v` adds."""
+    return [line for line in log.read_text(errors="replace").splitlines() if not line.startswith(("debug", "OpenSSH_"))]
 
 
 async def _hang_up(process: asyncio.subprocess.Process) -> None:

@@ -23,7 +23,7 @@ from kybern.admin.fleet import (
     record,
     upgrading,
 )
-from kybern.admin.fleet.credentials import laptop_token
+from kybern.admin.fleet.credentials import is_job, laptop_token
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
 from kybern.admin.fleet.shell import BusyError, HostError, Report, Shell, on_all
@@ -445,7 +445,7 @@ async def update_kubeconfig(
         servers["ssh.tunnel"] = f"https://127.0.0.1:{_TUNNEL_PORT}"
     by_context = {"": default or servers[first.name], **servers}
     token = kubeconfig.token_of(documents[file], name)
-    token = await laptop_token([shells[master] for master in urls], cluster, token, report)
+    token = await laptop_token([shells[master] for master in urls], cluster, token, report, job=is_job(file))
     document = kubeconfig.merged(documents[file], name, credentials, by_context, destinations, token)
     current = kubeconfig.current_context({**documents, file: document}.values())
     if not current:

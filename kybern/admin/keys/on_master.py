@@ -14,10 +14,10 @@ from typing import Literal, cast
 import msgspec
 
 from kybern.admin.host.cluster_status import gather_status
-from kybern.admin.host.join_tokens import api_client
+from kybern.admin.host.join_tokens import AdminClient, api_client
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.host.systemd import Systemd
-from kybern.admin.keys import ca_files, encryption_files, stored_credentials
+from kybern.admin.keys import ca_files, encryption_files, held_backups, stored_credentials
 from kybern.admin.keys.encryption_files import EncryptionState
 from kybern.bootstrap import ca_replacement
 from kybern.bootstrap.ca_replacement import Replacement, Stage
@@ -35,6 +35,9 @@ Step = Literal[
     "delete-ways-in",
     "renew-token-secrets",
     "api-clients",
+    "outside-accounts",
+    "hold-backups",
+    "narrow-hold",
     "read-encryption",
     "write-encryption",
 ]
@@ -66,21 +69,36 @@ async def perform(folder: Path, step: Step, argument: bytes) -> object:
             await _enter_stage(folder, msgspec.json.decode(argument, type=Replacement))
         case "node-files":
             result = ca_files.files_of_nodes(folder, msgspec.json.decode(argument, type=dict[str, str]), utc_now())
-        case "delete-ways-in":
-            async with api_client(folder) as client:
-                await stored_credentials.delete_ways_in(client)
-        case "renew-token-secrets":
-            async with api_client(folder) as client:
-                result = await stored_credentials.renew_token_secrets(client)
-        case "api-clients":
-            async with api_client(folder) as client:
-                result = await stored_credentials.api_clients(client)
         case "read-encryption":
             result = encryption_files.read_state(folder)
         case "write-encryption":
             state = msgspec.json.decode(argument, type=EncryptionState)
             encryption_files.write_state(folder, state)
             await _restart(folder, ["kybern-master"] if state.pending else [])
+        case _:
+            async with api_client(folder) as client:
+                result = await through_api(client, step, argument)
+    return result
+
+
+async def through_api(client: AdminClient, step: Step, argument: bytes) -> object:
+    """Do one of the steps that need only the API, and return its result."""
+    result: object = None
+    match step:
+        case "delete-ways-in":
+            await stored_credentials.delete_ways_in(client)
+        case "renew-token-secrets":
+            result = await stored_credentials.renew_token_secrets(client)
+        case "api-clients":
+            result = await stored_credentials.api_clients(client)
+        case "outside-accounts":
+            result = await stored_credentials.outside_accounts(client)
+        case "hold-backups":
+            result = await held_backups.hold(client)
+        case "narrow-hold":
+            await held_backups.narrow(client, msgspec.json.decode(argument, type=list[str]))
+        case _:
+            raise UserError(f"there is no step {step}")
     return result
 
 

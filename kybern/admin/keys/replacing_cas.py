@@ -7,17 +7,18 @@ laptop can continue.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import cast
 
 from kybern.admin.fleet import kubeconfig, maintenance, masters, up, upgrading
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import Report, on_all
+from kybern.admin.fleet.shell import Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus
-from kybern.admin.keys import remote
+from kybern.admin.keys import lock_out_record, remote
 from kybern.bootstrap.bundles import CA_FILE
 from kybern.bootstrap.ca_replacement import COMMAND, Replacement, Stage
 from kybern.bootstrap.certificates import Files
@@ -40,11 +41,9 @@ _WARNING = (
     "Every kubeconfig, token and join token stops working. This computer's kubeconfig is renewed at the end.",
     "Whoever can still log in to a master, or can read future backups, gets the new keys too.",
 )
-_AFTERWARDS = (
-    "The CAs and the key of service account tokens are replaced.",
-    "Other laptops need `kybern cluster up`. Give people and CI jobs new kubeconfigs with `kybern user renew NAME`.",
-    "Restoring the cluster from an earlier backup brings the old keys back, so make a backup: kybern backup run",
-)
+_BACK_UP = "Restoring the cluster from an earlier backup brings the old keys back, so make a backup: kybern backup run"
+# A step that runs whenever the masters have begun to refuse old credentials.
+Guard = Callable[[], Awaitable[object]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +65,57 @@ async def replace_cas(request: up.Request, connections: Connections, options: Op
     # The user would otherwise be locked out at the end.
     kubeconfig.check_writable(kubeconfig.default_file(kubeconfig.read(request.kubeconfigs)))
     fleet = await maintenance.look(request.inventory, connections.shells, report)
-    await _Run(request, connections, fleet, options, report).run()
+    run = _Run(request, connections, fleet, options, report)
+    if fleet.cluster and await lock_out_record.read(run.masters, fleet.cluster.id):
+        # That command first takes the stolen key out of a machine that was off.
+        raise UserError("a lock-out is under way; nothing was changed", f"continue with `{lock_out_record.COMMAND}`")
+    await run.run()
+
+
+async def for_lock_out(
+    request: up.Request, connections: Connections, options: Options, report: Report, guard: Guard
+) -> None:
+    """Do what `replace_cas` does, as a part of a lock-out, which gives its own advice afterwards.
+
+    Raises:
+        UserError: when the cluster is unfit for that, or a step fails.
+    """
+    fleet = await maintenance.look(request.inventory, connections.shells, report)
+    await _Run(request, connections, fleet, options, report).run(guard)
+
+
+async def records_of(shells: Sequence[Shell]) -> list[Replacement]:
+    """The records of those masters that have one."""
+    return [record for record in await on_all(map(_record_of, shells)) if record is not None]
+
+
+async def _record_of(master: Shell) -> Replacement | None:
+    return await remote.ask(master, "read-replacement", cast("type[Replacement | None]", Replacement | None))
+
+
+async def renew_kubeconfig(request: up.Request, fleet: Fleet, connections: Connections, report: Report) -> None:
+    """Give this computer's kubeconfig the current CA and a valid credential."""
+    addresses = {machine.name: machine.member.address for machine in fleet.masters if machine.member}
+    name = request.inventory.name
+    await up.update_kubeconfig(request.kubeconfigs, name, fleet.masters, addresses, connections.shells, report)
+
+
+async def _others(master: Shell, kubeconfigs: Sequence[Path]) -> list[str]:
+    """The accounts that need a new kubeconfig, without this computer's."""
+    own = kubeconfig.user_names(kubeconfig.read(kubeconfigs).values())
+    return [name for name in await remote.ask(master, "outside-accounts", list[str]) if name not in own]
+
+
+async def renewals(master: Shell, kubeconfigs: Sequence[Path]) -> list[str]:
+    """The lines that say how people, CI jobs and pods get the new CA."""
+    lines = ["Other administrators with SSH access run `kybern cluster up`."]
+    if accounts := await _others(master, kubeconfigs):
+        lines.append("Give the other people and CI jobs new kubeconfigs. Remove an account that you do not know:")
+        lines += [f"  kybern user renew {name} --force" for name in accounts]
+    if pods := await remote.ask(master, "api-clients", list[str]):
+        lines.append("Most programs read the CA only when they start. Restart these pods if they call the API:")
+        lines += [f"  {pod}" for pod in pods]
+    return lines
 
 
 def unfinished(records: Sequence[Replacement]) -> Replacement | None:
@@ -86,22 +135,22 @@ class _Run:
         self._fleet = fleet
         self._options = options
         self._report = report
-        self._masters = remote.all_masters(fleet, connections)
-        self._first = self._masters[0]
+        self.masters = remote.all_masters(fleet, connections)
+        self._first = self.masters[0]
         self._records: dict[str, Replacement] = {}
 
-    async def run(self) -> None:
+    async def run(self, guard: Guard | None = None) -> None:
         await self._read_records()
         state = await masters.status(self._first)
         upgrading.require_no_reboots(state)
         replacement = unfinished(list(self._records.values()))
         if replacement is None:
-            if problems := masters.not_serving(state, {shell.name: ("store", "master") for shell in self._masters}):
+            if problems := masters.not_serving(state, {shell.name: ("store", "master") for shell in self.masters}):
                 raise UserError(f"{problems[0]}; nothing was changed", "see `kybern cluster status`")
         else:
             self._report("Continuing the replacement that was interrupted.")
             state = await masters.until_serving(self._first, {self._first.name: ("master",)})
-        ready = _nodes_of(state)
+        ready = nodes_of(state)
         # A machine whose Node was deleted has left the cluster, and gets no certificate.
         nodes = [machine for machine in self._fleet.members if machine.name in ready or machine in self._fleet.masters]
         if replacement is None and await self._catch_up(nodes, ready):
@@ -110,7 +159,10 @@ class _Run:
         absent = self._absent(nodes, ready)
         if replacement is None:
             await on_all(remote.check_node(self._connections.shells[node.name]) for node in nodes)
-            self._options.confirm([*_WARNING, *(f"The node {name} will be left behind." for name in sorted(absent))])
+            warning = [*_WARNING, *(f"The node {name} will be left behind." for name in sorted(absent))]
+            if accounts := await _others(self._first, self._request.kubeconfigs):
+                warning.append(f"These accounts will need new kubeconfigs: {', '.join(accounts)}.")
+            self._options.confirm(warning)
             replacement = await remote.ask(self._first, "new-replacement", Replacement)
         reached = replacement.reached.union(machine.name for machine in nodes)
         replacement = replace(replacement, left_behind=absent, reached=reached)
@@ -119,13 +171,16 @@ class _Run:
             self._report(f"Step {stage:d} of {len(_HEADINGS)}: {_HEADINGS[stage]}.")
             await self._on_masters(replace(replacement, stage=stage))
             await self._on_nodes(nodes)
-            await self._complete(stage, serving)
+            await self._complete(stage, serving, guard)
         await self._finish(replacement)
+        if guard is None:
+            for line in (*await renewals(self._first, self._request.kubeconfigs), _BACK_UP):
+                self._report(line)
+            self._report_left_behind(replacement.left_behind)
 
     async def _read_records(self) -> None:
-        kind = cast("type[Replacement | None]", Replacement | None)
-        records = await on_all(remote.ask(shell, "read-replacement", kind) for shell in self._masters)
-        for shell, record in zip(self._masters, records, strict=True):
+        records = await on_all(map(_record_of, self.masters))
+        for shell, record in zip(self.masters, records, strict=True):
             if record is None:
                 continue
             if not record.applied:
@@ -172,7 +227,7 @@ class _Run:
         return True
 
     async def _on_masters(self, replacement: Replacement) -> None:
-        for shell in self._masters:
+        for shell in self.masters:
             if self._records.get(shell.name) != replacement:
                 await remote.change(shell, "enter-stage", replacement, self._report)
 
@@ -180,15 +235,17 @@ class _Run:
         """Write the nodes' files, even if they are the same: an agent then replaces its pods' tokens."""
         addresses = {node.name: node.member.address for node in nodes if node.member}
         files = await remote.ask(self._first, "node-files", dict[str, Files], addresses)
-        for name in files.keys() & {shell.name for shell in self._masters}:
+        for name in files.keys() & {shell.name for shell in self.masters}:
             # A master issues the certificate of its own node.
             files[name] = {CA_FILE: files[name][CA_FILE]}
         await on_all(remote.write_node(self._connections.shells[name], files[name], self._report) for name in files)
 
-    async def _complete(self, stage: Stage, serving: Sequence[str]) -> None:
+    async def _complete(self, stage: Stage, serving: Sequence[str], guard: Guard | None) -> None:
         """Do what must have happened before the next stage. `serving` are the nodes that served at the start."""
         if stage in (Stage.REFUSE_OLD_CAS, Stage.REFUSE_OLD_TOKENS):
             await remote.change(self._first, "delete-ways-in", None, self._report)
+            if guard is not None:
+                await guard()
         else:
             await masters.until_serving(self._first, dict.fromkeys(serving, ("node",)))
         if stage in (Stage.TRUST_BOTH, Stage.NEW_POD_TOKENS):
@@ -198,27 +255,16 @@ class _Run:
     async def _finish(self, replacement: Replacement) -> None:
         for failure in await remote.ask(self._first, "renew-token-secrets", list[str]):
             self._report(failure)
-        pods = await remote.ask(self._first, "api-clients", list[str])
-        request, machines, shells = self._request, self._fleet.masters, self._connections.shells
-        addresses = {machine.name: machine.member.address for machine in machines if machine.member}
-        await up.update_kubeconfig(
-            request.kubeconfigs, request.inventory.name, machines, addresses, shells, self._report
-        )
+        await renew_kubeconfig(self._request, self._fleet, self._connections, self._report)
         await self._on_masters(replace(replacement, stage=Stage.FINISHED, old={}, new={}))
-        for line in _AFTERWARDS:
-            self._report(line)
-        if pods:
-            self._report("Most programs read the CA only when they start. Restart these pods if they call the API:")
-        for pod in pods:
-            self._report(f"  {pod}")
-        self._report_left_behind(replacement.left_behind)
+        self._report("The CAs and the key of service account tokens are replaced.")
 
     def _report_left_behind(self, names: frozenset[str]) -> None:
         for name in sorted(names):
             self._report(f"{name} still trusts the old CA. When ssh reaches it again, run: {COMMAND}")
 
 
-def _nodes_of(state: ClusterStatus) -> dict[str, bool]:
+def nodes_of(state: ClusterStatus) -> dict[str, bool]:
     """Whether each Node is ready.
 
     Raises:

@@ -8,9 +8,14 @@ from collections.abc import Iterator
 import msgspec
 
 from kybern.admin.host.join_tokens import AdminClient
+from kybern.admin.users import dashboard
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.accounts import DEFAULT_ACCOUNT
+from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
+from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS
 from kybern.api.resources import Resource
 from kybern.bootstrap import tokens
 from kybern.document import Document
@@ -65,6 +70,28 @@ async def api_clients(client: AdminClient) -> list[str]:
         if pod["spec"].get("serviceAccountName", "default") != "default"
         and pod["spec"].get("automountServiceAccountToken", True)
     ]
+
+
+async def outside_accounts(client: AdminClient) -> list[str]:
+    """The accounts whose tokens people and CI jobs probably have, as `kybern user renew` names them.
+
+    Those are the users, and then each service account that has a role although no workload runs as that account.
+    """
+    bindings = [*await _list(client, CLUSTER_ROLE_BINDINGS), *await _list(client, ROLE_BINDINGS)]
+    bound = {
+        (subject.get("namespace") or binding["metadata"].get("namespace"), subject["name"])
+        for binding in bindings
+        for subject in binding.get("subjects") or ()
+        if subject["kind"] == "ServiceAccount"
+    } - {(dashboard.NAMESPACE, dashboard.ADMIN_ACCOUNT)}
+    specs = [(pod["metadata"], pod["spec"]) for pod in await _list(client, resources.PODS)]
+    for cron in await _list(client, CRON_JOBS):
+        specs.append((cron["metadata"], cron["spec"]["jobTemplate"]["spec"]["template"]["spec"]))
+    bound -= {(metadata["namespace"], spec.get("serviceAccountName", DEFAULT_ACCOUNT)) for metadata, spec in specs}
+    accounts = await _list(client, resources.SERVICE_ACCOUNTS)
+    keys = sorted((account["metadata"]["namespace"], account["metadata"]["name"]) for account in accounts)
+    users = [name for namespace, name in keys if namespace == USERS_NAMESPACE and name != DEFAULT_ACCOUNT]
+    return users + ["/".join(key) for key in keys if key in bound and key[0] != USERS_NAMESPACE]
 
 
 def _awaits_our_signature(request: Document) -> bool:

@@ -1,26 +1,71 @@
-"""`kybern cluster replace-ca` and `kybern cluster encrypt`: the commands that replace keys on all machines."""
+"""`kybern cluster lock-out`, `replace-ca` and `encrypt`: the commands that replace keys on all machines."""
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Annotated
 
 import typer
 
 from kybern.admin.fleet.inventory import DEFAULT_FILE
 from kybern.admin.fleet.up import Request
-from kybern.admin.keys import encrypting, replacing_cas
+from kybern.admin.keys import encrypting, locking_out, replacing_cas
+from kybern.admin.users import accounts
+from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.cli.util import machines
 from kybern.cli.util.confirmation import YesOption
 from kybern.cli.util.machines import FileOption, HostKeysOption, PasswordOption, TargetKubeconfigOption, say
+from kybern.errors import UserError
+
+PauseOption = Annotated[
+    int, typer.Option(metavar="SECONDS", min=60, help="The time that pods get to read a new CA or token.")
+]
+LeaveBehindOption = Annotated[
+    bool, typer.Option("--leave-behind", help="Go on without the nodes that ssh does not reach, even if they run.")
+]
+
+
+def lock_out(
+    users: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="USER...", help=f"The laptop's user, or {ADMIN_USER} if it had only the shared key."),
+    ] = None,
+    ssh_keys: Annotated[
+        list[str] | None,
+        typer.Option("--ssh-key", metavar="KEY", help="Its key's comment, fingerprint or .pub file. Repeatable."),
+    ] = None,
+    no_ssh_key: Annotated[bool, typer.Option("--no-ssh-key", help="It has no key that opens the machines.")] = False,
+    pause: PauseOption = replacing_cas.DEFAULT_PAUSE,
+    leave_behind: LeaveBehindOption = False,
+    yes: YesOption = False,
+    file: FileOption = DEFAULT_FILE,
+    kubeconfig: TargetKubeconfigOption = None,
+    accept_host_keys: HostKeysOption = False,
+    sudo_password_file: PasswordOption = None,
+) -> None:
+    """Lock a stolen laptop out, and replace the keys that it could read.
+
+    It takes the laptop's SSH key out of all machines, removes its user, holds the backups, and replaces the CAs, the
+    encryption key and the backups' password. It ends with the steps that only you can take. Without arguments, it
+    continues an interrupted run, or else lists the users and the SSH keys.
+    """
+    if ssh_keys and no_ssh_key:
+        raise UserError("give either --ssh-key or --no-ssh-key")
+    for name in set(users or ()) - {ADMIN_USER}:
+        accounts.check_name(name)
+    wanted = machines.existing(file)
+    theft = locking_out.Theft(users or (), ssh_keys or (), no_ssh_key)
+    options = replacing_cas.Options(machines.asking(wanted.name, yes=yes), pause, leave_behind)
+    machines.run(
+        Request(wanted, file, machines.kubeconfigs(kubeconfig)),
+        dataclasses.replace(machines.login_for(wanted, file, accept_host_keys, sudo_password_file), notes_keys=True),
+        lambda request, reached: locking_out.lock_out(theft, request, reached, options, say),
+    )
 
 
 def replace_ca(
-    pause: Annotated[
-        int, typer.Option(metavar="SECONDS", min=60, help="The time that pods get to read a new CA or token.")
-    ] = replacing_cas.DEFAULT_PAUSE,
-    leave_behind: Annotated[
-        bool, typer.Option("--leave-behind", help="Go on without the nodes that ssh does not reach, even if they run.")
-    ] = False,
+    pause: PauseOption = replacing_cas.DEFAULT_PAUSE,
+    leave_behind: LeaveBehindOption = False,
     yes: YesOption = False,
     file: FileOption = DEFAULT_FILE,
     kubeconfig: TargetKubeconfigOption = None,

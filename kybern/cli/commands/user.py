@@ -15,9 +15,10 @@ import typer
 
 from kybern import atomic_file, pki
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.users import accounts, removal, revoking, tokens
+from kybern.admin.users import accounts, dashboard, removal, revoking, tokens
 from kybern.api.helpers.accounts import Right, shared_key_user
 from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.api.syntax import names
 from kybern.bootstrap.certificates import ADMIN_USER, KUBECONFIG_FILE
 from kybern.bootstrap.cluster_file import check_name
 from kybern.cli.util.confirmation import YesOption, confirm
@@ -112,7 +113,7 @@ def set_role(
 
 @user.command("renew")
 def renew(
-    name: NameArgument,
+    name: Annotated[str, typer.Argument(help="A user, or any other service account as NAMESPACE/NAME.")],
     ttl: TtlOption = "365d",
     out: OutOption = "",
     force: ForceOption = False,
@@ -124,10 +125,25 @@ def renew(
 
     The earlier kubeconfigs stay valid. To end one that is lost, remove the user and add the user again.
     """
-    order = _check_order(name, ttl, out, force=force)
+    order = _check_order(name, ttl, out, force=force, any_account=True)
     access = load_access(kubeconfig, context, folder)
     api = rest_client(access)
-    _write_kubeconfig(order, call_api(accounts.issue(api, name, order.lifetime)), api, access)
+    if "/" in name:
+        _renew_service_account(order, api, access)
+    else:
+        _write_kubeconfig(order, call_api(accounts.issue(api, name, order.lifetime)), api, access)
+
+
+def _renew_service_account(order: _Order, api: ObjectsClient, access: Access) -> None:
+    """Legacy (0.2.0): its manual gave people and CI jobs a service account in their own namespace."""
+    namespace, _, name = order.name.partition("/")
+    token = call_api(dashboard.token_of_account(api, namespace, name, order.lifetime))
+    text = tokens.kubeconfig_for(name, token, namespace, dataclasses.replace(access, server=api.server))
+    if order.file is None:
+        typer.echo(text, nl=False)
+    else:
+        atomic_file.write(order.file, text.encode(), mode=0o600)
+        typer.echo(f"Wrote {order.file} for the service account {order.name}.")
 
 
 @user.command("list")
@@ -239,13 +255,19 @@ def _ask(at_stake: str, name: str, *, yes: bool) -> None:
     confirm(name, yes=yes)
 
 
-def _check_order(name: str, ttl: str, out: str, *, force: bool) -> _Order:
-    accounts.check_name(name)
+def _check_order(name: str, ttl: str, out: str, *, force: bool, any_account: bool = False) -> _Order:
+    namespace, slash, account = name.partition("/")
+    if not (any_account and slash):
+        accounts.check_name(name)
+    elif problems := [*names.label(namespace), *names.subdomain(account)]:
+        raise UserError(f"NAME {name!r}: {problems[0]}")
+    elif namespace == USERS_NAMESPACE:
+        raise UserError(f"NAME {name!r}: name a user without the namespace")
     if (lifetime := parse_ttl(ttl)) < _MIN_LIFETIME:
         raise UserError(f"--ttl {ttl}: must be from 10m to 365d")
     if out == "-":
         return _Order(name, lifetime, None)
-    file = Path(out or f"{name}.kubeconfig")
+    file = Path(out or f"{name.replace('/', '.')}.kubeconfig")
     if file.exists() and not (force and file.is_file()):
         raise UserError(f"{file} exists already", "choose another --out; --force replaces a regular file")
     if not (file.parent.is_dir() and os.access(file.parent, os.W_OK)):

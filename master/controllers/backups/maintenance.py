@@ -166,6 +166,7 @@ class Maintenance:
             names = {name for name in names if not destination.repository(name).secret}
         self._surveyed = destination.location, frozenset(names), _keys(destination)
         self._registered = ownership.repositories
+        destination.check_not_held()
         return _replace(status, password_exposed=not private, through_nodes=not destination.local)
 
     def _record(self, name: str, location: str) -> Tended:

@@ -281,6 +281,15 @@ class OwnDestination(Destination):
                 raise NotOwnerError(f"cluster {winner} has taken {self.location} over at the same time")
         return before.cluster
 
+    def check_not_held(self) -> None:
+        """Verify that new backups may go here. Restores and maintenance go on during a hold.
+
+        Raises:
+            BackupError: after a theft.
+        """
+        if why := backup_state.why_held(self._state, self.location):
+            raise BackupError(why)
+
     async def prepare(self, repository: Repository, *, init: bool = False, expected: bool = False) -> Listing:
         """Get a repository ready for a backup: check ownership, and create the repository and its keys if needed.
 
@@ -290,6 +299,7 @@ class OwnDestination(Destination):
         Raises:
             NoRepositoryError: when the repository is `expected` to exist and does not.
         """
+        self.check_not_held()
         if repository.secret and not self.password.private:
             raise BackupError("nodes may have seen the backups' password; run `kybern backup password --change`")
         route = self.local

@@ -47,7 +47,7 @@ class Laptop:
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
         self.folder = lab.folder / "laptop"
-        self.kubeconfig = self.folder / "kubeconfig"
+        self.kubeconfig = self.folder / ".kube/config"
         self._output = self.folder / "output"
         self.folder.mkdir()
         hosts = {h: {"ssh": lab.address(h), "role": "node" if h in lab.file.nodes else "master"} for h in lab.hosts}
@@ -55,6 +55,7 @@ class Laptop:
         shared_key = (base64.b64encode(lab.admin_files()[name].read_bytes()).decode() for name in ("ca", "cert", "key"))
         servers = {"": f"https://{lab.address('m1')}:6443"}
         document = kubeconfig.merged({}, lab.file.name, kubeconfig.Credentials(*shared_key), servers)
+        self.kubeconfig.parent.mkdir(exist_ok=True)
         kubeconfig.write(self.kubeconfig, document | {"current-context": lab.file.name})
         self._program("ssh", _SSH.format(folder=self.folder))
         for host in lab.hosts:
@@ -81,6 +82,8 @@ class Laptop:
     def typing(self, *words: str) -> Iterator[subprocess.Popen[bytes]]:
         """A `kybern` command, which is killed when the block ends."""
         environment = os.environ | {"PATH": f"{self.folder}:{os.environ['PATH']}", "KUBECONFIG": str(self.kubeconfig)}
+        # A job would get the shared key, and no user.
+        environment |= {"HOME": str(self.folder), "CI": ""}
         print(f"$ kybern {' '.join(words)}", flush=True)
         with self._output.open("wb") as output:
             process = subprocess.Popen(

@@ -157,6 +157,20 @@ async def test_a_user_has_only_the_role_and_the_audit_log_names_the_user(machine
     assert "view in default" in capsys.readouterr().out.partition("NAME")[2]
 
 
+async def test_a_service_account_of_any_namespace_gets_a_kubeconfig(machine, tmp_path, capsys):
+    file = tmp_path / "ci"
+    await machine.add(tmp_path / "ada", "--role view -n default")
+    for name, problem in (
+        ("default/nobody", "no service account"),
+        ("default/a/b", "NAME"),
+        ("kybern-users/ada", "NAME"),
+    ):
+        assert await machine.as_root(f"user renew {name} --out {file}") == 1
+        assert problem in capsys.readouterr().err
+    assert await machine.as_root(f"user renew default/default --out {file} --force") == 0
+    assert await code(read_access([file]), "/api") == 200
+
+
 @pytest.mark.parametrize(
     "line",
     [

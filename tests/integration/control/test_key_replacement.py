@@ -12,10 +12,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kybern.admin.keys import stored_credentials
+from kybern.admin.keys import held_backups, stored_credentials
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.backups import backup_state
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
+from kybern.api.kinds.rbac import ROLE_BINDINGS
 from kybern.bootstrap import tokens
 from kybern.bootstrap.ca_replacement import Stage
 from kybern.client.memory_store import MemoryStore
@@ -85,3 +87,35 @@ async def test_finalizers_keep_neither_a_join_token_nor_a_certificate_request() 
         assert not (await admin.list(resources.SECRETS)).items
         (kept,) = (await admin.list(CERTIFICATE_REQUESTS)).items
         assert msgspec.json.decode(kept)["metadata"]["name"] == "other"
+
+
+async def test_the_accounts_that_are_used_from_outside_are_found() -> None:
+    async with ApiServer(MemoryStore()) as server:
+        admin: Any = LocalClient(server.handlers, users.APISERVER)
+        for namespace, names in (("kybern-users", ["default", "ada"]), ("shop", ["ci", "operator", "without-role"])):
+            await admin.create(resources.NAMESPACES, {"metadata": {"name": namespace}})
+            for name in names:
+                await admin.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": name}}, namespace)
+        subjects = [{"kind": "ServiceAccount", "name": name} for name in ("ci", "operator", "deleted")]
+        role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"}
+        await admin.create(ROLE_BINDINGS, {"metadata": {"name": "b"}, "roleRef": role, "subjects": subjects}, "shop")
+        spec = {"serviceAccountName": "operator", "containers": [{"name": "c", "image": "i"}]}
+        await admin.create(resources.PODS, {"metadata": {"name": "p"}, "spec": spec}, "shop")
+        assert await stored_credentials.outside_accounts(admin) == ["ada", "shop/ci"]
+
+
+async def test_a_hold_covers_every_destination_and_then_those_of_all_thefts() -> None:
+    async with ApiServer(MemoryStore()) as server:
+        admin: Any = LocalClient(server.handlers, users.APISERVER)
+        await admin.create(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
+
+        async def held() -> list[str]:
+            data = msgspec.json.decode(await admin.get(resources.CONFIG_MAPS, backup_state.NAME, "kube-system"))["data"]
+            return [each for each in ("/a/", "/b", "/c") if backup_state.why_held(data, each)]
+
+        assert await held_backups.hold(admin) == held_backups.Held(frozenset(), has_password=False)
+        assert await held() == ["/a/", "/b", "/c"]
+        await held_backups.narrow(admin, ["/a"])
+        assert await held() == ["/a/"]
+        await admin.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": {backup_state.USED: "/b"}}, "kube-system")
+        assert (await held_backups.hold(admin)).destinations == {"/a", "/b"}

@@ -175,7 +175,7 @@ def the_cas_are_replaced(team: Team) -> None:
     assert "context kybern into" in shown(bob, "kybern cluster up")
     bob("kubectl get nodes")
     assert "logged in" in shown(ada, f"{CI} --insecure-skip-tls-verify", fails=True)
-    shown(ada, f"{typed('kybern user renew NAME', NAME='ci')} --force")
+    shown(ada, "kybern user renew ci --force")
     ada(CI)
 
 

@@ -26,6 +26,9 @@ PRIVATE = "private"
 # The destination to which this cluster has last written a backup.
 USED = "used"
 STATUS = "status"
+# After a theft, no backup is made: anywhere while the keys are replaced, and then at these destinations, one a line.
+HELD_EVERYWHERE = "held-everywhere"
+HELD_AT = "held-at"
 # Before the name of a repository, or the id of a request.
 REPOSITORY = "repository."
 REQUEST = "request."
@@ -119,3 +122,18 @@ def records(data: Mapping[str, str], prefix: str, kind: type[T]) -> dict[str, T]
     """The valid records whose keys begin with `prefix`, by the rest of the key."""
     decoded = {key.removeprefix(prefix): decode(text, kind) for key, text in data.items() if key.startswith(prefix)}
     return {name: record for name, record in decoded.items() if record is not None}
+
+
+def held_at(data: Mapping[str, str]) -> list[str]:
+    """The destinations that a thief may be able to read."""
+    return data.get(HELD_AT, "").splitlines()
+
+
+def why_held(data: Mapping[str, str], destination: str) -> str:
+    """Why no backup may go to a destination, and what to do about it; empty if backups may go there."""
+    if HELD_EVERYWHERE in data:
+        return "backups are held until `kybern cluster lock-out` has finished and a new destination is set"
+    if destination.rstrip("/") in (held.rstrip("/") for held in held_at(data)):
+        remedy = "set a new one with `kybern config set volume_backup.destination=NEW`"
+        return f"backups are held, because a thief may be able to read {destination}; {remedy}"
+    return ""

@@ -18,10 +18,11 @@ from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import Shell
+from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.status_report import ClusterStatus, DaemonRow
-from kybern.admin.keys import encrypting, on_master, remote, replacing_cas
+from kybern.admin.keys import encrypting, lock_out_record, on_master, remote, replacing_cas
+from kybern.admin.keys.lock_out_record import LockOut
 from kybern.bootstrap import bundles, membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions
 from kybern.version import version
@@ -42,6 +43,10 @@ class Site:
         self.ready = {"n1": True}
         self.versions = dict.fromkeys(ADDRESSES, version())
         self.said: list[str] = []
+        self.login_keys: frozenset[str] | None = frozenset({"SHA256:own"})
+        self.accounts: list[str] = []
+        # The masters' records of a lock-out.
+        self.lock_outs: dict[str, LockOut | None] = {}
         # Called with a description of each change, once that has been made.
         self.after_change: Callable[[str], None] = lambda _: None
         now, bundle = pki.utc_now(), root / "bundle"
@@ -57,6 +62,7 @@ class Site:
             (masters, "until_serving", self._status),
             (up, "update_kubeconfig", _nothing),
             (Shell, "change", _nothing),
+            (lock_out_record, "read", self._read_lock_out),
             (remote, "check_node", _nothing),
             (remote, "ask", self._ask),
             (remote, "change", self._change),
@@ -76,17 +82,21 @@ class Site:
             up.Request(Inventory(), self.root, [self.root / "kubeconfig"]),
             replacing_cas.Options(self.said.extend, 0, leave_behind),
         )
-        _until_done(lambda: replacing_cas.replace_cas(request, self._connections(), options, self.said.append))
+        until_done(lambda: replacing_cas.replace_cas(request, self.connections(), options, self.said.append))
 
     def encrypt(self, *, rotate: bool = False) -> None:
-        _until_done(lambda: encrypting.encrypt(Inventory(), self._connections(), self.said.append, rotate=rotate))
+        until_done(lambda: encrypting.encrypt(Inventory(), self.connections(), self.said.append, rotate=rotate))
 
-    def _connections(self) -> Connections:
-        return Connections({name: Shell(name) for name in ADDRESSES if name not in self.unreachable}, {})
+    def connections(self) -> Connections:
+        failures = {name: HostError(f"{name}: cannot log in") for name in self.unreachable}
+        return Connections(
+            {name: Shell(name, login_keys=self.login_keys) for name in ADDRESSES if name not in self.unreachable},
+            failures,
+        )
 
     async def _look(self, *_: object) -> Fleet:
         machines = []
-        for name in self._connections().shells:
+        for name in self.connections().shells:
             cas = frozenset({self.file(name, "ca.crt").decode()})
             role = "master" if name in MASTERS else "node"
             member = Membership(
@@ -101,6 +111,9 @@ class Site:
             machines.append(Machine(name, Host(name), Facts(name, (), version=self.versions[name], membership=member)))
         return Fleet(machines, machines[0].member)
 
+    async def _read_lock_out(self, *_: object) -> LockOut | None:
+        return max(filter(None, self.lock_outs.values()), key=lambda record: record.revision, default=None)
+
     async def _status(self, *_: object) -> ClusterStatus:
         rows = [DaemonRow(kind, name, "", "Serving") for name in MASTERS for kind in ("store", "master")]
         rows += [DaemonRow("node", name, "", "Serving", ready=ready) for name, ready in self.ready.items()]
@@ -109,6 +122,8 @@ class Site:
     async def _ask(self, master: Shell, step: on_master.Step, kind: Any, argument: object = None) -> Any:
         if step in ("delete-ways-in", "renew-token-secrets", "api-clients"):
             return []
+        if step == "outside-accounts":
+            return self.accounts
         result = await on_master.perform(self.root / master.name, step, msgspec.json.encode(argument))
         return msgspec.json.decode(msgspec.json.encode(result), type=kind)
 
@@ -130,7 +145,7 @@ async def _nothing(*_: object, **__: object) -> None:
     pass
 
 
-def _until_done(command: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def until_done(command: Callable[[], Coroutine[Any, Any, None]]) -> None:
     while True:
         with contextlib.suppress(KilledError):
             return asyncio.run(command())

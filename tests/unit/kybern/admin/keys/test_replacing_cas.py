@@ -126,3 +126,11 @@ def test_a_cluster_that_is_unfit_is_not_changed(site: Site) -> None:
     with pytest.raises(UserError, match="store_tls in master"):
         site.replace_cas()
     assert not list(site.root.glob(f"*/pki/{ca_replacement.FILE_NAME}"))
+
+
+def test_the_accounts_are_named_before_the_question_and_each_gets_its_command(site: Site) -> None:
+    site.accounts = ["ada", "default/ci"]
+    site.replace_cas()
+    named = site.said.index("These accounts will need new kubeconfigs: ada, default/ci.")
+    assert named < site.said.index("Step 1 of 6: Trusting the new CAs.")
+    assert {"  kybern user renew ada --force", "  kybern user renew default/ci --force"} <= set(site.said)

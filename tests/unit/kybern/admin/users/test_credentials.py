@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from datetime import timedelta
 from typing import Any
 from unittest.mock import AsyncMock
@@ -142,3 +143,21 @@ async def test_a_removal_says_when_the_certificates_still_work(answer):
 @pytest.mark.parametrize(("login", "host"), [("Ada L.", "Ada's_Mac.local"), ("", "李"), ("a" * 99, "b")])
 def test_any_computer_gets_a_valid_name(login, host):
     assert not names.label(credentials.new_name(login, host))
+
+
+@pytest.mark.parametrize(
+    ("variable", "terminal", "file", "gets_user"),
+    [
+        ("OTHER", True, "new", True),
+        ("OTHER", False, ".kube/config", True),
+        ("OTHER", False, "new", False),
+        ("CI", True, ".kube/config", False),
+    ],
+)
+async def test_a_job_leaves_no_administrator_behind(variable, terminal, file, gets_user, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path), variable: "true"})
+    monkeypatch.setattr(os, "isatty", lambda _: terminal)
+    master = AsyncMock()
+    master.ask.side_effect = ["[]", "users: [{user: {token: new}}]"]
+    token = await credentials.laptop_token([master], "shop", "", print, job=credentials.is_job(tmp_path / file))
+    assert (token, "user add" in master.ask.call_args.args[0]) == (("new", True) if gets_user else ("", False))

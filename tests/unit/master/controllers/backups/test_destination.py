@@ -142,6 +142,19 @@ async def test_another_cluster_and_a_drill_only_read_until_they_take_over(rig):
 
 
 @with_database
+async def test_held_backups_are_restored_and_go_on_at_a_new_destination(rig):
+    await rig.run("backup")
+    await rig.client.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": {"held-at": "/mnt/backup"}}, SYSTEM)
+    before = writes(rig)
+    assert "backups are held" in (await rig.run("backup")).message
+    assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"
+    assert writes(rig) == before
+    assert "backups are held" in backup_state.status_of(state(rig)).message
+    configure(rig, destination="/mnt/new")
+    assert (await rig.run("backup")).phase == "Succeeded"
+
+
+@with_database
 async def test_a_backup_that_outlasts_the_ownership_is_not_marked(rig):
     rig.slow[Step.BACK_UP] = 40
     await rig.submit("backup")

@@ -1,0 +1,43 @@
+"""Holds new backups after a theft, because they would give the new keys to somebody who can read the destination.
+
+The coroutines raise StatusError when the API refuses or does not answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from kybern.admin.host.join_tokens import AdminClient
+from kybern.admin.users.accounts import ignoring
+from kybern.api.errors import Reason
+from kybern.api.helpers.backups import backup_state
+from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
+from kybern.api.resources import CONFIG_MAPS, SECRETS
+from kybern.api.types import ConfigMap, decode
+from kybern.backups.keys import SYSTEM
+from kybern.struct import Frozen
+
+
+class Held(Frozen):
+    """The destinations that the cluster uses, has last used, or has held before."""
+
+    destinations: frozenset[str]
+    has_password: bool
+
+
+async def hold(client: AdminClient) -> Held:
+    """Hold the backups at every destination."""
+    with ignoring(Reason.ALREADY_EXISTS):
+        await client.create(CONFIG_MAPS, {"metadata": {"name": backup_state.NAME}}, SYSTEM)
+    patch = {"data": {backup_state.HELD_EVERYWHERE: "true"}}
+    data = decode(await client.patch(CONFIG_MAPS, backup_state.NAME, patch, SYSTEM), ConfigMap).data
+    status = backup_state.status_of(data)
+    known = {status.destination if status else "", data.get(backup_state.USED, ""), *backup_state.held_at(data)}
+    passwords = await client.list(SECRETS, SYSTEM, fields=f"metadata.name={PASSWORD_SECRET}")
+    return Held(frozenset(known - {""}), bool(passwords.items))
+
+
+async def narrow(client: AdminClient, destinations: Collection[str]) -> None:
+    """Hold the backups only at these destinations."""
+    data = {backup_state.HELD_EVERYWHERE: None, backup_state.HELD_AT: "\n".join(sorted(destinations)) or None}
+    await client.patch(CONFIG_MAPS, backup_state.NAME, {"data": data}, SYSTEM)

@@ -1,0 +1,73 @@
+"""The progress of `kybern cluster lock-out`, in a file on each master, where no credential of the API reaches it."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+
+import msgspec
+
+from kybern.admin.fleet.shell import HostError, Shell, on_all
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.keys.ssh_keys import Key
+from kybern.struct import Frozen
+
+COMMAND = "kybern cluster lock-out"
+_FILE = CONFIG_DIR / "lock-out.json"
+
+
+class Stage(enum.IntEnum):
+    """The stages, in order. Each one can be repeated."""
+
+    SSH_KEYS = 1
+    USERS = 2
+    HOLD_BACKUPS = 3
+    REPLACE_CAS = 4
+    ENCRYPTION_KEY = 5
+    BACKUP_PASSWORD = 6
+    # Only the machines that were off are left.
+    WAITING = 7
+
+
+class LockOut(Frozen):
+    """Who is locked out, and the next stage. A master has the record until no machine is left to do."""
+
+    cluster: str
+    users: tuple[str, ...] = ()
+    keys: tuple[Key, ...] = ()
+    stage: Stage = Stage.SSH_KEYS
+    # It rises with each change, so the masters' newest copy is known.
+    revision: int = 0
+    # The ids of the replacements of the CAs that began while the thief could read their keys.
+    earlier_replacements: frozenset[str] = frozenset()
+    # The backup destinations that the thief could read.
+    destinations: frozenset[str] = frozenset()
+
+
+async def read(masters: Iterable[Shell], cluster: str) -> LockOut | None:
+    """The newest record of the cluster with this id; None if no lock-out is under way.
+
+    Raises:
+        HostError: when a record cannot be read.
+    """
+
+    async def read_one(master: Shell) -> LockOut | None:
+        text = await master.ask(f"[ ! -e {_FILE} ] || cat {_FILE}")
+        try:
+            return msgspec.json.decode(text, type=LockOut) if text else None
+        except msgspec.MsgspecError as error:
+            raise HostError(f"{master.name}: {_FILE} is damaged: {error}", "delete it there") from error
+
+    records = (record for record in await on_all(map(read_one, masters)) if record and record.cluster == cluster)
+    return max(records, key=lambda record: record.revision, default=None)
+
+
+async def write(masters: Iterable[Shell], record: LockOut | None) -> None:
+    """Replace the record on these masters, or delete it.
+
+    Raises:
+        HostError: when a master fails.
+    """
+    script = f"cp content {_FILE}.new; sync {_FILE}.new; mv {_FILE}.new {_FILE}" if record else f"rm -f {_FILE}"
+    files = {"content": msgspec.json.encode(record)}
+    await on_all(master.ask(f"{script}; sync {CONFIG_DIR}", files) for master in masters)

@@ -1,0 +1,333 @@
+"""`kybern cluster lock-out`: ends all access that a stolen laptop gives, and replaces the keys that it could read.
+
+No stage hands a new secret to a place that the thief still reaches. Root on a machine can read everything, so the SSH
+key goes first. Any credential of the API can read the backups' password, so that changes after the CAs. Backups contain
+the CAs' keys, so they are held before the CAs change.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from kybern.admin.fleet import credentials, kubeconfig, lock, maintenance, masters, up
+from kybern.admin.fleet.maintenance import Fleet
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.ssh import Connections
+from kybern.admin.keys import encrypting, lock_out_record, remote, replacing_cas, ssh_keys
+from kybern.admin.keys.encryption_files import EncryptionState
+from kybern.admin.keys.held_backups import Held
+from kybern.admin.keys.lock_out_record import COMMAND, LockOut, Stage
+from kybern.admin.keys.ssh_keys import Found
+from kybern.bootstrap import ca_replacement
+from kybern.bootstrap.certificates import ADMIN_USER
+from kybern.errors import UserError
+from kybern.formatting import count
+from kybern.struct import replace
+
+_HEADINGS = {
+    Stage.SSH_KEYS: "Taking the SSH key out of the machines",
+    Stage.USERS: "Removing the user, and revoking the shared key",
+    Stage.HOLD_BACKUPS: "Holding the backups",
+    Stage.REPLACE_CAS: "Replacing the CAs",
+    Stage.ENCRYPTION_KEY: "Replacing the encryption key, if there is one",
+    Stage.BACKUP_PASSWORD: "Changing the backups' password",
+}
+_WARNING = (
+    "Every kubeconfig, token and join token stops working. This computer's kubeconfig is renewed.",
+    "The masters restart, and pods keep running. Backups are held until you set a new destination.",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Theft:
+    """What the stolen laptop had, as the user has named it."""
+
+    users: Sequence[str] = ()
+    ssh_keys: Sequence[str] = ()
+    # Whether the user has said that there is no SSH key to take out.
+    no_ssh_key: bool = False
+
+    def check_complete(self) -> None:
+        """Raise UserError unless both the user and the SSH key are accounted for."""
+        if not (self.users and (self.ssh_keys or self.no_ssh_key)):
+            remedy = f"{COMMAND} USER --ssh-key KEY; give --no-ssh-key if it could not log in to the machines"
+            raise UserError("name the stolen laptop's user and its SSH key; nothing was changed", remedy)
+
+
+async def lock_out(
+    theft: Theft, request: up.Request, connections: Connections, options: replacing_cas.Options, report: Report
+) -> None:
+    """Lock a laptop out, or continue an earlier run. The caller must not hold the cluster's lock.
+
+    Raises:
+        UserError: when the theft is not described, a stage fails, or a machine is left to do.
+    """
+    kubeconfig.check_writable(kubeconfig.default_file(kubeconfig.read(request.kubeconfigs)))
+    fleet = await maintenance.look(request.inventory, connections.shells)
+    if fleet.cluster is None or not fleet.masters:
+        raise UserError("no master of the cluster answers; nothing was changed", "see `kybern cluster status`")
+    stored = await lock_out_record.read((connections.shells[m.name] for m in fleet.masters), fleet.cluster.id)
+    run = _Run(request, connections, fleet, options, report, stored or LockOut(fleet.cluster.id))
+    await run.begin(theft)
+    # The thief may hold the cluster's lock, until the thief's sessions have ended.
+    left = await run.take_keys_out()
+    async with lock.holding("locking a laptop out") as held:
+        await held.take(run.masters)
+        await run.finish(left)
+
+
+def remaining_work(record: LockOut, renewals: Sequence[str]) -> list[str]:
+    """The steps that only a person can take. `renewals` are the lines about kubeconfigs and pods. Pure."""
+    steps = [
+        [
+            "Look for what the thief has left: pods, CronJobs, role bindings, webhooks, machines and SSH keys.",
+            "If you find something, remove it and lock out again. Reinstall a machine on which the thief was root.",
+        ]
+    ]
+    if record.destinations:
+        steps.append(
+            [
+                f"Backups are held, because the thief may be able to read {', '.join(sorted(record.destinations))}.",
+                "Revoke the keys of a bucket or an SFTP server, and put new ones into the Secret with the credentials.",
+                "Then set a new, empty destination, keep the new password outside the cluster, and back up:",
+                "  kybern config set volume_backup.destination=NEW",
+                "  kybern backup password",
+                "  kybern backup run",
+            ]
+        )
+    steps += [["Change the passwords and keys in your Secrets, and those of your provider's account."], list(renewals)]
+    return [
+        f"{number}. {line}" if not index else f"   {line}"
+        for number, lines in enumerate(steps, 1)
+        for index, line in enumerate(lines)
+    ]
+
+
+class _Run:
+    """One run of the command."""
+
+    def __init__(
+        self,
+        request: up.Request,
+        connections: Connections,
+        fleet: Fleet,
+        options: replacing_cas.Options,
+        report: Report,
+        record: LockOut,
+    ) -> None:
+        self._request = request
+        self._connections = connections
+        self._fleet = fleet
+        self._options = options
+        self._report = report
+        self._record = record
+        self.masters = [connections.shells[machine.name] for machine in fleet.masters]
+        # The file may lead to a machine of another cluster, which is not ours to change.
+        strangers = {machine.name for machine in fleet.machines if machine.member and machine not in fleet.members}
+        self._shells = {name: shell for name, shell in connections.shells.items() if name not in strangers}
+
+    async def begin(self, theft: Theft) -> None:
+        """Check what the user has named, and record it. Anything that the record lacks begins all stages anew."""
+        record, found = self._record, await self._list_keys()
+        known = [*record.keys, *(key for each in found.values() for key in each.keys)]
+        try:
+            if not record.revision:
+                theft.check_complete()
+            keys = {key.fingerprint: key for key in (ssh_keys.chosen(name, known) for name in theft.ssh_keys)}
+            new_users = [name for name in dict.fromkeys(theft.users) if name not in record.users]
+            await self._check_users(new_users)
+        except UserError:
+            await self._show_choices(found)
+            raise
+        new_keys = [key for key in keys.values() if all(key.fingerprint != old.fingerprint for old in record.keys)]
+        record = replace(record, users=(*record.users, *new_users), keys=(*record.keys, *new_keys))
+        ssh_keys.check_not_own([key.fingerprint for key in record.keys], self._shells.values())
+        if record == self._record:
+            self._report(f"Continuing the lock-out of {', '.join(record.users)}.")
+            return
+        named = [*record.users, *(f"the SSH key {key.fingerprint} {key.comment}".strip() for key in record.keys)]
+        self._options.confirm([f"This locks out {', '.join(named)}.", *_WARNING])
+        self._record = replace(record, stage=Stage.SSH_KEYS, revision=record.revision + 1)
+        # A master's full disk must not keep the key on the machines. The next stage writes the record again.
+        with contextlib.suppress(HostError):
+            await lock_out_record.write(self.masters, self._record)
+
+    async def take_keys_out(self) -> dict[str, str]:
+        """Take the keys out of each machine that answers, in every run. Return why each other machine may have them."""
+        if not (fingerprints := [key.fingerprint for key in self._record.keys]):
+            return {}
+        self._announce(Stage.SSH_KEYS)
+        left = {name: str(error) for name, error in self._connections.failures.items()}
+
+        async def take_out(shell: Shell) -> None:
+            try:
+                found = await ssh_keys.remove(shell, fingerprints)
+            except HostError as error:
+                left[shell.name] = str(error)
+                return
+            if had := {key.account for key in found.keys if key.fingerprint in fingerprints and not key.removed}:
+                self._report(f"{shell.name}: took the key out for {', '.join(sorted(had))}")
+            if found.ended:
+                self._report(f"{shell.name}: ended {count(found.ended, 'session')}")
+            if found.errors:
+                left[shell.name] = f"{shell.name}: {found.errors[0]}"
+
+        await on_all(map(take_out, self._shells.values()))
+        return left
+
+    async def finish(self, left: Mapping[str, str]) -> None:
+        """Run the other stages, and say what is left. The machines in `left` may still have the SSH key."""
+        # Another run may have gone on meanwhile.
+        stored = await lock_out_record.read(self.masters, self._record.cluster)
+        if stored is not None and stored.revision > self._record.revision:
+            raise UserError("another run has continued the lock-out meanwhile", "run this again")
+        if self._record.stage is Stage.SSH_KEYS:
+            await self._save(stage=Stage.USERS)
+        if self._record.stage is Stage.USERS:
+            self._announce(Stage.USERS)
+            await self._remove_users()
+            await self._save(stage=Stage.HOLD_BACKUPS)
+        if open_to_thief := min(left.keys() & self._shells.keys(), default=""):
+            problem = f"the key may still open {open_to_thief}, so no new keys were made. {left[open_to_thief]}"
+            raise UserError(problem, f"correct that, and continue with `{COMMAND}`")
+        try:
+            await self._replace_keys()
+        except UserError as error:
+            remedy = "; ".join(filter(None, (error.hint, f"then continue with `{COMMAND}`")))
+            problem = str(error).removesuffix("; nothing was changed").replace(", so nothing was changed", "")
+            raise UserError(f"the lock-out is not complete: {problem}", remedy) from error
+        await self._conclude(left)
+
+    async def _replace_keys(self) -> None:
+        remote.all_masters(self._fleet, self._connections)
+        if self._record.stage is Stage.HOLD_BACKUPS:
+            self._announce(Stage.HOLD_BACKUPS)
+            await self._hold_backups()
+            earlier = frozenset(replacement.id for replacement in await replacing_cas.records_of(self.masters))
+            await self._save(stage=Stage.REPLACE_CAS, earlier_replacements=earlier)
+        if self._record.stage is Stage.REPLACE_CAS:
+            self._announce(Stage.REPLACE_CAS)
+            # A run may only finish an earlier replacement, or serve the nodes that have missed it.
+            while not await self._has_new_cas():
+                await self._replace_cas()
+            await self._save(stage=Stage.ENCRYPTION_KEY)
+        if self._record.stage is Stage.ENCRYPTION_KEY:
+            self._announce(Stage.ENCRYPTION_KEY)
+            states = await on_all(remote.ask(shell, "read-encryption", EncryptionState) for shell in self.masters)
+            if any(state.rule.writing or state.pending for state in states):
+                await encrypting.encrypt(self._request.inventory, self._connections, self._indented, rotate=True)
+            await self._save(stage=Stage.BACKUP_PASSWORD)
+        if self._record.stage is Stage.BACKUP_PASSWORD:
+            self._announce(Stage.BACKUP_PASSWORD)
+            if await self._hold_backups():
+                await self._change_password()
+            await remote.ask(self.masters[0], "narrow-hold", type(None), self._record.destinations)
+            await self._save(stage=Stage.WAITING)
+
+    async def _conclude(self, left: Mapping[str, str]) -> None:
+        if await self._waiting_nodes() & self._shells.keys():
+            await self._replace_cas()
+        waiting = await self._waiting_nodes() | left.keys()
+        # Another computer may have replaced the CAs.
+        await replacing_cas.renew_kubeconfig(self._request, self._fleet, self._connections, self._report)
+        self._report(f"Locked out {', '.join(self._record.users)}. These SSH keys still open the machines:")
+        lines = ssh_keys.describe(await self._list_keys(), self._shells.values())
+        renewals = await replacing_cas.renewals(self.masters[0], self._request.kubeconfigs)
+        for line in (*lines, "What only you can do:", *remaining_work(self._record, renewals)):
+            self._report(line)
+        if waiting:
+            raise UserError(
+                f"the stolen laptop may still get into {', '.join(sorted(waiting))}, which ssh has not reached",
+                f"run `{COMMAND}` again as soon as that is back, or has been removed with `kybern cluster remove`",
+            )
+        await lock_out_record.write(self.masters, None)
+
+    async def _list_keys(self) -> dict[str, Found]:
+        found = {}
+
+        async def add(shell: Shell) -> None:
+            # Taking the key out reports such a machine.
+            with contextlib.suppress(HostError):
+                found[shell.name] = await ssh_keys.listed(shell)
+
+        await on_all(map(add, self._shells.values()))
+        return {name: found[name] for name in self._shells if name in found}
+
+    async def _users(self) -> list[str] | None:
+        """The names of the cluster's users; None if the API does not say, which must not delay the first stage."""
+        with contextlib.suppress(HostError):
+            if (users := await credentials.users(self.masters[0], self._request.inventory.name)) is not None:
+                return [user.name for user in users]
+        return None
+
+    async def _check_users(self, names: Collection[str]) -> None:
+        known = await self._users() if names else None
+        if known is not None and (unknown := [name for name in names if name not in known]):
+            remedy = f"name one from the list; if that user is removed already, name {ADMIN_USER}"
+            raise UserError(f"there is no user {unknown[0]}; nothing was changed", remedy)
+
+    async def _show_choices(self, found: Mapping[str, Found]) -> None:
+        own = kubeconfig.user_names(kubeconfig.read(self._request.kubeconfigs).values())
+        self._report("Users:")
+        for name in await self._users() or [ADMIN_USER]:
+            self._report(f"  {name}{' (this computer)' if name in own else ' (the shared key)' * (name == ADMIN_USER)}")
+        for line in ("SSH keys:", *ssh_keys.describe(found, self._shells.values())):
+            self._report(line)
+
+    async def _remove_users(self) -> None:
+        """A failure stops nothing: the thief may have caused it, and the new CAs end those credentials too."""
+        known = await self._users()
+        # Whoever was root on a master, or an administrator of an earlier release, has the shared key.
+        for name in dict.fromkeys([*(n for n in self._record.users if known is None or n in known), ADMIN_USER]):
+            try:
+                await credentials.remove_user(self.masters[0], self._request.inventory.name, name, self._indented)
+            except HostError as error:
+                for line in (*str(error).splitlines(), f"Later, run: kybern user remove {name}"):
+                    self._indented(line)
+
+    async def _hold_backups(self) -> bool:
+        """Hold all backups, and note their destination. Return whether they have a password."""
+        held = await remote.ask(self.masters[0], "hold-backups", Held)
+        if not held.destinations <= self._record.destinations:
+            await self._save(destinations=self._record.destinations | held.destinations)
+        return held.has_password
+
+    async def _has_new_cas(self) -> bool:
+        records = await replacing_cas.records_of(self.masters)
+        return replacing_cas.unfinished(records) is None and any(
+            record.stage is ca_replacement.Stage.FINISHED and record.id not in self._record.earlier_replacements
+            for record in records
+        )
+
+    async def _waiting_nodes(self) -> set[str]:
+        ready = replacing_cas.nodes_of(await masters.status(self.masters[0]))
+        return {name for each in await replacing_cas.records_of(self.masters) for name in each.waiting_nodes(ready)}
+
+    async def _replace_cas(self) -> None:
+        # Until the old credentials are refused, the thief can lift the hold.
+        options = replacing_cas.Options(lambda _: None, self._options.pause, self._options.leave_behind)
+        await replacing_cas.for_lock_out(self._request, self._connections, options, self._indented, self._hold_backups)
+
+    async def _change_password(self) -> None:
+        master = self.masters[0]
+        change = ["kybern", "backup", "password", "--change", *masters.access_options(master, self._request.inventory)]
+        try:
+            await master.ask(f"{shlex.join(change)} >/dev/null")
+        except HostError as error:
+            # The destination may be out of reach. The cluster keeps the old password, and changes the keys by itself.
+            await master.ask(f"{shlex.join(change)} --lost >/dev/null")
+            for line in (*str(error).splitlines(), "Earlier backups may still have the old password, so keep it too."):
+                self._indented(line)
+
+    async def _save(self, **changes: object) -> None:
+        self._record = replace(self._record, revision=self._record.revision + 1, **changes)
+        await lock_out_record.write(self.masters, self._record)
+
+    def _announce(self, stage: Stage) -> None:
+        self._report(f"Part {stage:d} of {len(_HEADINGS)}: {_HEADINGS[stage]}.")
+
+    def _indented(self, line: str) -> None:
+        self._report(f"  {line}")

@@ -1,0 +1,115 @@
+"""Finds a stolen SSH key on the machines and takes it out, but never the key with which this computer logs in."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from kybern.admin.fleet.shell import PYTHON, HostError, Shell
+from kybern.admin.keys import ssh_keys_on_host
+from kybern.errors import UserError
+from kybern.struct import Frozen
+
+_SCRIPT = Path(ssh_keys_on_host.__file__).read_bytes()
+_NEW_KEY = (
+    "make a new key with ssh-keygen, install it on each machine with `ssh-copy-id -i NEW`, "
+    "run `kybern cluster up --identity NEW`, and then run this again"
+)
+
+
+class Key(Frozen):
+    """An authorized key of an account."""
+
+    fingerprint: str
+    comment: str = ""
+    account: str = ""
+    removed: bool = False
+
+
+class Found(Frozen):
+    """A machine's keys before a change, the number of sessions that were ended, and the files that failed."""
+
+    keys: list[Key]
+    ended: int = 0
+    errors: list[str] = []
+
+
+async def listed(shell: Shell) -> Found:
+    """The keys of all accounts of a machine.
+
+    Raises:
+        HostError: when the machine fails.
+    """
+    return await _run(shell, "list")
+
+
+async def remove(shell: Shell, fingerprints: Collection[str]) -> Found:
+    """Take keys out of all accounts of a machine, and end the sessions that may have used them.
+
+    Raises:
+        HostError: when the machine fails.
+    """
+    return await _run(shell, "remove", *fingerprints)
+
+
+async def _run(shell: Shell, *arguments: str) -> Found:
+    # The machine's lock is not taken, because the thief could hold it.
+    script = f'python={PYTHON}; [ -x "$python" ] || python=python3; "$python" -I keys.py {shlex.join(arguments)}'
+    output = await shell.ask(script, {"keys.py": _SCRIPT})
+    try:
+        return msgspec.json.decode(output, type=Found)
+    except msgspec.MsgspecError as error:
+        raise HostError(f"{shell.name}: unexpected list of SSH keys: {error}") from error
+
+
+def chosen(selector: str, keys: Iterable[Key]) -> Key:
+    """The one key that a fingerprint, a comment or a public key's file names.
+
+    Raises:
+        UserError: when it names none of `keys`, or several.
+    """
+    in_file: set[str] = set()
+    with contextlib.suppress(OSError, ValueError):
+        if Path(selector).is_file():
+            in_file = {entry.fingerprint for entry in ssh_keys_on_host.entries(Path(selector).read_bytes())}
+    matching = {
+        key.fingerprint: Key(key.fingerprint, key.comment)
+        for key in sorted(keys, key=lambda key: key.comment)
+        if key.fingerprint in in_file or (selector and selector in (key.fingerprint, key.comment))
+    }
+    if len(matching) != 1:
+        problem = f"it names {len(matching)} keys" if matching else "no machine that answers has that key"
+        raise UserError(f"--ssh-key {selector}: {problem}; nothing was changed", "give a fingerprint from the list")
+    return next(iter(matching.values()))
+
+
+def check_not_own(fingerprints: Collection[str], shells: Iterable[Shell]) -> None:
+    """Go on only if this computer can still log in to each machine without these keys.
+
+    Raises:
+        UserError: when it has used one of them, or ssh has not said which key it has used.
+    """
+    for shell in shells if fingerprints else ():
+        if shell.login_keys is None:
+            problem = f"ssh does not say with which key this computer logs in to {shell.name}; nothing was changed"
+            raise UserError(problem, "use OpenSSH 8 or later, or take the key out yourself and give --no-ssh-key")
+        if own := min(shell.login_keys.intersection(fingerprints), default=""):
+            problem = f"this computer logs in to {shell.name} with the key {own}, so you would be locked out"
+            raise UserError(f"{problem}; nothing was changed", _NEW_KEY)
+
+
+def describe(found: Mapping[str, Found], shells: Iterable[Shell]) -> Sequence[str]:
+    """A line for each key that opens a machine. Pure."""
+    own = {fingerprint for shell in shells for fingerprint in shell.login_keys or ()}
+    places: dict[tuple[str, str], dict[str, None]] = {}
+    for name, each in found.items():
+        for key in (key for key in each.keys if not key.removed):
+            places.setdefault((key.fingerprint, key.comment), {})[f"{key.account}@{name}"] = None
+    return [
+        f"  {f'{fingerprint} {comment}'.strip()}: {', '.join(at)}{' (this computer)' if fingerprint in own else ''}"
+        for (fingerprint, comment), at in places.items()
+    ]

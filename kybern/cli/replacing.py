@@ -48,6 +48,7 @@ def replace(wheel: Path, prefix: Path) -> None:
     if not (prefix / "pyvenv.cfg").exists():
         # A rollback replaces the whole prefix.
         raise UpgradeError(f"{prefix} is not a virtual environment of Kybern's own; install with deploy/install.sh")
+    print("installing the new version", flush=True)
     previous = save_previous(prefix)
     try:
         _install(wheel, prefix)

@@ -5,6 +5,7 @@ The file holds the desired state and no secrets. Users edit the file, so saving 
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import json
 import re
@@ -32,6 +33,9 @@ MASTER = "master"
 NODE = "node"
 DAEMON_FIELDS = ("authentication", "audit_policy", "proxy_ports")
 _HEADING = "# `kybern cluster up` makes the machines match this file. It holds no secrets.\n"
+# Legacy (0.2.0): its clients refuse a field that they do not know, so `id` and `revision` are kept in a comment.
+_STAMP = "# kybern-record: id={id} revision={revision}"
+_STAMP_LINE = re.compile(r"^# kybern-record:(.*?)(?:\r\n|\n|\Z)", re.MULTILINE)
 
 
 class Host(Frozen, forbid_unknown_fields=True, omit_defaults=True):
@@ -181,7 +185,35 @@ def parse(data: bytes) -> Inventory:
             document["hosts"] = {name: _converted(host, Host, f"hosts.{name}") for name, host in hosts.items()}
     inventory: Inventory = _converted(document or {}, Inventory, "")
     check(inventory)
-    return inventory
+    return _with_stamp(inventory, data.decode(_encoding(data)))
+
+
+def _with_stamp(inventory: Inventory, text: str) -> Inventory:
+    """Add the id and the revision from a file's comment.
+
+    Legacy (0.3.0): its clients write them as fields, and leave the comment as it is. Fields are therefore the newer.
+    """
+    if inventory.id or not (stamps := _STAMP_LINE.findall(text.removeprefix("\ufeff"))):
+        return inventory
+    if len(stamps) > 1 or not (stamp := re.fullmatch(r" id=(\S*) revision=([0-9]{1,18})\s*", stamps[0])):
+        raise UserError(f"there must be one line `{_STAMP.format(id='ID', revision='NUMBER')}`", "keep the newest")
+    return replace(inventory, id=stamp[1], revision=int(stamp[2]))
+
+
+def _stamped(data: bytes, inventory: Inventory) -> bytes:
+    """Give a file's content the inventory's id and revision, as its last line."""
+    text = data.decode(_encoding(data))
+    newline = "\r\n" if "\r\n" in text else "\n"
+    text = _STAMP_LINE.sub("", text)
+    if inventory.id or inventory.revision:
+        text += "" if text.endswith("\n") else newline
+        text += _STAMP.format(id=inventory.id, revision=inventory.revision) + newline
+    return text.encode(_encoding(data))
+
+
+def _encoding(data: bytes) -> str:
+    """The codec that keeps a file's byte order mark as a character."""
+    return {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(data[:2], "utf-8")
 
 
 def _converted(value: object, kind: Any, field: str) -> Any:
@@ -214,10 +246,11 @@ def save(path: Path, inventory: Inventory) -> bool:
     before = load(path)
     if before == inventory:
         return False
-    document = {"name": inventory.name, **msgspec.to_builtins(inventory)}
-    data = (_HEADING + yaml.safe_dump(document, sort_keys=False, allow_unicode=True)).encode()
+    document = {"name": inventory.name, **msgspec.to_builtins(replace(inventory, id="", revision=0))}
+    data = _stamped((_HEADING + yaml.safe_dump(document, sort_keys=False, allow_unicode=True)).encode(), inventory)
     if before is not None and before.hosts:
         edited = yaml_edit.edit(path.read_bytes(), {"name": before.name, **msgspec.to_builtins(before)}, document)
+        edited = _stamped(edited, inventory)
         with contextlib.suppress(UserError):
             data = edited if parse(edited) == inventory else data
     atomic_file.write(path.resolve(), data, mode=0o644 if before is None else stat.S_IMODE(path.stat().st_mode))

@@ -22,6 +22,7 @@ from kybern.admin.fleet import (
     plan,
     record,
     up,
+    upgrade_notes,
     upgrading,
 )
 from kybern.admin.fleet.credentials import revoke_machine
@@ -176,6 +177,7 @@ class Upgrade:
     source: str = ""
     drain: bool = False
     allow_downgrade: bool = False
+    snapshot: bool = True
 
 
 async def upgrade(choice: Upgrade, request: up.Request, connections: Connections, report: Report) -> None:
@@ -197,11 +199,18 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
         report(f"{machine.name}: from {machine.facts.version} to {target}")
     state = await _state(fleet.masters, shells)
     upgrading.require_health(state, "kybern cluster status", [m.name for m in order if "upgrading" in m.facts.flags])
+    if wheel is None:
+        wheel = await asyncio.to_thread(package.own_wheel)
+    versions = [machine.facts.version for machine in order]
+    on_masters, on_members = ([shells[m.name] for m in each] for each in (fleet.masters, fleet.members))
+    for line in await upgrade_notes.that_apply(wheel, versions, request.inventory, on_masters[0], on_members):
+        report(line)
     if request.dry_run:
         report("Nothing was changed.")
         return
-    if wheel is None:
-        wheel = await asyncio.to_thread(package.own_wheel)
+    # Once a master is upgraded, a new snapshot may not suit the old version, and must not push out the one that does.
+    if choice.snapshot and all(m in order and "upgrading" not in m.facts.flags for m in fleet.masters):
+        await upgrading.take_snapshot(shells[min(m.name for m in fleet.masters)], report)
     await upgrading.upgrade([shells[m.name] for m in order], wheel, report, drain=choice.drain)
     for line in up.unlisted(state, shells, request.file):
         report(f"{line} Until then it keeps its version.")

@@ -173,7 +173,7 @@ def _require_own_cluster(inventory: Inventory, machines: Sequence[Machine]) -> N
     """Refuse a file that would create an empty cluster in place of its own, or bring its first master back."""
     own = own_cluster(inventory, machines)
     if own is None and inventory.id:
-        remedy = f"{IF_ALL_ARE_LOST}. For a new, empty cluster, delete the file's lines `id` and `revision`"
+        remedy = f"{IF_ALL_ARE_LOST}. For a new, empty cluster, delete the file's id and revision, which are at its end"
         raise RefusedError([Refusal("the cluster file", "none of the machines is a master of its cluster", remedy)])
     first = next((machine for machine in machines if machine.is_master), None)
     if own is not None and first is not None and not inventory.id and first.name not in own.masters:

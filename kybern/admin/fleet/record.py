@@ -30,8 +30,11 @@ class Replaced(Frozen):
     path: KeyPath
     value: Any
     revision: int
-    # Whether the next value came from a file without a revision. A script that writes the file anew for every run
-    # makes such files. They have no order among themselves, so the one that is applied last wins.
+    # Whether the next value came from a file with a revision, or from the command line of `kybern cluster`. Only then
+    # is a file without a revision outdated. A script that writes the file anew for every run makes such files: the one
+    # that is applied last wins, also over `kybern config set`.
+    by_newer_file: bool = False
+    # Legacy (0.3.0): its clients read this opposite.
     by_unnumbered_file: bool = False
 
 
@@ -53,7 +56,8 @@ def corrected(
 ) -> tuple[Inventory, list[str]]:
     """Update the stale entries of an inventory from the record. Return the result, and a note on each correction.
 
-    The machines in `keep` stay, and so do the settings and fields that were `given` on the command line.
+    The machines in `keep` stay, and so do the settings and fields that were `given` on the command line. A file
+    without a revision stays without one, unless it has a stale value.
     """
     notes, hosts = [], {}
     for name, host in wanted.hosts.items():
@@ -66,12 +70,13 @@ def corrected(
             hosts[name] = host
     current, settings = dict(record.values), dict(wanted.settings)
     fields = {name: current[name,] for name in _FIELDS if (name,) in current and getattr(wanted, name) in ("", None)}
+    is_numbered = bool(wanted.revision)
     for name, path, value in _entries(wanted):
         stale = [at for at, leaf in _leaves(path, value).items() if _is_stale(at, leaf, wanted.revision, record)]
         if name in given or not stale:
             continue
         notes.append(f"{name} has changed since the cluster file was written. The cluster's value stays.")
-        document = paths.with_value({}, path, value)
+        document, is_numbered = paths.with_value({}, path, value), True
         for at in stale:
             document = (
                 paths.without(document, at) if current[at] is None else paths.with_value(document, at, current[at])
@@ -80,14 +85,15 @@ def corrected(
         target[name] = _value_at(document, path)
         if target[name] is None:
             del target[name]
-    revision = max(wanted.revision, record.revision)
+    revision = max(wanted.revision, record.revision) if is_numbered else 0
     return replace(wanted, hosts=hosts, settings=settings, revision=revision, **fields), notes
 
 
 def wishes(wanted: Inventory, record: Record, given: Collection[str]) -> Inventory:
     """Reduce a corrected inventory's settings and endpoint to those that the user has edited or `given` as options.
 
-    Applying the unchanged settings again would undo a later `kybern config set`.
+    Applying the unchanged settings again would undo a later `kybern config set`. A file without a revision does that,
+    because nothing tells what its author has seen.
     """
     current = dict(record.values)
     names = {
@@ -96,7 +102,7 @@ def wishes(wanted: Inventory, record: Record, given: Collection[str]) -> Invento
         for at, leaf in _leaves(path, value).items()
         if name in given or at not in current or not _same(leaf, current[at])
     }
-    settings = {name: value for name, value in wanted.settings.items() if name in names}
+    settings = {name: value for name, value in wanted.settings.items() if name in names or not wanted.revision}
     return replace(wanted, settings=settings, endpoint=wanted.endpoint if "endpoint" in names else "")
 
 
@@ -115,8 +121,9 @@ def after_up(
     for at, value in (*record.values, *unrecorded):
         if at in values and not _same(value, values[at]):
             replaced = [old for old in replaced if (old.path, old.value) != (at, value)]
-            is_from_file = at in _values(loaded) and _same(_values(loaded)[at], values[at])
-            replaced.append(Replaced(at, value, revision, is_from_file and not loaded.revision))
+            is_wanted, is_from_file = (at in of and _same(of[at], values[at]) for of in map(_values, (wanted, loaded)))
+            is_newer = is_wanted and not (is_from_file and not loaded.revision)
+            replaced.append(Replaced(at, value, revision, is_newer, not is_newer))
     # Colleagues may use different ssh destinations for one machine, which does not count as a change.
     hosts = record.hosts | {
         name: host
@@ -127,6 +134,17 @@ def after_up(
     }
     after = replace(record, hosts=hosts, values=list(values.items()), replaced=replaced)
     return record if after == record else replace(after, revision=revision)
+
+
+def not_applied(loaded: Inventory, record: Record, given: Collection[str]) -> list[str]:
+    """The fields and settings of a cluster file that differ from the values in force, unless an option says so."""
+    current = dict(record.values)
+    differing = (
+        name
+        for name, path, value in _entries(loaded)
+        if any(not _same(leaf, current.get(at, leaf)) for at, leaf in _leaves(path, value).items())
+    )
+    return [name for name in differing if name not in given]
 
 
 def after_removal(record: Record, wanted: Inventory, name: str) -> Record:
@@ -141,7 +159,7 @@ def _is_stale(path: KeyPath, value: object, revision: int, record: Record) -> bo
     was_dropped = any(
         old.path == path and old.revision > revision and _same(old.value, value)
         for old in record.replaced
-        if revision or not old.by_unnumbered_file
+        if revision or old.by_newer_file
     )
     return was_dropped and not _same(value, dict(record.values).get(path, value))
 

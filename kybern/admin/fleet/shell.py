@@ -15,7 +15,7 @@ import secrets
 import shlex
 import signal
 import tarfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
@@ -33,6 +33,8 @@ LOCK_TIMEOUT = 1800
 # A shell expression for the Python interpreter of the installed `kybern`.
 PYTHON = '"$(dirname "$(readlink -f "$(command -v kybern || echo /opt/kybern/bin/kybern)")")/python"'
 _PROGRESS = "==> "
+# Seconds without a line, after which the user is told that a step goes on.
+_MAX_SILENCE = 20.0
 _MAX_LINE_LENGTH = 16 << 20
 _ERROR_LINES = 8
 _ARCHIVE_FOLLOWS = "kybern-archive"
@@ -91,9 +93,10 @@ class Shell:
         Raises:
             HostError: when the script fails.
         """
-        async for line in self.lines(script, files, patience=LOCK_TIMEOUT, changes=True):
-            if verbose or line.startswith((_PROGRESS, "note: ")):
-                report(f"{self.name}: {line.removeprefix(_PROGRESS)}")
+        with showing_progress(self.name, report) as say:
+            async for line in self.lines(script, files, patience=LOCK_TIMEOUT, changes=True):
+                if verbose or line.startswith((_PROGRESS, "note: ")):
+                    say(line.removeprefix(_PROGRESS))
 
     async def lines(
         self, script: str, files: Files | None = None, *, patience: int = 0, changes: bool = False
@@ -174,6 +177,26 @@ class Shell:
                 terminate(process)
             await output.read()
             await process.wait()
+
+
+@contextlib.contextmanager
+def showing_progress(name: str, report: Report) -> Iterator[Report]:
+    """Yield a function that reports a machine's lines. While it gets none, say at intervals that the work goes on."""
+    loop = asyncio.get_running_loop()
+    begun = loop.time()
+    timer: asyncio.TimerHandle
+
+    def say(line: str = "") -> None:
+        nonlocal timer
+        timer.cancel()
+        timer = loop.call_later(_MAX_SILENCE, say)
+        report(f"{name}: {line or f'still working, after {loop.time() - begun:.0f} s'}")
+
+    timer = loop.call_later(_MAX_SILENCE, say)
+    try:
+        yield say
+    finally:
+        timer.cancel()
 
 
 def terminate(process: asyncio.subprocess.Process) -> None:

@@ -131,6 +131,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     named = {m.name for key, m in zip(wanted.hosts, machines, strict=True) if key in request.named}
     wanted = replace(wanted, hosts={machine.name: machine.host for machine in machines}, id=own.id if own else "")
     wishes = _with_endpoint(record.wishes(wanted, recorded, request.given), own)
+    wanted = replace(wanted, revision=max(wanted.revision, recorded.revision))
     # The cluster is queried and joined through this master, which is an existing member if there is one.
     guide = min((machine for machine in machines if machine.is_master), key=lambda machine: machine.joins)
     joins = any(machine.joins for machine in machines)
@@ -179,11 +180,22 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
     members = await _with_fresh_facts(machines, shells) if planned.steps else machines
     changed |= await configuring.configure(members, wishes, shells, report) or request.has_changed
-    await _record(request, wanted, wishes, members, shells, report)
-    report(f"The cluster {wanted.name} is up." if changed else f"The cluster {wanted.name} is up; nothing was changed.")
-    for line in unlisted(state, shells, request.file):
+    after = await _record(request, wanted, wishes, members, shells, report)
+    for line in (*_outcome(request, after, changed=changed), *unlisted(state, shells, request.file)):
         report(line)
     await update_kubeconfig(request.kubeconfigs, wanted.name, machines, planned.addresses, shells, report)
+
+
+def _outcome(request: Request, after: record.Record, *, changed: bool) -> list[str]:
+    """The lines that say whether the cluster matches the file. Pure."""
+    is_up = f"The cluster {request.inventory.name} is up"
+    # After a restore, the file that was loaded is the original's.
+    if not request.has_changed and (kept := record.not_applied(request.loaded or Inventory(), after, request.given)):
+        return [
+            f"{is_up}, but these values of the file were not applied: {', '.join(kept)}.",
+            "To apply one after all, give it as an option, such as --set NAME=VALUE.",
+        ]
+    return [f"{is_up}." if changed else f"{is_up}; nothing was changed."]
 
 
 def _with_endpoint(wishes: Inventory, own: facts.Membership | None) -> Inventory:
@@ -226,8 +238,8 @@ async def _record(
     members: Sequence[Machine],
     shells: Mapping[str, Shell],
     report: Report,
-) -> None:
-    """Write the updated record to the masters, and update the cluster file from that record."""
+) -> record.Record:
+    """Write the updated record to the masters, update the cluster file from that record, and return the record."""
     if (own := plan.own_cluster(wanted, members)) is None:
         raise UserError("the masters were reset meanwhile")
     settings = await masters.settings(shells[own.name], wanted) if wanted.settings or own.record.values else {}
@@ -242,7 +254,8 @@ async def _record(
         report(note)
     # A file that was edited meanwhile, or that is read-only, is corrected again by the next run.
     if inventory.load(request.file) in (wanted, request.loaded):
-        _save(request.file, final)
+        _save(request.file, replace(final, revision=max(final.revision, after.revision)))
+    return after
 
 
 def _save(file: Path, content: Inventory, *, required: bool = False) -> bool:

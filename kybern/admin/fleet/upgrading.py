@@ -9,11 +9,14 @@ from collections.abc import Callable, Collection, Sequence
 
 from kybern import reasons
 from kybern.admin.fleet.package import Wheel
-from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
+from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell, showing_progress
+from kybern.admin.host.paths import UPGRADE_SNAPSHOTS
 from kybern.admin.host.status_report import ClusterStatus, describe_outages
 from kybern.errors import UserError
 from kybern.findings import Severity
+from kybern.pki import utc_now
 
+_KEPT_SNAPSHOTS = 2
 Around = Callable[[str], contextlib.AbstractAsyncContextManager[object]]
 
 
@@ -51,6 +54,22 @@ def require_health(status: ClusterStatus, command: str, interrupted: Collection[
         raise UserError(f"the cluster has a problem, so nothing was upgraded: {problems[0]}", f"`{command}` shows more")
 
 
+async def take_snapshot(master: Shell, report: Report) -> None:
+    """Save a snapshot of the store on a master of any version, and delete all but the newest of these snapshots.
+
+    Raises:
+        UserError: when it cannot be saved.
+    """
+    file = f"{UPGRADE_SNAPSHOTS}/{utc_now():%Y%m%dT%H%M%SZ}.snapshot"
+    script = f"""install -d -m 700 {UPGRADE_SNAPSHOTS}; kybern store snapshot save {file}
+        ls -r {UPGRADE_SNAPSHOTS}/*.snapshot | grep -vxF {file} | tail -n +{_KEPT_SNAPSHOTS} | xargs -r rm"""
+    report(f"{master.name}: saving a snapshot of the store as {file}")
+    try:
+        await master.change(script, report)
+    except HostError as error:
+        raise UserError(f"nothing was upgraded. {error}", "fix that, or go on without it with --no-snapshot") from error
+
+
 async def upgrade(
     shells: Sequence[Shell], wheel: Wheel, report: Report, around: Around | None = None, *, drain: bool = False
 ) -> None:
@@ -72,9 +91,10 @@ async def upgrade(
             async with around(shell.name) if around else contextlib.nullcontext():
                 if drain:
                     # `kybern upgrade` takes the machine's lock itself.
-                    async for line in shell.lines(f"kybern upgrade --here --drain {path}", files, changes=True):
-                        if not line.startswith(("==> ", "Upgraded ")):
-                            report(f"{shell.name}: {line.removeprefix(f'{shell.name}: ')}")
+                    with showing_progress(shell.name, report) as say:
+                        async for line in shell.lines(f"kybern upgrade --here --drain {path}", files, changes=True):
+                            if not line.startswith(("==> ", "Upgraded ")):
+                                say(line.removeprefix(f"{shell.name}: "))
                 else:
                     await shell.change(script, report, files, verbose=True)
         except HostError as error:

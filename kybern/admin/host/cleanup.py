@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kybern import command
+from kybern.admin.host.paths import UPGRADE_SNAPSHOTS
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.host_files import COPIES_PATTERN
 from kybern.formats import snapshots, trash
@@ -21,7 +22,7 @@ from kybern.linux import mount_points
 
 _UID = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 # The files and folders that Kybern creates, by the folder that they are in.
-_CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig|record\.json"
+_CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig|(record|lock-out)\.json"
 _PKI = (
     r"(ca|store-ca|admin|master|master-client|store|store-client|node)\.(crt|key)|(service-account|encryption)\.key"
     r"|(alerts|revocations)\.copy|replacement\.json|encryption\.pending"
@@ -48,6 +49,7 @@ def data_paths(layout: Layout, member: str) -> list[Path]:
     if member and (backups := layout.data / "store-copies").is_dir():
         paths += [Path(backup.file) for backup in snapshots.list_backups(backups, member)]
         paths += _matching(backups, rf"{re.escape(member)}\.epoch")
+    paths += _matching(layout.data / UPGRADE_SNAPSHOTS.name, r"[0-9]{8}T[0-9]{6}Z\.snapshot")
     return [*paths, *_matching(layout.data / "run", _RUN), *volume_paths(layout), *_needless_entries(layout)]
 
 
@@ -94,7 +96,17 @@ def remove(path: Path) -> None:
 
 def prune(folder: Path) -> list[Path]:
     """Remove a folder and those that Kybern creates in it, if they are empty; returns what is left in it."""
-    for name in ("pki", "store", "store-copies", "node", "run", f"volumes/{trash.FOLDER}", "volumes", ""):
+    for name in (
+        "pki",
+        "store",
+        "store-copies",
+        UPGRADE_SNAPSHOTS.name,
+        "node",
+        "run",
+        f"volumes/{trash.FOLDER}",
+        "volumes",
+        "",
+    ):
         with suppress(OSError):
             (folder / name).rmdir()
     return sorted(folder.iterdir()) if folder.is_dir() else []

@@ -271,9 +271,10 @@ class _Run:
 
     async def _show_choices(self, found: Mapping[str, Found]) -> None:
         own = kubeconfig.user_names(kubeconfig.read(self._request.kubeconfigs).values())
+        remarks = {ADMIN_USER: " (the shared key)", **dict.fromkeys(own, " (this computer)")}
         self._report("Users:")
         for name in await self._users() or [ADMIN_USER]:
-            self._report(f"  {name}{' (this computer)' if name in own else ' (the shared key)' * (name == ADMIN_USER)}")
+            self._report(f"  {name}{remarks.get(name, '')}")
         for line in ("SSH keys:", *ssh_keys.describe(found, self._shells.values())):
             self._report(line)
 

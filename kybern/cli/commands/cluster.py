@@ -168,6 +168,7 @@ def upgrade(
     drain: Annotated[
         bool, typer.Option("--drain", help="Move each node's pods elsewhere first, as disruption budgets allow.")
     ] = False,
+    snapshot: Annotated[bool, typer.Option(help="First save a snapshot of the store on a master.")] = True,
     file: FileOption = DEFAULT_FILE,
     accept_host_keys: HostKeysOption = False,
     sudo_password_file: PasswordOption = None,
@@ -175,12 +176,12 @@ def upgrade(
 ) -> None:
     """Install this client's version on every machine: the masters one at a time, then the nodes.
 
-    Pods keep running. If a machine's daemons do not serve within three minutes, it gets its old version back, and the
-    upgrade stops there.
+    It first prints the upgrade notes that apply to this cluster, and saves a snapshot. Pods keep running. If a
+    machine's daemons do not serve within three minutes, it gets its old version back, and the upgrade stops there.
     """
     wanted = existing(file)
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
-    work = partial(maintenance.upgrade, Upgrade(to, drain, allow_downgrade), report=say)
+    work = partial(maintenance.upgrade, Upgrade(to, drain, allow_downgrade, snapshot), report=say)
     run(Request(wanted, file, [], dry_run=dry_run), login, work, action="upgrading")
 
 

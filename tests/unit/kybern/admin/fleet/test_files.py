@@ -128,3 +128,21 @@ def test_the_wheel_is_put_together_from_what_was_installed(tmp_path: Path) -> No
     (site / kept[0]).unlink()
     with pytest.raises(UserError, match="No such file"):
         package.repack(distribution)
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+@pytest.mark.parametrize("fields", ["", "# kybern-record: id=abc revision=1\nid: abc\nrevision: 2\n"])
+def test_the_id_and_the_revision_are_no_fields(tmp_path: Path, encoding: str, newline: str, fields: str) -> None:
+    file, text = tmp_path / "file", "# Ours.\nhosts:\n  m1: {ssh: a}\n"
+    file.write_text(text + fields, encoding, newline=newline)
+    before = inventory.parse(file.read_bytes())
+    assert before.revision == (2 if fields else 0)
+    for revision in (3, 4):
+        inventory.save(file, after := replace(before, id="abc", revision=revision))
+        assert inventory.load(file) == after
+    assert file.read_bytes() == f"{text}# kybern-record: id=abc revision=4\n".replace("\n", newline).encode(encoding)
+
+
+def test_a_damaged_id_is_not_taken_for_none() -> None:
+    with pytest.raises(UserError, match="must be one line"):
+        inventory.parse(b"name: a\n# kybern-record: id=abc")

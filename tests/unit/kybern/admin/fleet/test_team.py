@@ -174,7 +174,8 @@ def test_a_stale_file_does_not_undo_a_setting_but_an_edit_does(team):
     assert team.settings.event_ttl == 7200
 
 
-def test_only_the_command_line_undoes_kybern_config_set(team):
+def test_a_file_with_a_revision_does_not_undo_kybern_config_set(team):
+    cluster.up(file=team.bob)
     cluster.up(set_=["acme={email: a@shop.example}"], file=team.ada)
     team.config_set("event_ttl=100", "acme.email=")
     for file in (team.ada, team.ada, team.bob):
@@ -208,3 +209,26 @@ def test_a_script_that_writes_the_file_anew_can_change_a_setting_back(team):
         inventory.save(team.ada, Inventory(hosts=hosts, settings={"event_ttl": seconds}))
         cluster.up(file=team.ada)
         assert team.settings.event_ttl == seconds
+
+
+def test_a_file_without_a_revision_wins_over_kybern_config_set(team, capsys):
+    generated = Inventory(hosts=inventory.parse(team.ada.read_bytes()).hosts, settings={"event_ttl": 7200})
+    cluster.up(file=team.ada)
+    for colleague_runs_first in (False, True):
+        team.config_set("event_ttl=60")
+        if colleague_runs_first:
+            cluster.up(file=team.ada)
+            said = capsys.readouterr().out.rpartition("Checking")[2]
+            assert ("not applied: event_ttl" in said, "nothing was changed" in said) == (True, False)
+        inventory.save(team.bob, generated)
+        cluster.up(file=team.bob)
+        assert team.settings.event_ttl == 7200
+
+
+def test_a_stale_value_is_reported_as_not_applied(team, capsys):
+    cluster.up(set_=["event_ttl=100"], file=team.ada)
+    assert "not applied" not in capsys.readouterr().out
+    cluster.up(file=team.bob)
+    assert "not applied: event_ttl" in capsys.readouterr().out
+    cluster.up(file=team.bob)
+    assert "nothing was changed" in capsys.readouterr().out

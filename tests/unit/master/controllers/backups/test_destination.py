@@ -145,11 +145,13 @@ async def test_another_cluster_and_a_drill_only_read_until_they_take_over(rig):
 async def test_held_backups_are_restored_and_go_on_at_a_new_destination(rig):
     await rig.run("backup")
     await rig.client.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": {"held-at": "/mnt/backup"}}, SYSTEM)
+    # The masters restart during a lock-out.
+    await rig.new_leader()
     before = writes(rig)
     assert "backups are held" in (await rig.run("backup")).message
     assert (await rig.run("restore", overwrite=True)).phase == "Succeeded"
     assert writes(rig) == before
-    assert "backups are held" in backup_state.status_of(state(rig)).message
+    assert "backups are held" in state(rig)[backup_state.STATUS]
     configure(rig, destination="/mnt/new")
     assert (await rig.run("backup")).phase == "Succeeded"
 

@@ -1,0 +1,144 @@
+"""Picks the rows of the manual's upgrade pages that apply to a cluster.
+
+The first cell of a row ends with a comment that names conditions, all of which must hold; `!` negates one. After
+`check:`, they show that the row applies. After `ask:`, they only show that it may, as for a row about the user's
+scripts. The conditions in a table's heading count for all of its rows, and a table without any is no table of notes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from kybern.admin.fleet import conditions_on_host, masters
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.package import Wheel
+from kybern.admin.fleet.shell import PYTHON, HostError, Shell, on_all
+from kybern.formatting import several
+
+# For each condition that is known: what meets it, such as machines or objects. The empty string stands for the cluster.
+Met = Mapping[str, Sequence[str]]
+
+_SCRIPT = Path(conditions_on_host.__file__).read_bytes()
+_MARK = re.compile(r" *<!-- (check|ask):([^>]*?) *-->")
+_WIDTH = 116
+
+
+@dataclass(frozen=True, slots=True)
+class Note:
+    """A row of a table, as plain text."""
+
+    page: str
+    subject: str
+    advice: str
+    otherwise: str
+    conditions: tuple[str, ...]
+    # Whether the conditions are enough to tell that the row applies.
+    checked: bool
+
+
+def notes_of(page: str, text: str) -> Iterator[Note]:
+    """The notes in the text of a page. Pure."""
+    for table in re.findall(r"(?:^\|.*\n?)+", text, re.MULTILINE):
+        heading, *lines = table.splitlines()
+        if (common := _MARK.search(heading)) is None:
+            continue
+        for row in lines[1:]:
+            mark = _MARK.search(row)
+            plain = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", _MARK.sub("", row))
+            subject, advice, otherwise, *_ = *(cell.strip() for cell in re.split(r"(?<!\\)\|", plain)[1:]), "", ""
+            conditions = (*common[2].split(), *(mark[2].split() if mark else ()))
+            yield Note(page, subject, advice, otherwise, conditions, mark is not None and mark[1] == "check")
+
+
+def describe(notes: Sequence[Note], met: Met) -> list[str]:
+    """The lines about the notes that apply, and about those that may. Pure."""
+    applying, possible = list[str](), list[Note]()
+    for note in notes:
+        known = [name for name in note.conditions if name.removeprefix("!") in met]
+        if any(bool(met[name.removeprefix("!")]) == name.startswith("!") for name in known):
+            continue
+        if not note.checked or len(known) < len(note.conditions):
+            possible.append(note)
+            continue
+        found = list(dict.fromkeys(each for name in known for each in met.get(name, ()) if each))
+        applying += _wrapped(f"- {note.subject}{f' ({several(found)})' if found else ''}")
+        applying += _wrapped(f"    Do: {note.advice}")
+        applying += _wrapped(f"    Or else: {note.otherwise}") if note.otherwise else []
+    lines = ["These upgrade notes apply to this cluster:", *applying] if applying else []
+    for page in dict.fromkeys(note.page for note in possible):
+        lines.append(
+            f"These cannot be checked from here. If one is true for you, read its row in docs/reference/{page}:"
+        )
+        lines += [line for note in possible if note.page == page for line in _wrapped(f"- {note.subject}")]
+    return lines or ["No upgrade note applies to this cluster."]
+
+
+def _wrapped(text: str) -> list[str]:
+    return textwrap.wrap(text, _WIDTH, subsequent_indent=" " * 6, break_long_words=False, break_on_hyphens=False)
+
+
+def met_by_versions(versions: Sequence[str]) -> Met:
+    """The conditions about the oldest of the machines' versions. Pure."""
+    if not all(versions):
+        return {"never": []}
+    oldest = min(tuple(map(int, re.findall(r"\d+", version.partition("+")[0]))) for version in versions)
+    # Legacy (0.2.0): two releases have that number.
+    is_early = oldest < (0, 2) or any(version.startswith("0.2.0+g240dd752") for version in versions)
+    holds = {f"before-0.{minor}": oldest < (0, minor) for minor in range(2, oldest[1] + 10)}
+    return _of_cluster({**holds, "before-late-0.2": is_early, "never": False})
+
+
+def met_by_settings(settings: Mapping[str, Any]) -> Met:
+    """The conditions about the settings of a cluster of any version. Pure."""
+    destination = settings.get("volume_backup", {}).get("destination", "")
+    return _of_cluster(
+        {
+            "backups": destination,
+            "backups-to-directory": destination.startswith("/"),
+            "backup-pause": settings.get("volume_backup_pause") == "auto",
+            "max-token-ttl": settings.get("max_token_ttl"),
+            "strict-placement": settings.get("tenant_placement") == "strict",
+            "image-retention": "image_keep_last" in settings,
+            "reboot-window": settings.get("reboots", {}).get("hours"),
+            "alerts": settings.get("alerts", {}).get("secret"),
+        }
+    )
+
+
+def _of_cluster(holds: Mapping[str, object]) -> Met:
+    return {name: [""] if value else [] for name, value in holds.items()}
+
+
+async def that_apply(
+    wheel: Wheel, versions: Sequence[str], wanted: Inventory, master: Shell, members: Sequence[Shell]
+) -> list[str]:
+    """The lines about the notes of a wheel, for machines of these versions. A condition that fails stays unknown."""
+    if not (notes := [note for page in wheel.upgrade_pages().items() for note in notes_of(*page)]):
+        return []
+    met = dict(met_by_versions(versions))
+    with contextlib.suppress(HostError, ValueError):
+        met |= met_by_settings(await masters.settings(master, wanted))
+    met |= await _ask(master, "objects", masters.KUBECONFIG, masters.own_context(master, wanted))
+    answers = await on_all(_ask(shell, "machine") for shell in members)
+    for name in conditions_on_host.OF_MACHINE:
+        having = [shell.name for shell, answer in zip(members, answers, strict=True) if answer.get(name)]
+        if having or all(name in answer for answer in answers):
+            met[name] = having
+    return describe(notes, met)
+
+
+async def _ask(shell: Shell, *arguments: str) -> Met:
+    try:
+        output = await shell.ask(f"{PYTHON} -I conditions.py {shlex.join(arguments)}", {"conditions.py": _SCRIPT})
+        return msgspec.json.decode(output, type=dict[str, list[str]])
+    except (HostError, msgspec.MsgspecError):
+        return {}

@@ -1,0 +1,140 @@
+"""The upgrade prints the rows of the manual that apply, saves a snapshot, and shows that it works."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from kybern.admin.fleet import conditions_on_host, maintenance, masters, package, up, upgrade_notes, upgrading
+from kybern.admin.fleet.facts import Facts, Membership
+from kybern.admin.fleet.inventory import Host, Inventory
+from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import HostError, Shell, showing_progress
+from kybern.admin.fleet.ssh import Connections
+from kybern.admin.host.status_report import ClusterStatus
+from kybern.bootstrap.cluster_file import parse_settings
+from kybern.clock import run_virtual
+from kybern.config.loading import to_builtins
+from kybern.errors import UserError
+from tests.manual import ROOT
+
+PAGES = {path.name: path.read_text() for path in ROOT.glob("docs/reference/upgrade-to-*.md")}
+NOTES = [note for page in PAGES.items() for note in upgrade_notes.notes_of(*page)]
+
+
+def met(installed: str, *settings: str, objects: Any = None) -> dict[str, Any]:
+    return {
+        **upgrade_notes.met_by_versions([installed]),
+        **upgrade_notes.met_by_settings(to_builtins(parse_settings(settings))),
+        **conditions_on_host.of_objects(lambda path: (objects or {}).get(path.rpartition("/")[2], [])),
+        **{name: [] for name in conditions_on_host.OF_MACHINE},
+    }
+
+
+def sections(conditions: dict[str, Any]) -> tuple[str, str]:
+    applying, _, possible = "\n".join(upgrade_notes.describe(NOTES, conditions)).partition("These cannot")
+    return applying, possible
+
+
+def test_every_page_has_notes_whose_conditions_exist():
+    assert {note.page for note in NOTES} == PAGES.keys()
+    assert {name.removeprefix("!") for note in NOTES for name in note.conditions} <= met("0.3.0").keys()
+
+
+def test_only_the_rows_for_this_version_and_this_cluster_are_printed():
+    shop = {"metadata": {"name": "web", "labels": {"compose.kybern.io/project": "shop"}}}
+    late = met("0.2.0+g603144f2ab", "reboots.hours=03:00-05:00", objects={"deployments": [shop]}) | {"swap": ["n1"]}
+    applying, possible = sections(late)
+    for text in ("swap (n1)", "--compose` (shop)", "a reboot window", "Do: add memory"):
+        assert text in applying
+    for text in ("replicated", "proxy", "deletes a Node", "backup", "](", "<!--"):
+        assert text not in applying + possible
+    assert "another volume at each apply" in possible
+    assert "deletes a Node" in sections(late | dict(upgrade_notes.met_by_versions(["0.2.0+g240dd75212"])))[1]
+    assert "swap" not in sections(late | dict(upgrade_notes.met_by_versions(["0.3.0"])))[0]
+    assert upgrade_notes.describe(NOTES, met("0.4.0")) == ["No upgrade note applies to this cluster."]
+
+
+def test_a_row_whose_check_has_failed_is_not_dropped():
+    conditions = met("0.2.0")
+    del conditions["replicated"], conditions["no-dmsetup"]
+    assert "- replicated volumes\n" in sections(conditions)[1]
+
+
+def test_the_objects_that_meet_a_condition_are_named():
+    def named(name: str, schedule: str | None = None, **fields: Any) -> Any:
+        annotations = {"backup.kybern.io/schedule": schedule} if schedule else None
+        return {"metadata": {"namespace": "a", "name": name, "annotations": annotations}, **fields}
+
+    def pod(*claims: str) -> Any:
+        return named("".join(claims), spec={"volumes": [{"persistentVolumeClaim": {"claimName": c}} for c in claims]})
+
+    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}
+    objects = {
+        "persistentvolumeclaims": [named("x"), named("y"), named("z", "never")],
+        "pods": [pod("x"), pod("x", "y"), pod("x", "z")],
+        "clusterroles": [{"metadata": {"name": "all"}, "rules": [rule]}],
+        "rolebindings": [named(kind, roleRef={"kind": kind, "name": "all"}) for kind in ("Role", "ClusterRole")],
+    }
+    found = met("0.3.0", objects=objects)
+    assert (found["several-claims"], found["mixed-schedules"]) == (["a/xy", "a/xz"], ["a/xz"])
+    assert found["namespace-writers"] == ["a/ClusterRole"]
+
+
+@pytest.mark.parametrize(
+    ("versions", "dry_run", "fails", "done"),
+    [
+        (["0.2.0", "0.2.0"], False, False, ["notes", "snapshot", "upgrade"]),
+        (["0.2.0", "0.2.0"], True, False, ["notes"]),
+        (["0.2.0", "0.2.0"], False, True, ["notes", "snapshot"]),
+        (["9.0.0", "0.2.0"], False, False, ["notes", "upgrade"]),
+    ],
+)
+async def test_the_snapshot_is_saved_before_the_first_master_changes(versions, dry_run, fails, done, monkeypatch):
+    known, lines = {"m1": "", "m2": ""}, list[str]()
+    members = [Membership("kybern", frozenset({"ca"}), name, "master", "", known) for name in known]
+    machines = [
+        Machine(member.name, Host(""), Facts("", (), version=installed, membership=member))
+        for member, installed in zip(members, versions, strict=True)
+    ]
+
+    async def change(_shell, script, _report):
+        assert "kybern store snapshot save" in script
+        lines.append("snapshot")
+        if fails:
+            raise HostError("m1: the disk is full")
+
+    for owner, name, fake in (
+        (maintenance, "look", AsyncMock(return_value=maintenance.Fleet(machines, members[0]))),
+        (maintenance, "version", lambda: "9.0.0"),
+        (masters, "status", AsyncMock(return_value=ClusterStatus("kybern", []))),
+        (package, "own_wheel", lambda: None),
+        (upgrade_notes, "that_apply", AsyncMock(return_value=["notes"])),
+        (Shell, "change", change),
+        (upgrading, "upgrade", AsyncMock(side_effect=lambda *_, **__: lines.append("upgrade"))),
+    ):
+        monkeypatch.setattr(owner, name, fake)
+    request = up.Request(Inventory(), ROOT, [], dry_run=dry_run)
+    with pytest.raises(UserError, match="disk is full") if fails else contextlib.nullcontext():
+        await maintenance.upgrade(
+            maintenance.Upgrade(), request, Connections({n: Shell(n) for n in known}, {}), lines.append
+        )
+    assert [line for line in lines if " " not in line] == done
+
+
+def test_a_long_step_says_that_it_goes_on():
+    lines = list[str]()
+
+    async def step() -> None:
+        with showing_progress("m1", lines.append) as say:
+            await asyncio.sleep(15)
+            say("installing")
+            await asyncio.sleep(45)
+        await asyncio.sleep(100)
+
+    run_virtual(step())
+    assert lines == ["m1: installing", "m1: still working, after 35 s", "m1: still working, after 55 s"]

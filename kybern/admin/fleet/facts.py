@@ -10,6 +10,7 @@ import socket
 import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from typing import Any
 
 import msgspec
@@ -110,6 +111,16 @@ class Facts:
     def is_member(self) -> bool:
         """Whether the machine has finished joining a cluster."""
         return self.membership is not None and self.membership.complete
+
+    @property
+    def has_expired_certificate(self) -> bool:
+        """Whether the certificate of one of the machine's daemons has expired, by the machine's clock."""
+        now = pki.utc_now() + timedelta(seconds=self.clock_offset)
+        for daemon in (daemon for daemon in ("store", "master", "node") if f"{daemon}.yaml" in self.files):
+            with contextlib.suppress(KeyError, ValueError):
+                if x509.load_pem_x509_certificate(self.files[f"pki/{daemon}.crt"]).not_valid_after_utc <= now:
+                    return True
+        return False
 
 
 async def look(shell: Shell, report: Report | None = None) -> Facts:

@@ -42,7 +42,7 @@ if has kybern; then
     'from kybern.version import version; print(version())')"
 fi
 flag upgrading test -d /opt/kybern.previous/settings
-for file in cluster.yaml store.yaml master.yaml node.yaml pki/ca.crt record.json authentication.yaml audit-policy.yaml; do
+for file in cluster.yaml store.yaml master.yaml node.yaml pki/{ca,store,master,node}.crt record.json authentication.yaml audit-policy.yaml; do
   [ ! -e "/etc/kybern/$file" ] || echo "file $file $(base64 -w 0 "/etc/kybern/$file")"
 done
 store=$(sed -n 's/^data_dir: *//p' /etc/kybern/store.yaml | tr -d "\"'\r")

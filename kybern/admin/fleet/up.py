@@ -21,6 +21,7 @@ from kybern.admin.fleet import (
     package,
     plan,
     record,
+    reviving,
     upgrading,
 )
 from kybern.admin.fleet.credentials import is_job, laptop_token
@@ -105,6 +106,22 @@ async def _checked_machines(request: Request, by_key: Mapping[str, Shell], repor
     return plan.describe(request.inventory, found, version(), request.masters)
 
 
+async def _machines_with_certificates(
+    request: Request, by_key: Mapping[str, Shell], report: Report
+) -> tuple[list[Machine], bool]:
+    """Check the machines, and renew their expired certificates. Return the machines, and whether any was renewed."""
+    try:
+        machines = await _checked_machines(request, by_key, report)
+    except RefusedError:
+        # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
+        # again.
+        machines = await _checked_machines(request, by_key, report)
+    if request.dry_run or not reviving.expired(machines):
+        return machines, False
+    await reviving.revive(machines, by_name(machines, by_key), report)
+    return await _checked_machines(request, by_key, report), True
+
+
 async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> Mapping[str, object] | None:
     """Return the cluster's current settings, or None if the cluster does not exist yet or does not answer.
 
@@ -119,12 +136,7 @@ async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> 
 async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report) -> None:
     """Make one attempt at `up`: gather facts, plan, run the steps, and update the record and the user's files."""
     wanted = request.inventory
-    try:
-        machines = await _checked_machines(request, by_key, report)
-    except RefusedError:
-        # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
-        # again.
-        machines = await _checked_machines(request, by_key, report)
+    machines, has_revived = await _machines_with_certificates(request, by_key, report)
     shells = by_name(machines, by_key)
     own = plan.own_cluster(wanted, machines)
     recorded = own.record if own else record.Record()
@@ -179,7 +191,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
     members = await _with_fresh_facts(machines, shells) if planned.steps else machines
-    changed |= await configuring.configure(members, wishes, shells, report) or request.has_changed
+    changed |= await configuring.configure(members, wishes, shells, report) or request.has_changed or has_revived
     after = await _record(request, wanted, wishes, members, shells, report)
     for line in (*_outcome(request, after, changed=changed), *unlisted(state, shells, request.file)):
         report(line)
@@ -217,6 +229,8 @@ def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[st
 
 def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
     """Report what a dry run would have done."""
+    for machine in reviving.expired(machines):
+        report(f"{machine.name}: would be renewing its expired certificates")
     for step in planned.steps:
         report(f"{step.machine.name}: would be {_describe_step(step)}")
     for machine in machines:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from kybern import reasons
 from kybern.api import selectors
@@ -18,6 +18,8 @@ from kybern.explain.model import Diagnosis, State, also, broken, fine
 from kybern.findings import Finding, Next, Severity
 from kybern.formatting import ago, command_line, count, ref, sentence, several
 
+# A node renews its certificate when this much time is left.
+_SHORTEST_CERTIFICATE = timedelta(days=120)
 _PRESSURES = {
     "MemoryPressure": "memory", "DiskPressure": "disk space", "PIDPressure": "process numbers",
 }  # fmt: skip
@@ -105,6 +107,11 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
             "the machine is off, cut off from the network, or its agent is not running."
         )
         step = Next("Check that the machine is reachable, then run on it", "systemctl status kybern-node")
+        if ready.last_heartbeat_time is not None and now - ready.last_heartbeat_time > _SHORTEST_CERTIFICATE:
+            cause += (
+                f" It last reported {ago(ready.last_heartbeat_time, now)} ago, so its certificate may have expired."
+            )
+            step = Next("Start the machine. This gives it a new certificate, from your computer", "kybern cluster up")
         # Whoever cordons a node expects it to go away.
         severity = Severity.WARNING if node.spec.unschedulable else Severity.CRITICAL
         return "is lost", Finding(reasons.NODE_LOST, cause, step, severity=severity)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.lab.machines import credentials, earlier, packages
+from tests.lab.machines import credentials, earlier, packages, sites
 from tests.lab.machines.asking import ADMIN
 from tests.lab.machines.from_laptop import kill, output_of, start
 from tests.lab.machines.hosts import Site, admit, hosts, make_key, wait_for
@@ -87,6 +87,7 @@ def test_a_stolen_laptop_is_locked_out(site: Site) -> None:
     bob(
         "kubectl create serviceaccount ci; kubectl create rolebinding ci --clusterrole=edit --serviceaccount=default:ci"
     )
+    m1("mkdir /mnt/backup/old /mnt/backup/new")
     bob("kybern config set volume_backup.destination=/mnt/backup/old")
     password = bob("kybern backup password")
     credentials.make_every(m1, "/var/ada.kubeconfig", "/var/stolen", admin=True)
@@ -123,3 +124,13 @@ def test_a_stolen_laptop_is_locked_out(site: Site) -> None:
     credentials.restore_snapshot([m1], "/var/yesterday.snapshot")
     assert credentials.accepted(m1, "/var/stolen", m1.address) == set()
     bob.wait_until("kubectl get nodes")
+
+
+def test_machines_whose_certificates_have_expired_come_back(site: Site) -> None:
+    m1, n1, laptop = site["m1"], site["n1"], Laptop(site["laptop"])
+    sites.carry_bundle(m1, n1, "-400d")
+    n1("systemctl stop kybern-node; kybern certs renew --bundle n1.tar")
+    m1("systemctl stop kybern-node kybern-master kybern-store")
+    m1("faketime --exclude-monotonic -f -400d kybern certs renew")
+    assert shown(laptop, "kybern cluster up").count("renewing its expired") == 2
+    laptop("kubectl wait --for=condition=Ready nodes --all")

@@ -40,3 +40,13 @@ async def test_nobody_is_told_to_tolerate_a_node_s_condition(taint, state):
     finding = (await cluster.why("pod", "p")).finding
     assert finding is not None
     assert (state in finding.cause, finding.next.command) == (True, "kybern why node/n9")
+
+
+@pytest.mark.parametrize(("heartbeat", "is_named"), [("2001-01-01T00:00:00Z", True), ("2999-01-01T00:00:00Z", False)])
+async def test_a_node_that_was_off_for_months_may_need_a_certificate(heartbeat, is_named):
+    cluster = Cluster()
+    status = {"conditions": [{"type": "Ready", "status": "Unknown", "lastHeartbeatTime": heartbeat}]}
+    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n9"}, "status": status})
+    finding = (await cluster.why("node", "n9")).finding
+    assert finding is not None
+    assert ("certificate" in finding.cause, finding.next.command == "kybern cluster up") == (is_named, is_named)

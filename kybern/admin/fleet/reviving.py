@@ -1,0 +1,80 @@
+"""Brings back machines that were off for longer than their certificates last, and so cannot renew them by themselves.
+
+The commands that run on the machines exist in every release.
+"""
+
+from __future__ import annotations
+
+import base64
+import shlex
+from collections.abc import Mapping, Sequence
+
+from kybern.admin.fleet import masters
+from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.errors import UserError
+
+_BUNDLE = "kybern-bundle:"
+
+
+def expired(machines: Sequence[Machine]) -> list[Machine]:
+    """The members with an expired certificate. A machine that is about to join gets new ones that way. Pure."""
+    return [machine for machine in machines if not machine.joins and machine.facts.has_expired_certificate]
+
+
+async def revive(machines: Sequence[Machine], shells: Mapping[str, Shell], report: Report) -> None:
+    """Renew the expired certificates, those of masters first, and restart the daemons that use them.
+
+    Raises:
+        UserError: when a step fails, or a node has left the cluster.
+    """
+    overdue = expired(machines)
+    of_masters = [machine for machine in machines if machine.is_master and not machine.joins]
+
+    async def start(master: Machine) -> None:
+        if master in overdue:
+            report(f"{master.name}: renewing its expired certificates")
+            await shells[master.name].change(f"kybern certs renew\n{_restart(master)}", report)
+        elif master.member and master.member.stopped:
+            await shells[master.name].change(
+                shlex.join(["systemctl", "start", "--no-block", *master.member.stopped]), report
+            )
+
+    await on_all(map(start, of_masters))
+    guide = shells[of_masters[0].name]
+    state = await masters.until_serving(guide, {machine.name: ("store", "master") for machine in of_masters})
+    nodes = [machine for machine in overdue if not machine.is_master]
+    if gone := [
+        node.name for node in nodes if all((row.kind, row.name) != ("node", node.name) for row in state.daemons)
+    ]:
+        raise UserError(
+            f"the certificate of {gone[0]} has expired, and the cluster has no such Node, so it gets no new one",
+            f"`kybern cluster remove {gone[0]}` resets the machine, which can then be added again",
+        )
+    await on_all(_revive_node(node, guide, shells[node.name], report) for node in nodes)
+    await masters.until_serving(guide, {node.name: ("node",) for node in nodes})
+
+
+async def _revive_node(node: Machine, master: Shell, shell: Shell, report: Report) -> None:
+    report(f"{node.name}: renewing its expired certificate")
+    issue = [
+        "kybern",
+        "certs",
+        "node",
+        node.name,
+        f"--address={node.member.address if node.member else ''}",
+        "--out=bundle",
+    ]
+    try:
+        said = await master.ask(f"{shlex.join(issue)} >/dev/null; echo {_BUNDLE}$(base64 -w 0 bundle)")
+    except HostError as error:
+        # The error quotes the node's key if the connection broke after it.
+        raise HostError("\n".join(line for line in str(error).splitlines() if _BUNDLE not in line)) from None
+    bundle = base64.b64decode(said.removeprefix(_BUNDLE))
+    await shell.change(f"kybern certs renew --bundle bundle\n{_restart(node)}", report, {"bundle": bundle})
+
+
+def _restart(machine: Machine) -> str:
+    """A master is ready only with a quorum, so the restart does not wait."""
+    units = " ".join(f"kybern-{kind}" for kind in ("store", "master", "node") if f"{kind}.yaml" in machine.facts.files)
+    return f"systemctl reset-failed {units} || true\nsystemctl restart --no-block {units}"

@@ -54,6 +54,13 @@ def export(commit: str, folder: Path) -> None:
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
 
 
+def wheel(commit: str, folder: Path) -> Path:
+    """Build a commit's wheel in a folder. Its installer accepts the libraries of the tests' environment."""
+    export(commit, folder)
+    shutil.copy(ROOT / "constraints.txt", folder)
+    return build(folder)
+
+
 def install(hosts: Sequence[Host], commit: str) -> None:
     """Put an earlier version on hosts: built and installed once, then copied."""
     first, *others = hosts

@@ -251,11 +251,10 @@ def world() -> Iterator[Team]:
         folder = Path(scratch)
         for name in ("released", "later", "given", "buckets/backups"):
             (folder / name).mkdir(parents=True)
-        earlier.export(earlier.LATE_0_2, folder / "released")
         current = packages.build(packages.checkout(folder / "current"))
         next_version(current, folder / "later")
         wheels = {
-            "released": packages.build(folder / "released"),
+            "released": earlier.wheel(earlier.LATE_0_2, folder / "released"),
             "current": current,
             "later": folder / "later" / current.name,
         }

@@ -28,12 +28,12 @@ USERS = "kybern user list"
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     source = packages.checkout(tmp_path_factory.mktemp("checkout"))
     wheel, key = packages.build(source), make_key(tmp_path_factory.mktemp("key"))
-    earlier.export(earlier.LATE_0_2, released := tmp_path_factory.mktemp("released"))
+    released = earlier.wheel(earlier.LATE_0_2, tmp_path_factory.mktemp("released"))
     shared = {tmp_path_factory.mktemp("backup"): "/mnt/backup"}
     with hosts(tmp_path_factory.mktemp("hosts"), ADDRESSES, source, binds=shared) as site:
         laptop = Laptop(site["laptop"])
         laptop.set_up(key)
-        shutil.copy(packages.build(released), laptop.home)
+        shutil.copy(released, laptop.home)
         laptop.install()
         laptop("echo 'StrictHostKeyChecking accept-new' >.ssh/config")
         for host in (site["m1"], site["n1"]):

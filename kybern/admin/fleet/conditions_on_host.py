@@ -210,10 +210,11 @@ def lister(kubeconfig: Path, context_name: str) -> Lister:
 
     @functools.cache
     def listed(path: str) -> list[Any]:
-        items, query = list[Any](), {"limit": "500"}
+        # Kybern's own paths take no parameters.
+        items, query = list[Any](), {} if path.startswith("/kybern/") else {"limit": "500"}
         with contextlib.closing(http.client.HTTPSConnection(server, timeout=30, context=tls)) as connection:
             while True:
-                connection.request("GET", f"{path}?{urlencode(query)}")
+                connection.request("GET", f"{path}?{urlencode(query)}".removesuffix("?"))
                 # A refusal has no items.
                 page = json.load(connection.getresponse())
                 items += page["items"] or []

@@ -280,11 +280,17 @@ class _Run:
 
     async def _remove_users(self) -> None:
         """A failure stops nothing: the thief may have caused it, and the new CAs end those credentials too."""
+
+        def report(line: str) -> None:
+            # The other stages deal with what this warning names.
+            if " was an administrator. " not in line:
+                self._indented(line)
+
         known = await self._users()
         # Whoever was root on a master, or an administrator of an earlier release, has the shared key.
         for name in dict.fromkeys([*(n for n in self._record.users if known is None or n in known), ADMIN_USER]):
             try:
-                await credentials.remove_user(self.masters[0], self._request.inventory.name, name, self._indented)
+                await credentials.remove_user(self.masters[0], self._request.inventory.name, name, report)
             except HostError as error:
                 for line in (*str(error).splitlines(), f"Later, run: kybern user remove {name}"):
                     self._indented(line)

@@ -57,8 +57,7 @@ def test_the_upgrade_prints_the_notes_that_apply_and_saves_a_snapshot(site: Site
     site["n1"]("sed -i /https_proxy/d /etc/environment")
     assert "`/etc/environment` (n1)" in notes
     assert "--compose` (shop)" in notes
-    assert "replicated" not in notes
-    assert "backup" not in notes
+    assert not [text for text in ("replicated", "backups of databases", "pushed images") if text in notes]
     assert not (m1.root / "var/lib/kybern/before-upgrade").exists()
     shown(laptop, "kybern cluster upgrade")
     m1("kybern store snapshot verify /var/lib/kybern/before-upgrade/*.snapshot")

@@ -163,6 +163,7 @@ def test_a_node_that_was_off_loses_the_key_before_it_gets_its_certificate(site: 
     assert (site.file("n1", "ca.crt"), len(robbed.passwords)) == (ca, 1)
 
 
+@pytest.mark.slow
 def test_a_replacement_from_before_the_theft_does_not_count(site: Site, robbed: Robbed) -> None:
     def fail(_: str) -> None:
         raise HostError("the connection broke")

@@ -22,6 +22,7 @@ EXAMPLES = {
     "config unset": ["volume_trash_ttl"],
     "config edit": [""],
     "user add": ["ada --role edit -n shop", "bob --role cluster-admin -A --ttl 90d"],
+    "user set-role": ["ada --role view -n shop"],
     "user renew": ["ada", "default/ci"],
     "user list": [""],
     "user remove": ["ada", "kubernetes-admin", "--machine n3"],

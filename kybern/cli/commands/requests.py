@@ -64,10 +64,11 @@ def requests(
 
 
 def _of_claims(claims: Sequence[StorageObject]) -> Iterator[_Row]:
+    busy = {claim.namespace for claim in claims if running_in(claim)}
     for claim in sorted(claims, key=lambda claim: claim.revision):
         notes, where = claim.metadata.annotations, (claim.namespace, f"pvc/{claim.name}")
         if volume_backups.unfinished_backup(notes, ""):
-            yield _Row(*where, "backup", "running", "on its schedule")
+            yield _Row(*where, "backup", "waiting" if claim.namespace in busy else "running", "on its schedule")
         if request := volume_transfers.request_of(notes):
             progress = running_in(claim)
             yield _Row(

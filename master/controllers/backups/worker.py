@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from functools import partial
 
-from kybern.api.helpers.backups.volume_backups import SCHEDULE
+from kybern.api.helpers.backups.volume_backups import MAX_STARTS, SCHEDULE, unfinished_backup
 from kybern.api.helpers.backups.volume_transfers import REQUEST
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.types import ConfigMap
 from kybern.backups import schedule
 from kybern.backups.destination import OWNER
 from kybern.backups.errors import BackupError
+from kybern.client.fenced import LeadershipLostError
 from kybern.client.informer import Informer
 from kybern.config.rules.volume_backup import NEVER, schedule_problem
 from master.controllers.backups import planning
@@ -115,5 +115,13 @@ class NamespaceWorker:
             await self._backups.record_failure(claim, BackupError(f"the annotation {SCHEDULE}: {problem}"))
             return
         await self._backups.record_start(claim)
-        with contextlib.suppress(BackupError):
+        try:
             await self._backups.run(claim)
+        except BackupError:
+            pass
+        except Exception as error:
+            # Any other error is retried a few times, and then recorded, so that the claim's finding names it.
+            unfinished = unfinished_backup(claim.metadata.annotations, "")
+            if unfinished is None or unfinished.starts <= MAX_STARTS or isinstance(error, LeadershipLostError):
+                raise
+            await self._backups.record_failure(claim, BackupError(f"it keeps starting over: {error}"))

@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from master.controllers.backups import tenancy, turns
+from master.controllers.backups.repository import OwnDestination
 from tests.property.master.neighbours import story, team_b
 from tests.seeds import tiered
 
@@ -39,3 +40,17 @@ def test_the_comparison_notices_a_transfer_to_a_closed_node(monkeypatch):
     monkeypatch.setattr(tenancy, "closed_nodes", none_closed)
     with pytest.raises(AssertionError, match="closed node"):
         list(map(compare, range(12)))
+
+
+@pytest.mark.slow
+def test_the_comparison_notices_a_tenant_that_takes_the_destination_over(monkeypatch):
+    prepare = OwnDestination.prepare
+
+    async def with_take_over(self, repository, *, init=False, **more):
+        if init:
+            await self.take_over()
+        return await prepare(self, repository, init=init, **more)
+
+    monkeypatch.setattr(OwnDestination, "prepare", with_take_over)
+    with pytest.raises(AssertionError, match="owners"):
+        list(map(compare, range(30)))

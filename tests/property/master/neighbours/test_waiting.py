@@ -93,20 +93,37 @@ def test_the_state_is_saved_while_a_slow_backup_goes_on_and_again_after_it():
     play(script)
 
 
+def without_backup_state(get):
+    async def failing(resource, name, *arguments, **options):
+        if name == backup_state.NAME:
+            raise errors.unavailable("the store is slow")
+        return await get(resource, name, *arguments, **options)
+
+    return failing
+
+
 def test_a_request_that_keeps_starting_over_names_the_cause_and_ends():
     async def script(rig, _tenants):
         get, said = rig.client.get, list[str]()
-
-        async def failing(resource, name, *arguments, **options):
-            if name == backup_state.NAME:
-                raise errors.unavailable("the store is slow")
-            return await get(resource, name, *arguments, **options)
-
-        rig.client.get = failing
+        rig.client.get = without_backup_state(get)
         result = await asyncio.wait_for(VolumeRequests(Rest(rig), "red", said.append).back_up("data-db-0", set()), 900)
         rig.client.get = get
         assert "data-db-0: retrying: the store is slow" in said
         assert (result.phase, result.message) == ("Failed", "it has made no progress for 300 s: the store is slow")
+
+    play(script)
+
+
+def test_a_scheduled_backup_that_keeps_starting_over_records_the_cause():
+    async def script(rig, _tenants):
+        get = rig.client.get
+        rig.client.get = without_backup_state(get)
+        await rig.annotate(volume_backups.SCHEDULE, "* * * * *", "data-db-0", "red")
+        await asyncio.sleep(100)
+        rig.client.get = get
+        last = volume_backups.last_backup(rig.annotations("data-db-0", "red"))
+        assert last is not None
+        assert last.error == "it keeps starting over: the store is slow"
 
     play(script)
 

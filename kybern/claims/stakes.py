@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -62,6 +63,11 @@ def of_namespace_restore(
                 f"warning: claim {key} has newer data than the backup in {copy}. "
                 f"To use that data instead, after the restore: {way_back}"
             )
+    # The name may have passed to another team, or the same team has deployed again. Only a person knows which.
+    for found in locate_all(replace(facts, adopted=None)):
+        copy = found.given_up if only is None or found.name in only else None
+        if copy is not None and copy.earlier and copy.time and copy.time > time:
+            yield f"note: the restore leaves out newer files of claim {facts.namespace}/{found.name} in {copy}"
     if Place.TRASH in facts.unseen:
         yield f"note: the trash may have newer files: {facts.unseen[Place.TRASH]}"
 

@@ -90,7 +90,7 @@ class Copy:
             Place.TRASH: f"{'a secondary copy in ' if self.secondary else ''}the trash",
             Place.BACKUP: f"backup {self.name[:8]}",
             Place.SOURCE: self.name,
-        }[self.place] + (" of an earlier namespace of that name" if self.earlier else "")
+        }[self.place] + (" of another namespace of that name" if self.earlier else "")
         return f"{what}, from {self.time.astimezone(UTC):%Y-%m-%d %H:%M} UTC" if self.time else what
 
     def is_newer_than(self, other: Copy) -> bool:

@@ -145,7 +145,8 @@ class Tenants(Actions):
         if outcome.has_succeeded:
             self._history.effects["namespace restored"] += 1
             newer = {data for data in newer if data.exists()}
-            if self._backups() and newer and outcome.was_calm and not outcome.says("--from-trash"):
+            is_named = outcome.says("--from-trash") or outcome.says("leaves out newer files")
+            if self._backups() and newer and outcome.was_calm and not is_named:
                 rig.history.violate(f"back in time: the restore has not named the newer rows in {min(newer)}")
             await asyncio.sleep(_ROUND)
 

@@ -24,19 +24,24 @@ def state(destination, secret, message=""):
 
 def test_only_the_verdict_on_the_new_destination_and_secret_counts():
     api = mock.AsyncMock()
-    api.read.side_effect = [state("/old", "keys"), state("/new", "old"), state("/new", "keys", "wrong key")]
+    api.ask.side_effect = [state("/old", "keys"), state("/new", "old"), state("/new", "keys", "wrong key")]
     assert run_virtual(try_changes(api, {}, BACKUPS)) == ["backups do not work yet: wrong key"]
 
 
 def test_the_verdict_of_a_leader_that_names_no_secret_counts():
     api = mock.AsyncMock()
-    api.read.return_value = state("/new", "")
+    api.ask.return_value = state("/new", "")
     assert run_virtual(try_changes(api, {}, BACKUPS)) == []
 
 
 def test_a_cluster_without_a_verdict_is_no_error():
+    def ask(method, *_, **__):
+        if method != "GET":
+            raise errors.bad_request("no Secret")
+        return state("/old", "")
+
     api = mock.AsyncMock()
-    api.read.return_value, api.ask.side_effect = state("/old", ""), errors.bad_request("no Secret")
+    api.ask.side_effect = ask
     backups, alerts = run_virtual(try_changes(api, {}, BACKUPS | ALERTS))
     assert "still trying" in backups
     assert alerts.endswith("no Secret")

@@ -87,6 +87,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     deleted: tuple[str, ...] = ()
     # The claims in `volumes` whose names do not follow from the file alone.
     renamed: tuple[str, ...] = ()
+    # From a `kybern delete` until the next apply, the claims that the services had.
+    last_used: tuple[str, ...] = ()
 
     @property
     def claims(self) -> set[str]:

@@ -221,11 +221,13 @@ def _successor(change: _Change, old: User, remaining: Sequence[User]) -> tuple[U
 
 
 def _successor_after_delete(change: _Change, claim: str, owner: str) -> tuple[User, str] | None:
-    """`kybern delete` removes the workloads that say who had a claim, so any new claim may be its successor."""
+    """`kybern delete` removes the workloads that say who had a claim, so any other claim may be its successor."""
     converted, record = change.converted, change.mounted.record
     if change.mounted.services or owner != converted.project or claim in converted.volumes.values():
         return None
-    new = [user for user in change.after if user.writes and user.claim not in change.mounted.claims]
+    # A claim that was left behind earlier is as much out of date as a new one.
+    known = record.last_used if claim in record.last_used else change.mounted.claims
+    new = [user for user in change.after if user.writes and user.claim not in known]
     if not (name := record.volumes.get(claim, claim)).startswith(anonymous.PREFIX):
         # The folder may be one of a profile that is not active.
         if converted.inactive and any(entry.location.claim == claim for entry in record.entries):

@@ -6,6 +6,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
+import msgspec
+
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import following, saved_records
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, references
@@ -90,7 +92,10 @@ def plan_deletion(
     # The next apply finds the data through the record.
     keeps_data = bool(claims or folders or borrowed) and not volumes
     kept = [*spared, *claims, *(following.record_name(name, claim) for _, claim in claims)] if keeps_data else spared
-    if not keeps_data:
+    if keeps_data:
+        used = {place.claim for mounts in mounted.services.values() for place in mounts.values() if place.claim}
+        record = msgspec.structs.replace(record, last_used=tuple(sorted(used.union(mounted.record.last_used))))
+    else:
         record = _remainder(record, {claim for _, claim in set(claims) - set(spared)}, spared)
     if keeps_data or record != Record():
         kept = [*kept, record_name(name)]

@@ -29,12 +29,12 @@ class Holds:
     held: frozenset[Path]
     # The claim's other entries. An earlier transfer may have held them, and a claim must not pile up held entries.
     released: frozenset[Path]
-    # The entries that count as the namespace's share, whichever of its UIDs they have.
-    shared: frozenset[Path] = frozenset()
+    # The shares, as `share_of` names them, that count as the namespace's: it may have had several UIDs.
+    shared: frozenset[str] = frozenset()
 
     def share_of(self, item: Item) -> Item:
         """An item as part of the share of the transfer's namespace, if that is where it belongs."""
-        return replace(item, namespace=self.namespace) if Path(item.key) in self.shared else item
+        return replace(item, namespace=self.namespace) if item.namespace in self.shared else item
 
     def applied_to(self, items: Iterable[Item]) -> list[Item]:
         """A disk's items as they count while the transfer runs."""
@@ -79,7 +79,8 @@ def holds_for(
             held |= {last, *(e for e in together if since and not _was_replaced(e) and _are_neighbours(e, last))}
     folders = frozenset(entry.folder for entry in held)
     # What is held of an earlier namespace counts too: others must not pay for it.
-    shared = frozenset(entry.folder for entry in (*ours, *held) if namespace_of(entry) == name)
+    shared = frozenset(share_of(entry) for entry in (*ours, *held) if namespace_of(entry) == name)
+    shared |= {f"{name}/{uid}" for uid in uids}
     return Holds(path, name, folders, frozenset(entry.folder for entry in own) - folders, shared)
 
 

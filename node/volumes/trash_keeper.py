@@ -172,6 +172,10 @@ class TrashKeeper(Holder):
     async def receiving(self, holds: Holds) -> AsyncIterator[None]:
         """Hold entries while the block fills a directory, and afterwards for the rest of their time."""
         self._forget_transfers()
+        # This transfer replaces the target of the volume's earlier ones, whose files would be counted twice.
+        for path, earlier in list(self._transfers.items()):
+            if earlier.ended_at is not None and _volume_in(path) == _volume_in(holds.path):
+                del self._transfers[path]
         transfer = self._transfers[holds.path] = _Transfer(holds)
         try:
             for folder in holds.held:
@@ -203,7 +207,7 @@ class TrashKeeper(Holder):
 
     async def replaced_by(self, path: Path) -> Amount:
         """The room of the volume's other directories beside a transfer's target, which the trash is going to get."""
-        total, prefix = Amount(), f"{path.name.partition('_')[0]}_"
+        total, prefix = Amount(), f"{_volume_in(path)}_"
         with _logging_failure(path), suppress(FileNotFoundError):
             for other in await self._prober.run(path.parent, lambda: list(path.parent.iterdir())):
                 if other != path and other.name.startswith(prefix) and self.retention:
@@ -334,6 +338,10 @@ class TrashKeeper(Holder):
                     with _logging_failure(entry.folder):
                         if age >= self.retention and not self.closed:
                             await self._purge_if_free(entry, "its time in the trash is over")
+
+
+def _volume_in(directory: Path) -> str:
+    return directory.name.partition("_")[0]
 
 
 @contextmanager

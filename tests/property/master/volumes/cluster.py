@@ -232,6 +232,9 @@ class DiskRig(Rig):
         return rows_in(self.machines[name].path(path)) if name in self.machines else set()
 
     def _changed(self, change):
+        # A controller may create a dependent just after its owner has gone.
+        if change.type is EventType.ADDED and change.new["metadata"].get("ownerReferences"):
+            self._collector.due.set()
         if change.type is EventType.DELETED or is_deleting(change.new):
             self._collector.due.set()
             self.ledger.begins_to_go(change.new["metadata"]["uid"])

@@ -78,13 +78,14 @@ class BackupListHandler:
                 raise BackupError(f"{error}, which had backups; is it mounted there?") from error
             return b"[]"
         uids = await self._lineage(name)
+        backups = volume_backups.marked(backups, uids)
         try:
             await self._handlers.permit(user, "list", Target(PERSISTENT_VOLUME_CLAIMS))
         except errors.StatusError as error:
             if error.reason != errors.Reason.FORBIDDEN:
                 raise
             backups = [backup for backup in backups if namespace_uids.belongs(backup.namespace_uid, uids or ())]
-        return msgspec.json.encode(volume_backups.marked(backups, uids))
+        return msgspec.json.encode(backups)
 
     async def _lineage(self, name: str) -> frozenset[str] | None:
         """The UIDs of the namespace that has a repository's name; None if there is no such namespace."""

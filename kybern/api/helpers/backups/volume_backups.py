@@ -170,8 +170,19 @@ def lasting_users(claim: Object, pods: Iterable[Pod]) -> list[Pod]:
 
 
 def marked(backups: Iterable[Backup], uids: Collection[str] | None) -> list[Backup]:
-    """The backups of a repository, with `earlier` set on those that are not of the namespace with this lineage."""
-    return [msgspec.structs.replace(one, earlier=not belongs(one.namespace_uid, uids)) for one in backups]
+    """The backups of a repository, with `earlier` set on those that are not of the namespace with this lineage.
+
+    Legacy (0.3.0): its backups have no UID. They get that of another backup of their claim, or else of the next backup
+    that has one. Otherwise they would pass to a new namespace, and come before the newer backups of their claim.
+    """
+    ordered = sorted(backups, key=lambda backup: backup.order)
+    by_claim = {one.claim_uid: one.namespace_uid for one in ordered if one.claim_uid and one.namespace_uid}
+    result, following = [], ""
+    for one in reversed(ordered):
+        following = one.namespace_uid or following
+        uid = one.namespace_uid or by_claim.get(one.claim_uid, following)
+        result.append(msgspec.structs.replace(one, namespace_uid=uid, earlier=not belongs(uid, uids)))
+    return result[::-1]
 
 
 def choose(backups: Iterable[Backup], claim: str, prefix: str, uid: str = "") -> Backup:

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from msgspec.structs import replace
 
-from kybern.api.helpers.backups.volume_backups import Backup, choose
+from kybern.api.helpers.backups.volume_backups import Backup, choose, marked
 from kybern.backups import consistency, keys, marks, retention
 from kybern.backups.marks import PARTIAL, Notes
 from kybern.config.models import VolumeBackup
@@ -43,6 +43,20 @@ def test_only_marked_snapshots_and_those_of_0_2_0_count():
     assert (listing.leftovers, listing.next_sequence) == (["torn", "mark-removed"], 8)
     # The mark of the "torn" one may be what cannot be read.
     assert marks.sort_out(snapshots, damaged=True).leftovers == []
+
+
+def test_a_backup_without_a_uid_is_of_the_namespace_that_made_the_next_one():
+    tags = {"gone": ["uid=x"], "before": ["uid=a"], "after": ["uid=a", "namespace-uid=first"]}
+
+    def listed():
+        marks_of_all = [mark(name, sequence) for sequence, name in enumerate(tags, 1)]
+        return marked(marks.sort_out([*(snapshot(n, *own) for n, own in tags.items()), *marks_of_all]).backups, {"new"})
+
+    assert choose(listed()[1:], "data", "", "b").id == "after"
+    assert [one.earlier for one in listed()] == [True, True, True]
+    # These are from a downgrade, and the namespace was created again meanwhile.
+    tags |= {"same": ["uid=a"], "other": ["uid=b"]}
+    assert [one.namespace_uid for one in listed()[3:]] == ["first", ""]
 
 
 def test_a_claims_own_backup_comes_first_whatever_the_clocks_say():

@@ -177,11 +177,14 @@ async def test_a_failed_restore_leaves_a_claim_without_a_volume_as_it_was(rig):
 async def test_another_namespaces_backup_needs_a_grant_for_that_backup_and_that_namespace(rig):
     await rig.run("backup")
     backup, other = rig.last_backup().id, "kube-public"
+    await rig.client.create(resources.NAMESPACES, {"metadata": {"name": other}})
+    uid = rig.client.read(resources.NAMESPACES, other)["metadata"]["uid"]
     grants = {
         "elsewhere": Grant("kube-node-lease", NAMESPACE, (backup,)),
         "older": Grant(other, NAMESPACE, ("0123",)),
         "opaque": Grant(other, NAMESPACE, (backup,)),
-        "right": Grant(other, NAMESPACE, (backup,)),
+        "namesake": Grant(other, NAMESPACE, (backup,), into_uid="of an earlier namespace"),
+        "right": Grant(other, NAMESPACE, (backup,), into_uid=uid),
     }
     for name, grant in grants.items():
         secret = volume_transfers.grant_secret(name, grant) | ({"type": "Opaque"} if name == "opaque" else {})

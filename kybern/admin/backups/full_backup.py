@@ -24,7 +24,7 @@ from kybern.errors import UserError
 
 # Seconds for which no master may be at work on the request.
 _START_TIMEOUT = 90.0
-# Seconds for which a claim's backup waits behind another request, and the cluster's state for the claims.
+# Seconds for which a claim's backup waits behind an import, and the cluster's state for the claims.
 _MAX_QUEUED = 60.0
 _MAX_STATE_DELAY = 120.0
 

@@ -46,7 +46,7 @@ _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
 
 
 class QueuedError(UserError):
-    """A request was withdrawn, because it has waited too long behind another."""
+    """A request was withdrawn, because it has waited too long behind an import."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class VolumeRequests:
         manager: str = "",
         max_wait: float = math.inf,
     ) -> None:
-        """`manager` is the field manager of new claims. A request waits `max_wait` seconds behind other requests."""
+        """`manager` is the field manager of new claims. A request waits `max_wait` seconds behind an import."""
         self.api = api
         self.namespace = namespace
         self._tell = tell
@@ -346,8 +346,9 @@ class VolumeRequests:
         if seconds > self._max_wait:
             for claim in await self.claims():
                 other = volume_transfers.request_of(claim.metadata.annotations)
-                if other is not None and other.id != request.id and running_in(claim):
-                    raise QueuedError(f"it has waited {seconds:.0f} s for the {other.action} of claim {claim.name}")
+                # Its sender decides how long an import takes. Other requests end by themselves.
+                if other is not None and other.action == "import" and other.id != request.id and running_in(claim):
+                    raise QueuedError(f"it has waited {seconds:.0f} s for the import of claim {claim.name}")
         return "waiting for its turn in the namespace; see `kybern requests`" if seconds > _QUEUED_NOTICE else ""
 
     async def _undelete(self, name: str, request: Request, undelete: Undelete) -> Iterator[bytes] | None:

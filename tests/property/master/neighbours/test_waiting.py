@@ -93,6 +93,30 @@ def test_the_state_is_saved_while_a_slow_backup_goes_on_and_again_after_it():
     play(script)
 
 
+@pytest.mark.usefixtures("destination")
+def test_a_backup_of_everything_waits_for_another_commands_slow_backup():
+    async def script(rig, tenants):
+        original = rig.step_on
+        await tenants.deploy("large", ["files"], "local")
+        await asyncio.sleep(20)
+
+        async def slow_once(name, request):
+            if request.step == request.BACK_UP and "_red_files" in request.directory.path:
+                rig.step_on = original
+                await asyncio.sleep(90)
+            return await original(name, request)
+
+        rig.step_on = slow_once
+        masters = asyncio.create_task(answer_for_the_masters(Rest(rig), []))
+        other = asyncio.create_task(VolumeRequests(Rest(rig), "red", print).back_up("files-large-0", set()))
+        await asyncio.sleep(5)
+        assert await full_backup.back_up_everything(Rest(rig), print, print) == []
+        assert (await other).phase == "Succeeded"
+        masters.cancel()
+
+    play(script)
+
+
 def without_backup_state(get):
     async def failing(resource, name, *arguments, **options):
         if name == backup_state.NAME:

@@ -10,17 +10,16 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-import msgspec
-
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import volume_backups
-from kybern.api.helpers.reboots import DRAIN, LEAVE_SECONDS, Turn
+from kybern.api.helpers.reboots import DRAIN, DRAINED, LEAVE_SECONDS, Turn
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
-from kybern.api.types import Object, Pod, decode
+from kybern.api.types import Node, Object, Pod, decode
 from kybern.api.types.pods import MIRROR
+from kybern.api.wellknown import LABEL_EXCLUDE_FROM_LOAD_BALANCERS
 from kybern.client.interface import Client
 from kybern.errors import UserError
 
@@ -53,10 +52,14 @@ async def cordon(client: Client, node: str, *, on: bool = True) -> bool:
     Raises:
         StatusError: when the API refuses or does not answer.
     """
-    spec = msgspec.json.decode(await client.get(resources.NODES, node)).get("spec", {})
-    if bool(spec.get("unschedulable")) == on:
+    current = decode(await client.get(resources.NODES, node), Node)
+    if current.spec.unschedulable == on:
         return False
-    await client.patch(resources.NODES, node, {"spec": {"unschedulable": on}})
+    patch: dict[str, object] = {"spec": {"unschedulable": on}}
+    # Legacy (0.3.0): after a downgrade, no master takes this label off.
+    if not on and current.metadata.labels.get(LABEL_EXCLUDE_FROM_LOAD_BALANCERS) == DRAINED:
+        patch["metadata"] = {"labels": {LABEL_EXCLUDE_FROM_LOAD_BALANCERS: None}}
+    await client.patch(resources.NODES, node, patch)
     return True
 
 

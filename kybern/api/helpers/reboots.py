@@ -22,6 +22,8 @@ REVISION = "revision"
 CHANGES = "kybern.io/reboot-changes"
 # On a cordoned Node: a `Turn`. An empty one asks for a drain, which is over once it has `pods` and no `note`.
 DRAIN = "kybern.io/drain"
+# A drain gives this value to the label that keeps a node out of load balancers. It goes when the node is uncordoned.
+DRAINED = "drained"
 # Seconds in which proxies drop a drained node's endpoints, and load balancers its address.
 LEAVE_SECONDS = 3.0
 REBOOTED = "rebooted"

@@ -12,7 +12,7 @@ from typing import Any
 
 from kybern.api import resources
 from kybern.api.helpers.backups.volume_backups import decode, encode
-from kybern.api.helpers.reboots import DRAIN, Turn, Workload
+from kybern.api.helpers.reboots import DRAIN, DRAINED, Turn, Workload
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
 from kybern.api.types import Node, Pod, ReplicaSet
@@ -32,8 +32,6 @@ from master.controllers.util.pods import pinned
 
 # Seconds between two steps of a drain.
 _INTERVAL = 1.0
-# This value of the label says that a drain has set it, so that it goes when the node is uncordoned.
-_DRAINED = "drained"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +61,7 @@ class DrainController(Controller):
             return None
         turn, after, labels = decode(node.metadata.annotations.get(DRAIN), Turn), None, dict[str, str | None]()
         if not node.spec.unschedulable:
-            labels = {_EXCLUDED: None} if node.metadata.labels.get(_EXCLUDED) == _DRAINED else {}
+            labels = {_EXCLUDED: None} if node.metadata.labels.get(_EXCLUDED) == DRAINED else {}
         elif turn is not None and turn.pods is None:
             pods = tuple(pod.uid for pod in self._drains.pods_on(node.name, ended=True))
             after = Turn(note="it has begun", pods=pods, workloads=self._drains.workloads_on(node.name))
@@ -72,7 +70,7 @@ class DrainController(Controller):
             after = replace(turn, note=next(iter(step.refusals), step.note))
             serving = [one.name for one in self._nodes.all() if one.ready and _EXCLUDED not in one.metadata.labels]
             if not after.note and node.name in serving and len(serving) > 1:
-                labels = {_EXCLUDED: _DRAINED}
+                labels = {_EXCLUDED: DRAINED}
         if after != turn or labels:
             meta = {"resourceVersion": node.metadata.resource_version, "annotations": {DRAIN: after and encode(after)}}
             await self.client.patch(resources.NODES, node.name, {"metadata": {**meta, "labels": labels}})
@@ -196,7 +194,7 @@ class Drains:
 
 
 def _is_marked(node: Node) -> bool:
-    return DRAIN in node.metadata.annotations or node.metadata.labels.get(_EXCLUDED) == _DRAINED
+    return DRAIN in node.metadata.annotations or node.metadata.labels.get(_EXCLUDED) == DRAINED
 
 
 def _lacking(workloads: list[Workload]) -> str:

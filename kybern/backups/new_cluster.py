@@ -40,6 +40,8 @@ _MACHINE_KEY_PREFIXES = (
 # Annotations of claims about work that was under way.
 _TRANSIENT_ANNOTATIONS = (
     volume_transfers.REQUEST,
+    volume_transfers.REQUEST_HINTS,
+    volume_transfers.REQUEST_TENANT,
     volume_transfers.RESULT,
     volume_transfers.PROVISIONAL,
     volume_backups.UNFINISHED,

@@ -9,6 +9,7 @@ from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import UNFINISHED, Backup, LastBackup, Unfinished, encode
+from kybern.api.helpers.backups.volume_transfers import REQUEST_TENANT
 from kybern.api.helpers.replication import RECORD, Policy, Replication
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import drill_settings
@@ -69,10 +70,12 @@ def test_nothing_of_the_original_machines_is_restored():
 
 def test_a_backup_that_was_under_way_in_the_original_is_forgotten():
     claim, volume = claim_and_volume("saved")
-    claim.metadata["annotations"] = {UNFINISHED: encode(Unfinished(NOW, 3))}
+    claim.metadata["annotations"] = {UNFINISHED: encode(Unfinished(NOW, 3)), REQUEST_TENANT: "ada"}
     cluster = NewCluster(keys_of(claim, volume), PLAIN, NOW)
     cluster.hold_claims({Key("shop", "saved"): Awaited("abc", "saved")})
     assert [one.annotations.get(UNFINISHED) for one in restored(cluster).values()] == [None, None]
+    # The claim's restore is the administrator's, whoever had asked for that backup.
+    assert not any(REQUEST_TENANT in one.annotations for one in restored(cluster).values())
 
 
 def test_no_claim_that_had_data_starts_without_it():

@@ -54,7 +54,11 @@ class TokenAuthenticator(Authenticator):
         self._issuers = Issuers(issuers, clock)
         self.close = self._issuers.close
         # Failures raise and are therefore not kept.
-        self._read = lru_cache(maxsize=_CACHE_SIZE)(signer.read)
+        self._read = lru_cache(maxsize=_CACHE_SIZE)(self._verify)
+
+    def _verify(self, token: str, audiences: tuple[str, ...]) -> tuple[TokenSubject, int, User]:
+        subject, ends = self._signer.read(token, audiences)
+        return subject, ends, user_of(subject, ends)
 
     @override
     def certificate(self, der: bytes) -> User:
@@ -91,10 +95,9 @@ class TokenAuthenticator(Authenticator):
                 raise errors.unauthorized()
             return await self._oidc_user(token, issuer), own
         try:
-            subject, ends = self._read(token, audiences)
+            subject, ends, user = self._read(token, audiences)
         except InvalidTokenError as error:
             raise errors.unauthorized() from error
-        user = user_of(subject, ends)
         await self._standing.check(user)
         if subject.namespace == USERS_NAMESPACE and ends and (notice := self._notice(subject.account.name, ends)):
             user = replace(user, notice=notice)

@@ -6,8 +6,11 @@ import math
 from collections.abc import Callable, Mapping
 from datetime import datetime
 
+import msgspec
+
 from kybern.api import errors, resources
 from kybern.api.helpers import credentials, makers
+from kybern.api.types.base import View
 from kybern.clock import Clock
 from master.interface import Anchor, User
 from master.storage.entry import Entry
@@ -21,6 +24,19 @@ ANCHORS = {r.plural: r for r in (resources.SERVICE_ACCOUNTS, resources.PODS, res
 _DELETION_LEEWAY = 60.0
 
 
+class _Metadata(View):
+    uid: str = ""
+    deletion_timestamp: datetime | None = None
+
+
+class _Anchored(View):
+    metadata: _Metadata
+
+
+# Each request reads its pod, so nothing else of that is decoded.
+_decode_anchored = msgspec.json.Decoder(_Anchored).decode
+
+
 class Standing:
     """The one judge of credentials, for new requests, open calls and joining machines alike."""
 
@@ -29,11 +45,15 @@ class Standing:
         self._revocations = revocations
         self._clock = clock
 
+    def binding(self, chain: makers.Makers) -> makers.Makers:
+        """The makers with whom a credential still ends. The others are gone for good, so a new one omits them."""
+        return tuple(makers.binding(chain, self._revocations())) if len(chain) > 1 else chain
+
     def anchors(self, user: User) -> list[Anchor]:
         """The objects that a credential ends with: those that it is bound to, and the accounts of its makers."""
         accounts = (
             Anchor(resources.SERVICE_ACCOUNTS.plural, credentials.USERS_NAMESPACE, *makers.name_and_uid(who))
-            for who in makers.binding(user.makers, self._revocations())
+            for who in self.binding(user.makers)
         )
         return [*user.anchors, *(account for account in accounts if account not in user.anchors)]
 
@@ -79,8 +99,6 @@ def _expiry(user: User) -> float:
 
 def _end(entry: Entry | None, anchor: Anchor) -> float:
     """Until when an object upholds the credentials that hang on it, in seconds since the epoch."""
-    metadata = entry.document()["metadata"] if entry is not None else {}
-    if metadata.get("uid") != anchor.uid:
+    if entry is None or (metadata := _decode_anchored(entry.raw).metadata).uid != anchor.uid:
         return -math.inf
-    deleted = metadata.get("deletionTimestamp")
-    return datetime.fromisoformat(deleted).timestamp() + _DELETION_LEEWAY if deleted else math.inf
+    return metadata.deletion_timestamp.timestamp() + _DELETION_LEEWAY if metadata.deletion_timestamp else math.inf

@@ -11,7 +11,8 @@ import msgspec
 
 from kybern import atomic_file
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_NAMESPACE, lost
+from kybern.api.helpers.backups import backup_state
+from kybern.api.helpers.credentials import LOCK_OUT, REVOCATIONS, REVOCATIONS_NAMESPACE, lost
 from kybern.api.resources import CONFIG_MAPS
 from kybern.client import kinds
 from kybern.client.informer import Informer
@@ -91,15 +92,20 @@ class RevocationFollower:
 
     async def _repair(self, missing: dict[str, str]) -> bool:
         try:
-            try:
-                await self._client.patch(CONFIG_MAPS, REVOCATIONS, {"data": missing}, REVOCATIONS_NAMESPACE)
-            except StatusError as error:
-                if error.reason != Reason.NOT_FOUND:
-                    raise
-                document = {"metadata": {"name": REVOCATIONS}, "data": missing}
-                await self._client.create(CONFIG_MAPS, document, REVOCATIONS_NAMESPACE)
+            # First, because nothing says afterwards that the store has the thief's destination and password again.
+            if LOCK_OUT in missing:
+                await self._add(backup_state.NAME, {backup_state.HELD_EVERYWHERE: "true"})
+            await self._add(REVOCATIONS, missing)
         except StatusError as error:
             log.warning("the store lacks %d revocations, which cannot be written back yet: %s", len(missing), error)
             return False
         log.info("wrote back %d revocations that the store had lost", len(missing))
         return True
+
+    async def _add(self, name: str, data: dict[str, str]) -> None:
+        try:
+            await self._client.patch(CONFIG_MAPS, name, {"data": data}, REVOCATIONS_NAMESPACE)
+        except StatusError as error:
+            if error.reason != Reason.NOT_FOUND:
+                raise
+            await self._client.create(CONFIG_MAPS, {"metadata": {"name": name}, "data": data}, REVOCATIONS_NAMESPACE)

@@ -89,6 +89,8 @@ class MasterReport(View):
     revocations: dict[str, str] | None = None
     # Whether it encrypts the Secrets that it writes; None from a version that does not say.
     encrypts_secrets: bool | None = None
+    # Whether it refuses what a removed user has made.
+    knows_makers: bool = False
 
 
 @dataclass(frozen=True, slots=True)

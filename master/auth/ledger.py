@@ -11,7 +11,7 @@ import msgspec
 
 from kybern.api import errors
 from kybern.api.helpers import makers
-from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_NAMESPACE, USERS_NAMESPACE
 from kybern.api.helpers.makers import Made, MadeKind
 from kybern.api.metadata import encode
 from kybern.api.resources import CONFIG_MAPS, SERVICE_ACCOUNTS
@@ -45,6 +45,26 @@ class Ledgers:
         for who in dict.fromkeys(made.makers):
             await self._record(*makers.name_and_uid(who), made)
 
+    async def revoke_for(self, removed: str, kept: str) -> None:
+        """Store the revocation of a maker, with the exception for the credentials of `kept`, unless it is there.
+
+        Raises:
+            StatusError: when the store fails.
+        """
+        key = keys.object_key(CONFIG_MAPS, REVOCATIONS_NAMESPACE, REVOCATIONS)
+        revocation, now = makers.revocation_key(makers.name_and_uid(removed)[1]), rfc3339(self._clock.now())
+        for _ in range(_MAX_ATTEMPTS):
+            entry = await self._storage.read(CONFIG_MAPS, REVOCATIONS_NAMESPACE, REVOCATIONS)
+            document = entry.document() if entry is not None else _new(REVOCATIONS_NAMESPACE, REVOCATIONS, now)
+            if revocation in (before := document.get("data") or {}):
+                return
+            document["metadata"].pop("resourceVersion", None)
+            document["data"] = {**before, revocation: now, makers.kept_key(removed, kept): now}
+            change = Change(key, entry.revision if entry else 0, encode(document), reserve=True)
+            if (await self._storage.commit(change)).done:
+                return
+        raise errors.unavailable("too many revocations are being stored at once")
+
     async def _record(self, name: str, uid: str, made: Made) -> None:
         key = keys.object_key(CONFIG_MAPS, USERS_NAMESPACE, makers.ledger_name(uid))
         for _ in range(_MAX_ATTEMPTS):
@@ -69,6 +89,9 @@ class Ledgers:
 def with_entry(data: dict[str, str], made: Made, now: str) -> dict[str, str]:
     """A ledger's data with a further credential, and without those that have expired. Pure."""
     entries = {entry.key: entry for entry in makers.entries_of(data, now)}
+    if made.kind == MadeKind.TOKEN:
+        # Until the end of that day, so that a job which requests many tokens causes one write.
+        made = Made(made.kind, made.name, made.makers, made.expires.partition("T")[0] + "T23:59:59Z")
     is_full = sum(len(data.get(key, "")) for key in entries) > _MAX_BYTES
     if is_full and made.key not in entries and made.kind not in (MadeKind.NODE, MadeKind.MASTER):
         made = Made(made.kind, "", made.makers, made.expires)
@@ -79,9 +102,9 @@ def with_entry(data: dict[str, str], made: Made, now: str) -> dict[str, str]:
 
 def _new_ledger(name: str, uid: str, now: str) -> Document:
     owner = {"apiVersion": "v1", "kind": SERVICE_ACCOUNTS.kind, "name": name, "uid": uid}
-    metadata = {"name": makers.ledger_name(uid), "namespace": USERS_NAMESPACE, "uid": str(uuid.uuid4())}
-    return {
-        "apiVersion": "v1",
-        "kind": CONFIG_MAPS.kind,
-        "metadata": {**metadata, "creationTimestamp": now, "ownerReferences": [owner]},
-    }
+    return _new(USERS_NAMESPACE, makers.ledger_name(uid), now, ownerReferences=[owner])
+
+
+def _new(namespace: str, name: str, now: str, **more: object) -> Document:
+    metadata = {"name": name, "namespace": namespace, "uid": str(uuid.uuid4()), "creationTimestamp": now, **more}
+    return {"apiVersion": "v1", "kind": CONFIG_MAPS.kind, "metadata": metadata}

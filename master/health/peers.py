@@ -111,6 +111,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
             enforced={name: revocations for name, revocations in answers.items() if revocations is not None},
             silent=tuple(name for name in plane.masters if name not in answers),
             outdated=tuple(name for name, revocations in answers.items() if revocations is None),
+            know_makers=tuple(name for name, report in plane.masters.items() if report and report.knows_makers),
         )
         return msgspec.json.encode(status)
 
@@ -240,6 +241,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
             settings,
             enforced(self._revoked),
             self._encrypts_secrets,
+            knows_makers=True,
         )
 
 

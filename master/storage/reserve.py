@@ -1,12 +1,14 @@
 """Which writes go on when the store is at its quota. Pure.
 
 Deleting takes writes: an object is marked, its status changes, its finalizers go. So does keeping a leader and knowing
-which nodes are there. These use the store's reserve; whatever adds something does not.
+which nodes are there, and so does locking out whoever has filled the store. These use the store's reserve; whatever
+else adds something does not.
 """
 
 from __future__ import annotations
 
 from kybern.api import resources
+from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_NAMESPACE
 from kybern.api.resources import Resource
 from kybern.document import Document
 
@@ -20,7 +22,10 @@ _LEASE_NAMESPACES = ("kube-system", "kube-node-lease")
 
 def may_create(resource: Resource, document: Document) -> bool:
     """Whether a new object may use the reserve. The store deletes the Lease of an election with its holder."""
-    return resource == resources.LEASES and document["metadata"].get("namespace") in _LEASE_NAMESPACES
+    namespace, name = document["metadata"].get("namespace"), document["metadata"].get("name")
+    if resource == resources.CONFIG_MAPS:
+        return (namespace, name) == (REVOCATIONS_NAMESPACE, REVOCATIONS)
+    return resource == resources.LEASES and namespace in _LEASE_NAMESPACES
 
 
 def may_update(resource: Resource, document: Document, growth: int, *, subresource: str, by_leader: bool) -> bool:

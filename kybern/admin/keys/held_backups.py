@@ -12,9 +12,12 @@ from kybern.admin.users.accounts import ignoring
 from kybern.api.errors import Reason
 from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
+from kybern.api.helpers.credentials import LOCK_OUT, REVOCATIONS
 from kybern.api.resources import CONFIG_MAPS, SECRETS
 from kybern.api.types import ConfigMap, decode
 from kybern.backups.keys import SYSTEM
+from kybern.clock import rfc3339
+from kybern.pki import utc_now
 from kybern.struct import Frozen
 
 
@@ -38,6 +41,11 @@ async def hold(client: AdminClient) -> Held:
 
 
 async def narrow(client: AdminClient, destinations: Collection[str]) -> None:
-    """Hold the backups only at these destinations."""
+    """Hold the backups only at these destinations, until a restore of the store takes that knowledge back."""
+    with ignoring(Reason.ALREADY_EXISTS):
+        await client.create(CONFIG_MAPS, {"metadata": {"name": REVOCATIONS}}, SYSTEM)
+    # A later time cannot be dated back, and serves as well.
+    with ignoring(Reason.INVALID):
+        await client.patch(CONFIG_MAPS, REVOCATIONS, {"data": {LOCK_OUT: rfc3339(utc_now())}}, SYSTEM)
     data = {backup_state.HELD_EVERYWHERE: None, backup_state.HELD_AT: "\n".join(sorted(destinations)) or None}
     await client.patch(CONFIG_MAPS, backup_state.NAME, {"data": data}, SYSTEM)

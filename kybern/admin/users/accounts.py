@@ -191,7 +191,7 @@ async def issue(api: ObjectsClient, name: str, lifetime: timedelta) -> Credentia
 async def listed(api: ObjectsClient, now: datetime, revocations: Mapping[str, str]) -> list[User]:
     """All users, by name."""
     accounts = [decode(item, Object) for item in (await api.list(SERVICE_ACCOUNTS, USERS_NAMESPACE)).items]
-    return users_of(accounts, await _bindings(api), await api.get(KEYS_PATH, {}), now, revocations)
+    return users_of(accounts, await all_bindings(api), await api.get(KEYS_PATH, {}), now, revocations)
 
 
 async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
@@ -200,7 +200,7 @@ async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
     Raises:
         UserError: when there is no such user.
     """
-    rights = rights_in(name, await _bindings(api))
+    rights = rights_in(name, await all_bindings(api))
     is_bound = any(right.binding == _binding_name(name) for right in rights)
     if not is_bound and await find(api, SERVICE_ACCOUNTS, name) is None:
         raise _no_such_user(name)
@@ -222,7 +222,7 @@ async def delete_at_once(api: ObjectsClient, resource: Resource, name: str, name
 
 async def _unbind(api: ObjectsClient, name: str) -> list[Right]:
     kept = []
-    for right in rights_in(name, await _bindings(api)):
+    for right in rights_in(name, await all_bindings(api)):
         if right.binding == _binding_name(name):
             await delete_at_once(api, _binding_resource(right.namespace), right.binding, right.namespace)
         else:
@@ -230,7 +230,8 @@ async def _unbind(api: ObjectsClient, name: str) -> list[Right]:
     return kept
 
 
-async def _bindings(api: ObjectsClient) -> list[RoleBinding]:
+async def all_bindings(api: ObjectsClient) -> list[RoleBinding]:
+    """The ClusterRoleBindings, and the RoleBindings of all namespaces."""
     lists = [await api.list(resource) for resource in (CLUSTER_ROLE_BINDINGS, ROLE_BINDINGS)]
     return [decode(item, RoleBinding) for result in lists for item in result.items]
 

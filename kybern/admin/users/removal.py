@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kybern import pki
+from kybern.admin.requests import read_record
 from kybern.admin.users import accounts, revoking
 from kybern.admin.users.accounts import ignoring
 from kybern.admin.users.tokens import claims_of
@@ -17,17 +18,21 @@ from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import makers
 from kybern.api.helpers.accounts import Right
+from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.helpers.makers import MADE_BY, Made, MadeKind, Makers
 from kybern.api.resources import CONFIG_MAPS, SECRETS, SERVICE_ACCOUNTS
 from kybern.api.types import ConfigMap, Object, decode
+from kybern.api.types.rbac import RoleBinding
 from kybern.bootstrap import tokens
 from kybern.client.kubeconfig import Access
 from kybern.client.objects import ObjectsClient
 from kybern.clock import rfc3339
 from kybern.errors import UserError
+from kybern.formatting import several
 
 _TOKEN_TYPES = (tokens.SECRET_TYPE, wellknown.SECRET_TYPE_SERVICE_ACCOUNT_TOKEN)
+_MAX_NAMED = 10
 
 
 @dataclass(slots=True)
@@ -85,6 +90,14 @@ async def plan(api: ObjectsClient, name: str, keep: Collection[str] = (), caller
     if result.who in caller and caller[-1] not in result.kept:
         result.kept.append(caller[-1])
     await _take_stock(api, result)
+    if not _is_administrator(result.rights) and (
+        reached := within_reach(result.rights, await accounts.all_bindings(api))
+    ):
+        result.leaves.append(
+            f"Pods' tokens and token Secrets stay valid, and {name} may have copied those of these service accounts, "
+            f"which have roles: {several(reached, _MAX_NAMED)}. Creating an account again ends its tokens. Also check "
+            f"the workloads that {name} could change."
+        )
     if MADE_BY not in account.metadata.annotations:
         result.leaves.append(
             f"Credentials that {name} made before the upgrade to 0.4 are not recorded, and still work. "
@@ -118,10 +131,30 @@ async def carry_out(connect: revoking.Connect, planned: Plan) -> Plan:
             await accounts.delete_at_once(api, SECRETS, secret.name, secret.namespace)
     for right in await accounts.remove(api, name):
         done.leaves.append(f"The binding {right.binding} stays, and would give a new user {name} {right}.")
-    if any(right.role == "cluster-admin" and not right.namespace for right in done.rights):
+    if _is_administrator(done.rights):
         done.leaves.append(f"{name} was an administrator. SSH keys, and credentials that {name} has read, still work.")
+    with ignoring(Reason.FORBIDDEN):
+        if stored and backup_state.USED in await read_record(api, backup_state.NAME):
+            text = f"A cluster that is restored onto new machines accepts {name} until the next backup has the removal"
+            warnings.append(f"{text}: `kybern backup run`.")
     done.leaves += [*warnings, *await revoking.warnings_after_removal(connect, stored)]
     return done
+
+
+def _is_administrator(rights: Sequence[Right]) -> bool:
+    return any(right.role == "cluster-admin" and not right.namespace for right in rights)
+
+
+def within_reach(rights: Sequence[Right], bindings: Sequence[RoleBinding]) -> list[str]:
+    """The service accounts with roles in the namespaces where these rights may allow running a pod. Pure."""
+    places = {right.namespace for right in rights if right.role != "view"}
+    bound = {
+        (subject.namespace or binding.namespace, subject.name)
+        for binding in bindings
+        for subject in binding.subjects
+        if subject.kind == "ServiceAccount"
+    }
+    return [f"{where}/{name}" for where, name in sorted(bound) if where != USERS_NAMESPACE and places & {"", where}]
 
 
 async def _take_stock(api: ObjectsClient, result: Plan) -> None:

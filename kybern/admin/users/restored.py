@@ -1,22 +1,37 @@
-"""Says which credentials work in a cluster that is restored from a backup. Pure."""
+"""Decides and says which credentials work in a cluster that is restored from a backup. Pure."""
 
 from __future__ import annotations
 
 from kybern.api import resources
 from kybern.api.helpers.accounts import DEFAULT_ACCOUNT
-from kybern.api.helpers.credentials import REVOCATIONS, USERS_NAMESPACE
+from kybern.api.helpers.credentials import REVOCATIONS, USERS_NAMESPACE, lost
+from kybern.api.helpers.makers import revocation_key
 from kybern.backups.new_cluster import NewCluster
 from kybern.bootstrap.certificates import ADMIN_USER
 
 
+def carry_revocations_over(newest: NewCluster, cluster: NewCluster) -> None:
+    """Give an older backup the revocations of the newest one, as the masters do for a restored store."""
+    stored = _revocations_in(cluster)
+    if missing := lost(_revocations_in(newest), stored, cluster.now):
+        cluster.put_system(resources.CONFIG_MAPS, REVOCATIONS, stored | missing)
+
+
+def _revocations_in(cluster: NewCluster) -> dict[str, str]:
+    return cluster.system(resources.CONFIG_MAPS, REVOCATIONS).get("data") or {}
+
+
 def notes_on_credentials(cluster: NewCluster) -> list[str]:
     """The notes for whoever restores it. A backup cannot know what was removed after it was made."""
+    revocations = _revocations_in(cluster)
     users = sorted(
         account.name
         for account in cluster.all("serviceaccounts")
-        if account.namespace == USERS_NAMESPACE and account.name != DEFAULT_ACCOUNT
+        if account.namespace == USERS_NAMESPACE
+        and account.name != DEFAULT_ACCOUNT
+        and revocation_key(account.metadata.get("uid", "")) not in revocations
     )
-    revoked = (cluster.system(resources.CONFIG_MAPS, REVOCATIONS).get("data") or {}).get(ADMIN_USER)
+    revoked = revocations.get(ADMIN_USER)
     copies = f"copies of admin.kubeconfig from after {revoked}" if revoked else "all copies of admin.kubeconfig"
     notes = [
         f"{copies} work in this cluster; `kybern user remove {ADMIN_USER}` revokes them",

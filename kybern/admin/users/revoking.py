@@ -23,6 +23,7 @@ from kybern.api.helpers.credentials import (
     REVOCATIONS_PATH,
     RevocationStatus,
     key_of,
+    surplus,
 )
 from kybern.api.resources import CONFIG_MAPS, NODES, SERVICE_ACCOUNTS
 from kybern.api.types import ConfigMap, Object, decode
@@ -51,7 +52,7 @@ async def revoke_shared_key(connect: Connect) -> list[str]:
     with ignoring(Reason.NOT_FOUND):
         account = decode(await api.read(SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE), Object)
         keys.append(makers.revocation_key(account.uid))
-    warnings = await _revoke(connect, keys, status)
+    warnings = [*await _revoke(connect, keys, status), *_still_accepting(status, "the join tokens")]
     await accounts.delete_at_once(connect(), SERVICE_ACCOUNTS, dashboard.ADMIN_ACCOUNT, dashboard.NAMESPACE)
     return warnings
 
@@ -99,14 +100,22 @@ async def warnings_after_removal(connect: Connect, revocations: Mapping[str, str
     """Wait until a user's revocations are in force, and say where the user's open sessions may go on."""
     status = await _status(connect())
     if status is None or status.outdated:
-        return ["Masters of an older version refuse new requests, but do not end open watches and shells."]
+        old = "Masters of an older version refuse the user's new requests, but do not end open watches and shells"
+        return [f"{old}, or what the user has made."]
     try:
         status = await _confirmed(connect, revocations, status)
     except UserError as error:
         return [f"The user is deleted, and {error}."]
     return [
-        f"The master {name} does not answer. If it runs, shells through it may stay open." for name in status.silent
+        *(f"The master {name} does not answer. If it runs, shells through it may stay open." for name in status.silent),
+        *_still_accepting(status, "what the user has made"),
     ]
+
+
+def _still_accepting(status: RevocationStatus, what: str) -> list[str]:
+    """Legacy (0.3.0): its masters store every revocation, but apply only those of certificates' names."""
+    old = [name for name in status.members if name not in (*status.know_makers, *status.silent)]
+    return [f"These masters accept {what} until they are upgraded: {', '.join(old)}."] if old else []
 
 
 async def store(api: ObjectsClient, keys: Sequence[str]) -> dict[str, str]:
@@ -118,7 +127,8 @@ async def store(api: ObjectsClient, keys: Sequence[str]) -> dict[str, str]:
     revocations = {key: max(rfc3339(status.now if status else pki.utc_now()), before.get(key, "")) for key in keys}
     with ignoring(Reason.ALREADY_EXISTS):
         await api.create(CONFIG_MAPS, {"metadata": {"name": REVOCATIONS}}, REVOCATIONS_NAMESPACE)
-    await api.patch(CONFIG_MAPS, REVOCATIONS, {"data": revocations}, REVOCATIONS_NAMESPACE)
+    dropped = dict.fromkeys(surplus(before | revocations))
+    await api.patch(CONFIG_MAPS, REVOCATIONS, {"data": dropped | revocations}, REVOCATIONS_NAMESPACE)
     return revocations
 
 

@@ -19,6 +19,11 @@ REVOCATIONS = "kybern-revocations"
 REVOCATIONS_PATH = "/kybern/v1/revocations"
 # The key whose time revokes the join tokens made up to then.
 JOIN_TOKENS = "kybern.join-tokens"
+# The key with the time of the last `kybern cluster lock-out`. A store that lacks it has the stolen backup password.
+LOCK_OUT = "kybern.lock-out"
+ACCOUNT_PREFIX = "account."
+# A ConfigMap's size is limited, and a job that adds and removes a user in each run must not fill it for good.
+MAX_REMOVED_ACCOUNTS = 4000
 # Why a TokenRequest is refused that the revocations would end at once.
 REMOVED = "the account, or a user who has asked for this token, has been removed"
 # No master's clock is this far ahead, so a later time is a mistake, which must remain correctable.
@@ -37,6 +42,8 @@ class RevocationStatus(View):
     # The masters that do not answer, and those whose version knows no revocations.
     silent: tuple[str, ...]
     outdated: tuple[str, ...]
+    # The masters that refuse what a removed user has made. Legacy (0.3.0): its masters neither do so nor say this.
+    know_makers: tuple[str, ...] = ()
 
 
 def key_of(user: str) -> str:
@@ -56,12 +63,18 @@ def parse_time(text: str) -> datetime:
         raise ValueError("must be a time such as 2030-01-31T12:00:00Z") from None
 
 
+def surplus(revocations: Mapping[str, str]) -> list[str]:
+    """The oldest removed accounts, for which there is no room. They are deleted, so only a restore needs the entry."""
+    accounts = sorted((time, key) for key, time in revocations.items() if key.startswith(ACCOUNT_PREFIX))
+    return [key for _, key in accounts[:-MAX_REMOVED_ACCOUNTS]]
+
+
 def lost(before: Mapping[str, str], after: Mapping[str, str], now: datetime) -> dict[str, str]:
     """The revocations that a change takes back. Revocations only grow, so these stay in force."""
-    missing = {}
+    missing, dispensable = {}, set(surplus({**before, **after}))
     for key, text in before.items():
         with contextlib.suppress(ValueError):
-            if after.get(key, "") < text and parse_time(text) <= now + _MAX_CLOCK_LEAD:
+            if key not in dispensable and after.get(key, "") < text and parse_time(text) <= now + _MAX_CLOCK_LEAD:
                 missing[key] = text
     return missing
 

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 import msgspec
 
-from kybern.api.helpers.credentials import USERS_NAMESPACE
+from kybern.api.helpers.credentials import ACCOUNT_PREFIX, USERS_NAMESPACE
 
 Makers = tuple[str, ...]
 
@@ -62,10 +62,9 @@ def name_and_uid(who: str) -> tuple[str, str]:
 
 
 def extended(makers: Makers, *further: str) -> Makers:
-    """The makers after further hands. Renewing one's own credential adds nobody."""
+    """The makers after further hands. Only a user's last place counts for `binding`, so each is named once."""
     for who in further:
-        if makers[-1:] != (who,):
-            makers = (*makers, who)
+        makers = (*(other for other in makers if other != who), who)
     return makers
 
 
@@ -81,7 +80,7 @@ def annotated(annotations: Mapping[str, str] | None, key: str = MADE_BY) -> Make
 
 def revocation_key(uid: str) -> str:
     """The revocation that ends an account's tokens, and all that its user has made."""
-    return f"account.{uid}"
+    return ACCOUNT_PREFIX + uid
 
 
 def kept_key(removed: str, kept: str) -> str:

@@ -16,7 +16,7 @@ from kybern.api.resources import CONFIG_MAPS, SECRETS, SERVICE_ACCOUNTS
 from kybern.bootstrap import tokens
 from kybern.clock import rfc3339
 from kybern.document import Document
-from master.admission.attributes import AdmissionRequest
+from master.admission.attributes import AdmissionRequest, Operation
 from master.auth.ledger import Ledgers
 from master.storage.lookup import Lookup
 
@@ -48,19 +48,27 @@ class MadeByStamps:
 
 
 class LedgerAdmission:
-    """Records each signed certificate, since its request is deleted after an hour. Nobody else writes a ledger."""
+    """Records each signed certificate, since its request is deleted after an hour. Nobody else writes a ledger.
+
+    Legacy (0.3.0): its `kybern user remove` only deletes the account. The caller is kept here, or an administrator
+    who removes the colleague who has added her would be locked out in the middle of the command.
+    """
 
     def __init__(self, lookup: Lookup, ledgers: Ledgers) -> None:
         self._lookup = lookup
         self._ledgers = ledgers
 
     async def admit(self, request: AdmissionRequest) -> None:
-        """Record a certificate, or refuse a change to the ledger of an existing user."""
+        """Record a certificate, keep whoever deletes a maker, or refuse a change to the ledger of an existing user."""
         document, old = request.document or {}, request.old or {}
         if request.resource == CERTIFICATE_REQUESTS:
             signed = (document.get("status") or {}).get("certificate")
             if signed and not (old.get("status") or {}).get("certificate") and _makers(old) and not request.dry_run:
                 await self._record(signed, _makers(old))
+        elif request.resource == SERVICE_ACCOUNTS and request.verb is Operation.DELETE and not request.dry_run:
+            who, chain = makers.maker(request.name, old["metadata"]["uid"]), request.user.makers
+            if who in chain[:-1]:
+                await self._ledgers.revoke_for(who, chain[-1])
         elif request.resource == CONFIG_MAPS and request.namespace == USERS_NAMESPACE:
             name = (document or old).get("metadata", {}).get("name", request.name)
             if name.startswith(makers.LEDGER_PREFIX) and _content(document) != _content(old):

@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+from kybern import reasons
 from kybern.api import errors, resources
 from kybern.api.defaults import config
 from kybern.api.errors import Cause, CauseType
@@ -75,7 +76,7 @@ class TokenIssuer:
         # A user who impersonates a node has no certified hosts.
         if self._context.signer.only_for_nodes and not user.certified_hosts:
             raise errors.unavailable("no tokens are issued until the replacement of the cluster's CAs has finished")
-        subject = replace(subject, makers=_makers(user, subject, bound))
+        subject = replace(subject, makers=self._context.standing.binding(_makers(user, subject, bound)))
         accepted = self._context.signer.accepted_for(subject, spec["audiences"], seconds)
         longest = int(self._context.settings.current.max_token_ttl) or _MAX_EXPIRATION_SECONDS
         if seconds > longest and not _fills_secret(user, subject):
@@ -86,13 +87,13 @@ class TokenIssuer:
             # Only a node gets the extended life of a pod's token regardless of the maximum.
             accepted = max(seconds, min(accepted, longest))
         if not node_name(user) or subject.makers:
-            await self._record(user, subject, accepted)
+            warnings = (*warnings, *await self._record(user, subject, accepted))
         token = self._context.signer.sign(subject, spec["audiences"], accepted)
         answer = self._answer(target, request, token, timedelta(seconds=seconds))
         return Written(answer, created=True, warnings=warnings)
 
-    async def _record(self, user: User, subject: TokenSubject, seconds: int) -> None:
-        """List a token among what its makers have made. One that would be refused at once is not issued."""
+    async def _record(self, user: User, subject: TokenSubject, seconds: int) -> list[str]:
+        """List a token among what its makers have made, or return a warning. One that is void is not issued."""
         holder, name = user_of(subject), subject.account.name
         try:
             await self._context.standing.check(holder)
@@ -103,7 +104,14 @@ class TokenIssuer:
         if subject.makers and not _fills_secret(user, subject):
             expires = rfc3339(self._context.clock.now() + timedelta(seconds=seconds))
             made = Made(MadeKind.TOKEN, f"{subject.namespace}/{name}", holder.makers, expires)
-            await self._context.ledgers.record(made)
+            try:
+                await self._context.ledgers.record(made)
+            except errors.StatusError as error:
+                # People must be able to log in and make room.
+                if all(cause.reason != reasons.STORE_FULL for cause in error.causes):
+                    raise
+                return ["the store is full, so `kybern user remove` will end this token without listing it"]
+        return []
 
     async def _bound_object(self, target: Target, reference: Mapping[str, Any]) -> Entry | None:
         if (resource := _BINDABLE.get(str(reference.get("kind")))) is None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from datetime import timedelta
-from unittest.mock import Mock
+from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import jwt
 import pytest
 
 from kybern import pki
+from kybern.admin.users import revoking
 from kybern.api.errors import StatusError
 from kybern.api.helpers import credentials, makers
 from kybern.api.helpers.credentials import USERS_NAMESPACE
@@ -18,10 +20,12 @@ from kybern.api.helpers.makers import MADE_BY, Made, MadeKind
 from kybern.api.kinds import rbac
 from kybern.api.resources import CONFIG_MAPS, NAMESPACES, NODES, PODS, SECRETS, SERVICE_ACCOUNTS
 from kybern.bootstrap import tokens
+from kybern.client.store import Put, StoreFullError
 from kybern.clock import rfc3339
 from kybern.rpc import open_calls
 from kybern.rpc.revocations import RevokedCertificates
 from kybern.struct import replace
+from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import ledger, open_requests, users
 from master.interface import User
@@ -128,6 +132,76 @@ async def test_a_kept_user_outlasts_the_maker_and_can_be_removed_later(team):
     assert await team.works(*made) == [False, True, True]
     team.revoke(*keys, makers.revocation_key(bob.user.uid))
     assert not any(await team.works(*made))
+
+
+async def stored_revocations(team: Team) -> dict[str, str]:
+    return dict((await team.root.get(CONFIG_MAPS, credentials.REVOCATIONS, "kube-system"))["data"])
+
+
+async def test_whoever_deletes_the_own_maker_as_earlier_clients_do_is_kept(team):
+    ada = await team.add(team.root, "ada")
+    bob, eve = await team.add(ada, "bob"), await team.add(ada, "eve")
+    made = [await team.token(asker) for asker in (ada, bob, eve)]
+    await bob.delete(SERVICE_ACCOUNTS, "ada", USERS_NAMESPACE)
+    team.revoked.update(await stored_revocations(team))
+    assert await team.works(*made) == [False, True, False]
+    await bob.delete(SERVICE_ACCOUNTS, "bob", USERS_NAMESPACE)
+    assert await stored_revocations(team) == team.revoked.current
+
+
+async def test_makers_do_not_pile_up_over_renewals_and_successions(team, monkeypatch):
+    monkeypatch.setattr(ledger, "MAX_MAKERS", 3)
+    ada = await team.add(team.root, "ada")
+    bob = await team.add(ada, "bob")
+    for _year in range(3):
+        ada = await team.holder(await team.token(bob, "ada", USERS_NAMESPACE))
+        bob = await team.holder(await team.token(ada, "bob", USERS_NAMESPACE))
+    assert [makers.name_and_uid(who)[0] for who in bob.user.makers] == ["ada", "bob"]
+    job = await team.add(team.root, "job")
+    for month in range(5):
+        job = await team.add(job, f"job-{month}")
+        earlier, own = job.user.makers[-2:]
+        ended = makers.revocation_key(makers.name_and_uid(earlier)[1])
+        team.revoke(*team.revoked.current, ended, makers.kept_key(earlier, own))
+    assert await team.works(await team.token(job)) == [True]
+
+
+async def test_a_full_store_stops_neither_a_login_nor_a_revocation(team, store, monkeypatch):
+    ada, txn = await team.add(team.root, "ada"), store.txn
+
+    async def full(compares, operations, *more):
+        if any(isinstance(one, Put) and not one.reserve for one in operations):
+            raise StoreFullError("no room")
+        return await txn(compares, operations, *more)
+
+    monkeypatch.setattr(store, "txn", full)
+    token = await team.token(ada)
+    assert await team.works(token) == [True]
+    name, data = credentials.REVOCATIONS, {makers.revocation_key(ada.user.uid): rfc3339(pki.utc_now())}
+    await team.root.create(CONFIG_MAPS, {"metadata": {"name": name}}, "kube-system")
+    await team.root.patch(CONFIG_MAPS, name, {"data": data}, "kube-system")
+    team.revoked.update(await stored_revocations(team))
+    assert await team.works(token) == [False]
+
+
+def test_a_job_that_requests_tokens_all_day_writes_its_ledger_once():
+    first = ledger.with_entry({}, Made(MadeKind.TOKEN, "a/b", ("ci/1",), "2030-01-01T08:00:00Z"), "")
+    assert ledger.with_entry(first, Made(MadeKind.TOKEN, "a/b", ("ci/1",), "2030-01-01T20:00:00Z"), "") == first
+    assert makers.entries_of(first, "2030-01-01T19:59:59Z")
+    assert not makers.entries_of(first, "2030-01-02T00:00:00Z")
+
+
+async def test_the_oldest_removals_make_room_so_that_a_revocation_always_fits(team, monkeypatch):
+    monkeypatch.setattr(credentials, "MAX_REMOVED_ACCOUNTS", 2, raising=False)
+    monkeypatch.setattr(revoking, "_status", AsyncMock(return_value=None))
+    data = {"machine": "2019-01-01T00:00:00Z", "account.b": "2020-01-01T00:00:00Z", "account.a": "2021-01-01T00:00:00Z"}
+    await team.root.create(CONFIG_MAPS, {"metadata": {"name": credentials.REVOCATIONS}, "data": data}, "kube-system")
+    with pytest.raises(StatusError, match="cannot be taken back"):
+        await team.root.patch(CONFIG_MAPS, credentials.REVOCATIONS, {"data": {"account.b": None}}, "kube-system")
+    api: Any = LocalClient(team.server.handlers, team.root.user)
+    await revoking.store(api, ["account.c"])
+    assert (await stored_revocations(team)).keys() == {"machine", "account.a", "account.c"}
+    assert not credentials.lost(data, await stored_revocations(team), pki.utc_now())
 
 
 async def test_the_makers_of_a_token_secret_can_be_neither_forged_nor_erased(team):

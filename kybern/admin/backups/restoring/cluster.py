@@ -18,7 +18,7 @@ import msgspec
 
 from kybern import command
 from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
-from kybern.admin.users.restored import notes_on_credentials
+from kybern.admin.users.restored import carry_revocations_over, notes_on_credentials
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups.recovery import Recovery
@@ -33,6 +33,7 @@ from kybern.bootstrap.bundles import CLUSTER_FILE
 from kybern.bootstrap.cluster_file import ClusterFile, Layout
 from kybern.config import settings
 from kybern.config.models import Cluster, MasterConfig
+from kybern.daemon import StartupError
 from kybern.errors import UserError
 from kybern.formats.snapshots import KeyLine
 from kybern.linux import memory_file
@@ -92,6 +93,8 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
         tell(f"warning: {warning}")
     state, now = await source.read(backup), utc_now()
     cluster = NewCluster(state.keys, keyring_of(state), now)
+    if prefix:
+        await add_later_revocations(source, backup, cluster, tell)
     original = saved_files.config_in(state.files, CLUSTER_FILE, ClusterFile)
     base = saved_files.config_in(state.files, "master.yaml", MasterConfig).cluster
     base, withheld = _store_drill_settings(cluster, base, source, networks, tell)
@@ -119,6 +122,21 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
     files.write(master.layout.folder)
     await asyncio.to_thread(_create_store, cluster.keys, master.layout.folder, file.restore_id)
     tell(f"{master.layout.folder}: restored {len(cluster.objects)} objects, with {master.name} as the first master.")
+
+
+async def add_later_revocations(source: Source, backup: Backup, cluster: NewCluster, tell: Tell) -> None:
+    """Keep out whoever was removed after a backup, as far as the same cluster's newest backup knows.
+
+    Damage to that may be why an older one was chosen, so a failure is only a warning.
+    """
+    newest = next(one for one in await source.states() if one.cluster == backup.cluster)
+    if newest.id == backup.id:
+        return
+    try:
+        state = await source.read(newest)
+        carry_revocations_over(NewCluster(state.keys, keyring_of(state), cluster.now), cluster)
+    except (BackupError, UserError, StartupError) as error:
+        tell(f"warning: later removals of users are not known, since backup {newest.short_id} cannot be read: {error}")
 
 
 def _networks_of(address: str) -> list[IPv4Network]:

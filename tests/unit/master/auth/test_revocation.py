@@ -11,6 +11,7 @@ import pytest
 
 from kybern import pki
 from kybern.api import resources
+from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.credentials import REVOCATIONS
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.client.fake import FakeClient
@@ -93,3 +94,20 @@ async def test_a_restored_store_takes_no_revocation_back_and_gets_them_again(tmp
     async with running(RevocationFollower(client, revoked, saved, repairs=True).run()):
         await eventually_async(is_repaired, "the revocations are stored again")
     assert revoked.current == json.loads(saved.read_text()) == (restored or {}) | known
+
+
+@pytest.mark.parametrize("is_from_before", [True, False])
+async def test_a_store_from_before_a_lock_out_holds_the_backups_again(tmp_path, is_from_before):
+    marker = {"kybern.lock-out": "2020-01-01T00:00:00Z"}
+    (saved := tmp_path / "saved").write_text(json.dumps(known := marker | {"account.1": "2020-01-02T00:00:00Z"}))
+    client = FakeClient()
+    metadata = {"name": REVOCATIONS, "namespace": "kube-system"}
+    client.put(resources.CONFIG_MAPS, {"metadata": metadata, "data": {} if is_from_before else marker})
+
+    async def is_repaired():
+        return known in [stored.get("data") for stored in client.all(resources.CONFIG_MAPS)]
+
+    async with running(RevocationFollower(client, RevokedCertificates(), saved, repairs=True).run()):
+        await eventually_async(is_repaired, "the revocations are stored again")
+    state = client.read(resources.CONFIG_MAPS, backup_state.NAME, "kube-system") or {}
+    assert bool(backup_state.why_held(state.get("data", {}), "/backups")) == is_from_before

@@ -11,14 +11,19 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from kybern.admin.backups.restoring.cluster import add_later_revocations
 from kybern.admin.fleet import credentials
 from kybern.admin.fleet.shell import HostError
-from kybern.admin.users import restored, revoking, tokens
+from kybern.admin.users import removal, restored, revoking, tokens
 from kybern.api import errors, resources
-from kybern.api.helpers.accounts import EXPIRES, KEY_ID, user_of
+from kybern.api.helpers.accounts import EXPIRES, KEY_ID, rights_in, user_of
+from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.credentials import REVOCATIONS, REVOCATIONS_PATH, USERS_NAMESPACE
 from kybern.api.syntax import names
 from kybern.api.types import Object
+from kybern.api.types.rbac import RoleBinding
+from kybern.backups.cluster_state import SavedState
+from kybern.backups.errors import BackupError
 from kybern.backups.new_cluster import NewCluster
 from kybern.client.encrypted import Keyring
 from kybern.client.interface import ListResult
@@ -39,7 +44,8 @@ def masters(**status: Any) -> Any:
             return {"gitVersion": "new"}
         if not status:
             raise errors.no_such_path()
-        return {"now": TIME, "members": ["m1", "m2"], "enforced": {}, "silent": [], "outdated": [], **status}
+        usual = {"members": ["m1", "m2"], "knowMakers": ["m1", "m2"], "enforced": {}, "silent": [], "outdated": []}
+        return {"now": TIME, **usual, **status}
 
     async def listed(resource, *_, **__):
         old_node = b'{"metadata": {"name": "n1"}, "status": {"nodeInfo": {"kubeletVersion": "old"}}}'
@@ -68,6 +74,14 @@ def test_a_master_that_does_not_confirm_is_an_error():
         run_virtual(revoking.revoke_shared_key(lambda: api))
 
 
+@pytest.mark.parametrize(("knowing", "named"), [(["m1"], ": m2."), ([], ": m1, m2.")])
+def test_masters_that_go_on_accepting_what_a_removed_user_has_made_are_named(knowing, named):
+    api = masters(enforced={"m1": REVOKED, "m2": REVOKED}, knowMakers=knowing)
+    (after_user,) = run_virtual(revoking.warnings_after_removal(lambda: api, REVOKED))
+    after_shared_key = run_virtual(revoking.revoke_shared_key(lambda: api))[-1]
+    assert (after_user.endswith(named), after_shared_key.endswith(named)) == (True, True)
+
+
 def test_silent_masters_and_nodes_of_another_version_are_named():
     api = masters(enforced={"m1": REVOKED}, silent=["m2"])
     master, node = run_virtual(revoking.revoke_shared_key(lambda: api))
@@ -84,14 +98,50 @@ def test_the_state_of_a_user(expires, key, state):
     assert user_of(msgspec.convert({"metadata": metadata}, Object), [], ["a"], utc_now()).state == state
 
 
-def test_a_restore_names_the_credentials_that_it_brings_back():
+def saved_cluster() -> NewCluster:
     keys = {
-        f"/registry/serviceaccounts/{namespace}/{name}".encode(): msgspec.json.encode(
-            {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"namespace": namespace, "name": name}}
+        f"/registry/serviceaccounts/{where}/{name}".encode(): msgspec.json.encode(
+            {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"namespace": where, "name": name, "uid": name}}
         )
-        for namespace, name in ((USERS_NAMESPACE, "ada"), (USERS_NAMESPACE, "default"), ("shop", "web"))
+        for where, name in ((USERS_NAMESPACE, "ada"), (USERS_NAMESPACE, "default"), ("shop", "web"))
     }
-    cluster = NewCluster(keys, Keyring(()), utc_now())
+    return NewCluster(keys, Keyring(()), utc_now())
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_an_older_backup_gets_the_revocations_of_the_newest(is_damaged):
+    older, newest = saved_cluster(), saved_cluster()
+    older.put_system(resources.CONFIG_MAPS, REVOCATIONS, REVOKED)
+    newest.put_system(resources.CONFIG_MAPS, REVOCATIONS, {"account.ada": TIME})
+    states = [Backup(name, "", utc_now(), cluster=name[:4]) for name in ("else", "ours-2", "ours-1")]
+    source, told = AsyncMock(states=AsyncMock(return_value=states)), list[str]()
+    source.read.side_effect = [BackupError("damaged") if is_damaged else SavedState(keys=newest.keys)]
+    await add_later_revocations(source, states[2], older, told.append)
+    source.read.assert_called_once_with(states[1])
+    assert older.system(resources.CONFIG_MAPS, REVOCATIONS)["data"].items() >= REVOKED.items()
+    assert any(note.endswith("ada") for note in restored.notes_on_credentials(older)) == bool(told) == is_damaged
+
+
+def test_a_removal_names_the_accounts_with_roles_whose_tokens_the_user_could_get_from_a_pod():
+    def binding(where: str, role: str, account: str) -> RoleBinding:
+        namespace, _, name = account.partition("/")
+        subjects = [{"kind": "ServiceAccount", "namespace": namespace, "name": name}]
+        role_ref = {"kind": "ClusterRole", "name": role}
+        return msgspec.convert(
+            {"metadata": {"namespace": where}, "roleRef": role_ref, "subjects": subjects}, RoleBinding
+        )
+
+    others = [
+        binding("shop", "edit", "/deploy"),
+        binding("", "view", "shop/monitor"),
+        binding("blog", "edit", "blog/ci"),
+    ]
+    own = [binding("shop", "edit", f"{USERS_NAMESPACE}/ada"), binding("blog", "view", f"{USERS_NAMESPACE}/ada")]
+    assert removal.within_reach(rights_in("ada", own), [*own, *others]) == ["shop/deploy", "shop/monitor"]
+
+
+def test_a_restore_names_the_credentials_that_it_brings_back():
+    cluster = saved_cluster()
     users, shared_key, _ = restored.notes_on_credentials(cluster)
     assert users.endswith(": ada")
     assert shared_key.startswith("all copies")

@@ -154,6 +154,7 @@ nav:
       - design/api-machinery.md
       - design/apiserver.md
       - design/backups.md
+      - design/clocks.md
       - design/compare.md
       - design/consistency.md
       - design/controllers.md

@@ -23,7 +23,8 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
-from kybern import command
+from kybern import clock_jumps, command
+from kybern.clock import SystemClock
 from kybern.process import logs, stalls
 from kybern.tasks import spawn
 
@@ -211,7 +212,11 @@ def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str,
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, daemon.stop)
-        await main(daemon)
+        watching = spawn(clock_jumps.watch(SystemClock()), name="clock-jumps")
+        try:
+            await main(daemon)
+        finally:
+            watching.cancel()
 
     try:
         with asyncio.Runner(loop_factory=EventLoop) as runner:

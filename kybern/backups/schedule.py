@@ -8,6 +8,7 @@ from kybern.api.helpers import schedules
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.types import Object
+from kybern.clock import is_from_the_future
 from kybern.config.rules.volume_backup import NEVER, schedule_problem
 
 RETRY_INTERVAL = timedelta(minutes=10)
@@ -46,7 +47,7 @@ def next_backup(claim: Object, default: str, destination: str, now: datetime) ->
     if schedule_problem(schedule):
         return last.attempted + RETRY_INTERVAL if last is not None and last.error else now
     since = last.attempted if last is not None else claim.metadata.creation_timestamp or now
-    due = next_time(schedule, since)
+    due = now if last is None and is_from_the_future(since, now) else next_time(schedule, since)
     if last is not None and last.error:
         return min(filter(None, (due, since + RETRY_INTERVAL)))
     return due

@@ -19,7 +19,7 @@ from typing import Any, ClassVar, TypeVar
 
 from typing_extensions import override
 
-from kybern import reasons
+from kybern import clock_jumps, reasons
 from kybern.api import offload
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types.base import Object
@@ -211,7 +211,8 @@ class Controller(ABC):
         for informer in self._informers:
             await informer.synced()
         try:
-            with problems().scope():
+            # Any delay that `reconcile` has returned may have been computed from the wall clock.
+            with problems().scope(), clock_jumps.waking(self.queue.end_delays):
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(self.events.run(), name=f"{self.name}-events")
                     if self.settings_key is not None:

@@ -24,7 +24,7 @@ K = TypeVar("K", bound=Hashable)
 # trigger themselves and controllers that undo each other's work. No change is lost: changes are merged meanwhile.
 KEY_BURST = 100
 KEY_RATE = 5.0
-# The longest delay, in seconds. Delays are computed from the wall clock, which may be set while the timer runs.
+# The longest delay, in seconds. Delays come from users' objects, and may be too long for a timer.
 MAX_DELAY = 3600.0
 # Event loops round their timers to milliseconds.
 _TIMER_RESOLUTION = 0.001
@@ -97,6 +97,11 @@ class WorkQueue(Generic[K]):
             return
         self._cancel_timer(key)
         self._timers[key] = due, loop.call_at(due, self.add, key)
+
+    def end_delays(self) -> None:
+        """Queue all delayed keys now."""
+        for key in list(self._timers):
+            self.add(key)
 
     @property
     def retrying(self) -> int:

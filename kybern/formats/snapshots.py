@@ -15,6 +15,8 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.clock import is_from_the_future
+
 BLOCK_SIZE = 512
 DIGEST_SIZE = 32
 
@@ -157,15 +159,25 @@ def backup_name(member: str, time: datetime, revision: int) -> str:
     return f"store-{member}-{time.astimezone(UTC).strftime(_TIME_FORMAT)}-{revision}.snapshot"
 
 
-def list_backups(folder: Path, member: str = "") -> list[Backup]:
+def list_backups(folder: Path, member: str = "", now: datetime | None = None) -> list[Backup]:
     """The scheduled backups in a folder, oldest first, optionally for one member.
+
+    One whose name lies in the future follows the last of the others that has a lower revision. Revisions alone do not
+    give the order, because a new cluster begins at 1 and may use the same folder.
 
     Raises:
         OSError: when the folder cannot be read.
     """
-    return sorted(
-        _parse_backups(folder.iterdir(), member), key=lambda backup: (backup.time, backup.revision, backup.file)
-    )
+    backups, now = list(_parse_backups(folder.iterdir(), member)), now or datetime.now(UTC)
+    past = [backup for backup in backups if not is_from_the_future(backup.time, now)]
+
+    def place(backup: Backup) -> datetime:
+        if not is_from_the_future(backup.time, now):
+            return backup.time
+        earlier = (other.time for other in past if other.revision < backup.revision)
+        return max(earlier, default=datetime.min.replace(tzinfo=UTC))
+
+    return sorted(backups, key=lambda backup: (place(backup), backup.time, backup.revision, backup.file))
 
 
 def member_of(name: str) -> str:

@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable, Hashable
 from functools import partial
 
+from kybern import clock_jumps
 from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.pki import GROUP_MASTERS
@@ -110,6 +111,7 @@ class _OpenRequest:
         self._grants: list[AccessRequest] = []
         self._forget: Callable[[], None] | None = None
         self._is_closed = False
+        self._unsubscribe: Callable[[], object] | None = None
         self._timer = asyncio.get_running_loop().call_later(_OPEN_AFTER, self._follow)
 
     def granted(self, access: AccessRequest) -> None:
@@ -126,10 +128,14 @@ class _OpenRequest:
         self._timer.cancel()
         if self._forget is not None:
             self._forget()
+        if self._unsubscribe is not None:
+            self._unsubscribe()
 
     def _follow(self) -> None:
         if self._forget is not None:
             self._forget()
+        if self._unsubscribe is None:
+            self._unsubscribe = clock_jumps.subscribe(partial(self._calls.recheck_about, self))
         topics: set[Hashable] = {(a.plural, a.namespace, a.name) for a in self._standing.anchors(self._user)}
         topics.update(subject for access in self._grants for subject in subjects_of(access.user))
         self._forget = self._calls.add(self._is_over, self._end, {self, *topics})

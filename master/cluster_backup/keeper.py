@@ -7,6 +7,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable
 
+from kybern import clock_jumps
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import drills, recovery
 from kybern.client import kinds
@@ -29,7 +30,7 @@ from master.images.store import ImageStore
 log = logging.getLogger(__name__)
 
 _RETRY_INTERVAL = 3.0
-# The wall clock may jump, or the machine sleep.
+# The findings that a step reports name ages, which must stay true.
 _MAX_SLEEP = 600.0
 
 
@@ -60,17 +61,18 @@ async def keep(
 
 
 async def _repeat(parts: Parts, step: Callable[[], Awaitable[float | None]]) -> None:
-    """Run a step again whenever a ConfigMap in kube-system changes, or after the seconds that the step returns."""
+    """Run a step again whenever a ConfigMap in kube-system changes, the clock jumps, or its returned delay ends."""
     changed = asyncio.Event()
     parts.records.on_change(lambda old, new: changed.set())
-    while True:
-        changed.clear()
-        try:
-            wait = await step()
-        except (StatusError, StoreUnavailableError, StoreRefusedError) as error:
-            lost_race = isinstance(error, StatusError) and error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS)
-            log.log(logging.DEBUG if lost_race else logging.WARNING, "%s: %s", step.__qualname__, error)
-            wait = _RETRY_INTERVAL
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(None if wait is None else min(wait, _MAX_SLEEP)):
-                await changed.wait()
+    with clock_jumps.waking(changed.set):
+        while True:
+            changed.clear()
+            try:
+                wait = await step()
+            except (StatusError, StoreUnavailableError, StoreRefusedError) as error:
+                lost_race = isinstance(error, StatusError) and error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS)
+                log.log(logging.DEBUG if lost_race else logging.WARNING, "%s: %s", step.__qualname__, error)
+                wait = _RETRY_INTERVAL
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if wait is None else min(wait, _MAX_SLEEP)):
+                    await changed.wait()

@@ -17,6 +17,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.types import ConfigMap, Object, decode
 from kybern.backups.errors import BackupError
+from kybern.clock import is_from_the_future
 from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import NEVER
 from kybern.duration import format_age
@@ -44,7 +45,8 @@ def next_backup(status: Status, settings: VolumeBackup, created: datetime, now: 
     if settings.schedule == NEVER:
         return None
     if (last := status.attempted) is None:
-        return next(schedules.due(settings.schedule, None, created), None)
+        first = next(schedules.due(settings.schedule, None, created), None)
+        return now if is_from_the_future(created, now) else first
     # A clock was wrong, or nothing of the cluster is at the new destination.
     if last > now + RETRY_INTERVAL or (not status.error and status.destination != settings.destination):
         return now

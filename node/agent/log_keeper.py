@@ -22,6 +22,7 @@ from kybern.api.types import Object, Pod, decode
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
 from kybern.clock import Clock
+from kybern.clock_jumps import JumpMeter
 from kybern.document import Document
 from kybern.findings import Finding, Next, Severity
 from kybern.problems import problems
@@ -63,6 +64,7 @@ class LogKeeper(Holder):
         self._pods = pods
         self._pleg = pleg
         self._clock = clock
+        self._jumps = JumpMeter(clock, clock.monotonic)
         self._blocking = blocking
         self._new_pods = asyncio.Event()
         self._failing = False
@@ -124,7 +126,7 @@ class LogKeeper(Holder):
         return True
 
     async def _tidy(self) -> None:
-        await self._blocking(partial(self.archive.trim, self._clock.now()))
+        await self._blocking(partial(self.archive.trim, self._clock.now(), self._jumps.read()))
         noted = await self._blocking(self.archive.noted)
         if self._pods.has_synced and not self._pleg.problem:
             gone = noted - {pod.uid_on_node for pod in self._pods.all()} - self._pleg.pods().keys()

@@ -15,13 +15,13 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO, TypeVar
 
-from kybern import atomic_file
+from kybern import atomic_file, clock_jumps
 from kybern.backoff import Backoff
-from kybern.clock import Clock
+from kybern.clock import Clock, is_from_the_future
 from kybern.formats import snapshots
 from kybern.formats.snapshots import Backup, ChecksumTrailer, InvalidSnapshotError
 from store.mvcc.dump import dump
@@ -42,6 +42,9 @@ _SPARE_BYTES = 64 << 20
 _SYNC_BYTES = 8 << 20
 # Backup timeout in seconds; compaction frees nothing while one is running.
 _BACKUP_TIMEOUT = 600.0
+# How many backups in a row jumps of the clock may bring forward. A clock that keeps jumping must not push all older
+# backups out.
+_MAX_EARLY = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,17 +69,20 @@ class Backups:
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="store-backup")
         # Counts how often a leader's snapshot replaced the state.
         self._replaced = 0
+        self._early = 0
         core.machine.on_loaded(self._on_loaded)
         self.metrics = core.backups
         self.metrics.interval = schedule.interval
 
     async def run(self) -> None:
         """Write a backup whenever one is due."""
+        jumped = asyncio.Event()
         try:
-            wait = await self._run(self._first_wait)
-            while True:
-                await asyncio.sleep(wait)
-                wait = self._schedule.interval if await self.attempt() else self._backoff.next()
+            with clock_jumps.waking(jumped.set):
+                wait = await self._run(self._first_wait)
+                while True:
+                    await self._sleep(wait, jumped)
+                    wait = self._schedule.interval if await self.attempt() else self._backoff.next()
         finally:
             self._executor.shutdown(wait=False)
 
@@ -102,11 +108,25 @@ class Backups:
 
     # --- internals
 
+    async def _sleep(self, seconds: float, jumped: asyncio.Event) -> None:
+        """Sleep, but only until a jump of the clock leaves the last backup overdue or in the future."""
+        try:
+            async with asyncio.timeout(seconds):
+                while True:
+                    await jumped.wait()
+                    jumped.clear()
+                    last = datetime.fromtimestamp(self.metrics.succeeded, UTC)
+                    if self._early < _MAX_EARLY and not first_wait(self._clock.now(), last, self._schedule.interval):
+                        self._early += 1
+                        return
+        except TimeoutError:
+            self._early = 0
+
     def _first_wait(self) -> float:
         """Resume the schedule from before the restart."""
         schedule = self._schedule
         try:
-            existing = snapshots.list_backups(schedule.folder, schedule.member)
+            existing = snapshots.list_backups(schedule.folder, schedule.member, self._clock.now())
         except OSError:
             return 0.0
         if not existing:
@@ -180,7 +200,7 @@ class Backups:
 
     def _prune(self, newest: Path) -> None:
         schedule = self._schedule
-        existing = snapshots.list_backups(schedule.folder, schedule.member)
+        existing = snapshots.list_backups(schedule.folder, schedule.member, self._clock.now())
         # Always keep the new backup, even if the clock has gone back.
         old = [Path(backup.file) for backup in existing if Path(backup.file) != newest]
         for path in old[: max(0, len(old) + 1 - schedule.keep)]:
@@ -203,6 +223,8 @@ class Backups:
 
 def first_wait(now: datetime, last: datetime, interval: float) -> float:
     """Seconds until the next backup. `last`, the previous start time, may come from a wrong clock."""
+    if is_from_the_future(last, now):
+        return 0.0
     return min(max(0.0, interval - (now - last).total_seconds()), interval)
 
 

@@ -23,6 +23,7 @@ from kybern.backups.errors import BackupError, NoRepositoryError, NotOwnerError,
 from kybern.backups.keys import SYSTEM
 from kybern.backups.repository import Repository
 from kybern.client.informer import Informer
+from kybern.clock import is_from_the_future
 from kybern.config.models import VolumeBackup
 from kybern.key import Key
 from master.controllers.backups.backup import Backups
@@ -46,10 +47,10 @@ def due_times(name: str, tended: Tended, keys: str, settings: VolumeBackup, now:
     due: dict[Task, datetime | None] = {"rekey": now if tended.keys != keys else None}
     # The code that backs up the cluster's state and images applies retention to those repositories itself.
     if not name.startswith("_"):
-        due["tidy"] = tended.tidied + _DAY if tended.tidied and tended.policy == _policy(settings) else now
-    # A time in the future comes from a clock that was wrong.
+        tidied = tended.tidied if tended.policy == _policy(settings) else None
+        due["tidy"] = now if tidied is None or is_from_the_future(tidied, now) else tidied + _DAY
     last = tended.checked or tended.since
-    due["check"] = schedule.next_time(settings.check_schedule, last) if last <= now + _DAY else now
+    due["check"] = now if is_from_the_future(last, now) else schedule.next_time(settings.check_schedule, last)
     if not tended.sound and due["check"] is not None:
         due["check"] = min(due["check"], last + _DAY)
     earliest = tended.failed + schedule.RETRY_INTERVAL if tended.failed and tended.failed <= now else None
@@ -126,7 +127,7 @@ class Maintenance:
         data = await self._destinations.state()
         before = backup_state.status_of(data)
         same = before is not None and (before.destination, before.schedule) == (settings.destination, settings.schedule)
-        status = Status(settings.destination, settings.schedule, before.since if before and same else now)
+        status = Status(settings.destination, settings.schedule, min(before.since, now) if before and same else now)
         status = _replace(status, credentials_secret=settings.credentials_secret)
         try:
             status = await self._inspect_destination(status)
@@ -138,7 +139,7 @@ class Maintenance:
             status = _replace(status, problem=problem, message=str(error))
         changes: dict[str, str | None] = {STATUS: encode(status)} if status != before else {}
         results = backup_state.records(data, RESULT, Result)
-        changes |= {RESULT + name: None for name, result in results.items() if now - result.time > _DAY}
+        changes |= {RESULT + name: None for name, result in results.items() if abs(now - result.time) > _DAY}
         for name, tended in backup_state.records(data, REPOSITORY, Tended).items():
             if tended.destination != settings.destination:
                 changes[REPOSITORY + name] = None

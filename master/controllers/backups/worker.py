@@ -25,8 +25,6 @@ from master.controllers.util.volumes import Item
 
 _NEXT_STEP_DELAY = 0.01
 _CLEANUP_INTERVAL = 30.0
-# The wall clock may jump, or the machine sleep.
-_MAX_SLEEP = 600.0
 
 
 class NamespaceWorker:
@@ -74,7 +72,7 @@ class NamespaceWorker:
                 await work()
                 return _NEXT_STEP_DELAY
         waits += [wait for wait in ((due - now).total_seconds() if due else None, task_due_in) if wait is not None]
-        return min(*waits, _MAX_SLEEP) if waits else None
+        return min(waits, default=None)
 
     async def _step_destination(self) -> float | None:
         """Answer the requests about the destination as a whole, survey it, and maintain its ownership record."""

@@ -27,8 +27,6 @@ from master.controllers.util.pod_control import COUNTING_CACHE_WAIT
 TIMESTAMP = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 # More missed runs than this suggest a clock jump.
 _MANY_MISSED = 100
-# Seconds after which the clock is read again: it may have been set forward.
-_MAX_SLEEP = 600.0
 _BISECT_UNTIL = timedelta(minutes=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -186,7 +184,7 @@ class CronJobController(Controller):
         if when.moment is not None and await self._start(cron, when.moment, active):
             last = when.moment
         await self._update_status(cron, owned, active, last)
-        return min(seconds_until(when.following, self.clock), _MAX_SLEEP) if when.following is not None else None
+        return seconds_until(when.following, self.clock) if when.following is not None else None
 
     def _due(self, cron: CronJob) -> Due:
         try:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from node.runtime.logs.reader import parts
@@ -11,6 +12,7 @@ from node.runtime.logs.reader import parts
 # As with Docker: what is older is dropped.
 MAX_BYTES = 10 * 1024 * 1024
 MAX_FILES = 3
+_TIME_FORMAT = "%Y%m%d-%H%M%S"
 
 
 def create(path: Path) -> None:
@@ -26,9 +28,14 @@ def rotate(path: Path, now: datetime) -> bool:
             return False
     except FileNotFoundError:
         return False
-    for old in parts(path)[MAX_FILES - 1 :]:
+    files = parts(path)
+    for old in files[MAX_FILES - 1 :]:
         old.unlink(missing_ok=True)
-    path.rename(path.with_name(f"{path.name}.{now.astimezone(UTC):%Y%m%d-%H%M%S}"))
+    # The names give the order, so they must rise even if the clock has been set back.
+    with contextlib.suppress(IndexError, ValueError):
+        last = datetime.strptime(files[1].name.removeprefix(f"{path.name}."), _TIME_FORMAT).replace(tzinfo=UTC)
+        now = max(now, last + timedelta(seconds=1))
+    path.rename(path.with_name(f"{path.name}.{now.astimezone(UTC):{_TIME_FORMAT}}"))
     return True
 
 

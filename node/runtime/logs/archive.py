@@ -140,10 +140,13 @@ class LogArchive:
             path.write_bytes(b"\n")
             path.unlink()
 
-    def trim(self, now: datetime) -> None:
-        """Remove what is too old or too much."""
+    def trim(self, now: datetime, jump: float = 0.0) -> None:
+        """Remove what is too old or too much. The `jump` of the clock since the last call, in seconds, ages no log."""
         with self._lock:
             self._load()
+            if jump > 0:
+                skipped = timedelta(seconds=jump)
+                self._logs = {key: replace(log, kept_at=log.kept_at + skipped) for key, log in self._logs.items()}
             # After the clock has been set back, a log ages from now on.
             self._logs |= {key: replace(log, kept_at=now) for key, log in self._logs.items() if log.kept_at > now}
             oldest = now - timedelta(seconds=self.limits.max_age_seconds)

@@ -9,7 +9,7 @@ import asyncio
 import base64
 import logging
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -26,6 +26,7 @@ from kybern.api.resources import NODES, SERVICE_ACCOUNTS
 from kybern.api.types import Object, Pod, decode
 from kybern.api.types.pods import CertificateProjection, TrustBundleProjection
 from kybern.client.interface import Client
+from kybern.clock import is_from_the_future
 from node.volumes.interface import VolumeError
 from node.volumes.staleness import report_stale
 
@@ -73,6 +74,7 @@ class PodCertificate:
         self._pod = pod
         self._projection = projection
         self._issued: IssuedCertificate | None = None
+        self._received_at = datetime.min.replace(tzinfo=UTC)
         # Name and private key of the request that the signer has yet to grant.
         self._pending: tuple[str, bytes] | None = None
 
@@ -84,10 +86,11 @@ class PodCertificate:
             StatusError: while it is not answered, by the signer or the API.
         """
         if self._issued is None:
-            self._issued = await self._next()
-        elif now >= self._issued.refresh_at:
+            self._issued, self._received_at = await self._next(), now
+        # A certificate from before the clock was set back may not be valid yet.
+        elif now >= self._issued.refresh_at or is_from_the_future(self._received_at, now):
             try:
-                self._issued = await self._next()
+                self._issued, self._received_at = await self._next(), now
             except (VolumeError, StatusError) as error:
                 log.info("pod %s keeps its certificate for now: %s", self._pod.key, error)
                 # A signer that does not answer looks like an outage of the API.

@@ -6,6 +6,7 @@ import asyncio
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 
 from kybern.api.types import ConfigMap, Pod
 from kybern.api.types.pods import CertificateProjection, DownwardFile, KeyToPath, Projection, TokenProjection, Volume
@@ -52,8 +53,9 @@ class FileOwner:
 @dataclass(frozen=True, slots=True)
 class _CachedToken:
     token: Token
-    # Monotonic.
+    # When to replace it, on both clocks: the wall clock may be set back, and the masters go by theirs.
     refresh_at: float
+    refresh_by: datetime
     # The stamp of the node's CA file before the token was requested.
     ca_stamp: object
 
@@ -192,15 +194,15 @@ class FileCollector:
     async def _token(self, pod: Pod, volume: str, projection: TokenProjection) -> Token:
         held = self._tokens.setdefault(pod.uid, {})
         cached = held.get((volume, projection.path))
-        now = self._clock.monotonic()
+        now, wall = self._clock.monotonic(), self._clock.now()
         ca_stamp = self._host.ca_file and file_stamp(self._host.ca_file)
-        if cached is not None and now < cached.refresh_at and cached.ca_stamp == ca_stamp:
+        if cached is not None and now < cached.refresh_at and wall < cached.refresh_by and cached.ca_stamp == ca_stamp:
             return cached.token
         token = await self._sources.token(pod, projection.audience, projection.expiration_seconds)
         # To a clock that is behind the masters', a token seems to last longer than it does.
         life = min(seconds_until(token.expires_at, self._clock), projection.expiration_seconds)
-        refresh_at = now + min(life * _TOKEN_REFRESH_RATIO, _MAX_TOKEN_AGE)
-        held[volume, projection.path] = _CachedToken(token, refresh_at, ca_stamp)
+        age = min(life * _TOKEN_REFRESH_RATIO, _MAX_TOKEN_AGE)
+        held[volume, projection.path] = _CachedToken(token, now + age, wall + timedelta(seconds=age), ca_stamp)
         return token
 
 

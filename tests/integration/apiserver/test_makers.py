@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import jwt
 import pytest
 
-from kybern import pki
+from kybern import clock_jumps, pki
 from kybern.admin.users import revoking
 from kybern.api.errors import StatusError
 from kybern.api.helpers import credentials, makers
@@ -285,8 +285,8 @@ async def test_the_maximum_lifetime_spares_only_token_secrets_and_pods_own_token
     assert await lifetime(ada.as_user(users.CONTROLLERS), 9 * YEAR, kind="Secret", name="s") == 9 * YEAR
 
 
-@pytest.mark.parametrize("loss", ["binding", "role", "secret", "maker", "revocation", "expiry"])
-async def test_an_open_request_ends_with_what_it_depends_on(team, loss):
+@pytest.mark.parametrize("loss", ["binding", "role", "secret", "maker", "revocation", "expiry", "jump"])
+async def test_an_open_request_ends_with_what_it_depends_on(team, loss, monkeypatch):
     ada = await team.add(team.root, "ada")
     await ada.create(SECRETS, {"metadata": {"name": "s"}})
     user = (await team.holder(await team.token(ada, boundObjectRef={"kind": "Secret", "name": "s"}))).user
@@ -310,6 +310,13 @@ async def test_an_open_request_ends_with_what_it_depends_on(team, loss):
             await team.root.delete(SERVICE_ACCOUNTS, "ada", USERS_NAMESPACE)
         case "revocation":
             team.revoke(makers.revocation_key(ada.user.uid))
+        case "jump":
+            monkeypatch.setattr(clock_jumps, "INTERVAL", 0.01)
+            watching = asyncio.create_task(clock_jumps.watch(team.server.clock))
+            await asyncio.sleep(0)
+            monkeypatch.setattr(team.server.clock, "now", lambda: pki.utc_now() + timedelta(days=1))
+            await asyncio.wait_for(ended.wait(), 10)
+            watching.cancel()
     await asyncio.wait_for(ended.wait(), 10)
     assert not bystander.is_set()
 

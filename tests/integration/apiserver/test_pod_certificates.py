@@ -134,6 +134,9 @@ async def test_pod_certificate_is_issued_and_renewed_in_time(api: Api, key_type:
     assert await volume.files() == first
     await api.update(REQUESTS, volume.issued(await volume.pending()), sub="status")
     assert (await volume.files())["key"] != first["key"]
+    volume.clock.jump = timedelta(days=-1)
+    await volume.files()
+    assert await volume.pending()
 
 
 async def test_pod_certificate_requests_are_checked_for_nodes_and_signers(api: Api) -> None:

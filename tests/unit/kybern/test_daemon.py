@@ -26,6 +26,21 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (100, 300))
 raise SystemExit(daemon.run("test", main, log_level="info", log_format="text"))
 """
 
+_JUMPING_DAEMON = """
+import asyncio, datetime
+from kybern import clock, clock_jumps, daemon
+
+async def main(process):
+    jumped = asyncio.Event()
+    with clock_jumps.waking(jumped.set):
+        await asyncio.sleep(0)
+        clock.SystemClock.now = lambda self: datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC)
+        await asyncio.wait_for(jumped.wait(), 20)
+
+clock_jumps.INTERVAL = 0.01
+raise SystemExit(daemon.run("test", main, log_level="info", log_format="text"))
+"""
+
 
 _FIRST_OF_GRPC = """
 import importlib, os, sys
@@ -46,6 +61,11 @@ def test_grpc_is_quiet_when_a_daemon_loads_it(module: str) -> None:
     command = [sys.executable, "-c", _FIRST_OF_GRPC, module]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     assert result.stdout == "ERROR\n"
+
+
+def test_a_daemon_notices_a_jump_of_the_clock() -> None:
+    result = subprocess.run([sys.executable, "-c", _JUMPING_DAEMON], capture_output=True, text=True, check=True)
+    assert "the clock has jumped back by" in result.stderr
 
 
 def test_a_daemon_raises_its_nofile_limit() -> None:

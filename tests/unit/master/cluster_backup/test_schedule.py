@@ -29,6 +29,10 @@ def test_the_next_backup_of_the_cluster(status, due):
     assert next_backup(status, VolumeBackup("/mnt/backup", schedule="never"), NOON, NOON) is None
 
 
+def test_a_cluster_from_the_future_does_not_wait_for_its_first_backup():
+    assert next_backup(Status(), VolumeBackup("/mnt/backup"), NOON + timedelta(days=400), NOON) == NOON
+
+
 def test_a_backup_that_fails_is_late_or_lacks_something_is_a_finding():
     def cause(status, now=NOON):
         finding = finding_of(status, MIDNIGHT, now)

@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 import pytest
 
+from kybern import clock_jumps
 from kybern.clock import SystemClock, run_virtual
 from kybern.formats import snapshots
 from kybern.formats.snapshots import ChecksumTrailer
@@ -24,6 +25,7 @@ from store.raft.interface import Member
 from store.server import backups
 from store.server.backups import Backups, Schedule, first_wait
 from store.server.core import Core
+from tests.jumping_clock import JumpingClock
 from tests.local_raft import LocalRaft
 from tests.unit.store.driver import put
 
@@ -210,11 +212,43 @@ def test_backoff_is_capped_by_the_interval(tmp_path: Path) -> None:
     run_virtual(scenario())
 
 
+def test_a_jump_of_the_clock_brings_a_backup_forward_but_not_without_end(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        member, clock = Member1(tmp_path), JumpingClock()
+        await member.raft.start(member.core.machine)
+        scheduled = Backups(member.core, clock, Schedule(tmp_path, "s1", 3600.0, 12))
+        tasks = [asyncio.create_task(work) for work in (scheduled.run(), clock_jumps.watch(clock, clock.monotonic))]
+        taken = []
+        for days in (0, 0.01, 400, -400, 400, -400):
+            clock.jump(timedelta(days=days))
+            await asyncio.sleep(60)
+            taken.append(scheduled.metrics.taken)
+        assert taken == [1, 1, 2, 3, 3, 3]
+        await asyncio.sleep(3600)
+        clock.jump(timedelta(days=9))
+        await asyncio.sleep(60)
+        assert scheduled.metrics.taken == 5
+        for task in tasks:
+            task.cancel()
+
+    run_virtual(scenario())
+
+
+async def test_a_backup_from_a_clock_that_was_ahead_keeps_its_place(member: Member1) -> None:
+    kept = []
+    for hours in (0, 9000, 2, 3, 4):
+        member.clock.time = NOON + timedelta(hours=hours)
+        await member.write(b"c")
+        assert await member.backups.attempt()
+        kept.append([backup.revision for backup in snapshots.list_backups(member.folder, now=member.clock.time)])
+    assert kept == [[4], [4, 5], [4, 5, 6], [5, 6, 7], [6, 7, 8]]
+
+
 def test_the_schedule_goes_on_after_a_restart() -> None:
     hour = 3600.0
     assert first_wait(NOON, NOON - timedelta(minutes=20), hour) == 2400.0
     assert first_wait(NOON, NOON - timedelta(days=20), hour) == 0.0
-    assert first_wait(NOON, NOON + timedelta(days=20), hour) == hour
+    assert first_wait(NOON, NOON + timedelta(days=20), hour) == 0.0
 
 
 async def test_last_backup_is_known_after_a_restart(member: Member1) -> None:

@@ -10,16 +10,17 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.helpers.backups import backup_state, volume_backups
-from kybern.api.helpers.backups.backup_state import Request, Result
+from kybern.api.helpers.backups.backup_state import Request, Result, Tended
 from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET
 from kybern.api.helpers.backups.volume_transfers import REQUEST
-from kybern.backups import keys, marks
+from kybern.backups import keys, marks, schedule
 from kybern.backups.keys import SYSTEM, Password
 from kybern.backups.repository import LOCK_TIMEOUT
 from kybern.clock import run_virtual
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.kinds.backups import findings
 from kybern.pb.v1 import node_agent_pb2 as pb
+from master.controllers.backups.maintenance import due_times
 from master.controllers.backups.turns import SLICE, NodeTurns
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.master.controllers.backups.rig import CLAIM, MASTER, FakeRepository, Rig, Step
@@ -224,6 +225,20 @@ async def test_retention_and_removal_need_no_backup_to_succeed(rig):
     second, third = listing(rig).backups
     await ask(rig, "remove", NAMESPACE, (third.id,))
     assert (listing(rig).backups, rig.last_backup().id) == ([second], second.id)
+
+
+@with_database
+async def test_times_from_a_clock_that_was_ahead_hold_nothing_up(rig):
+    await rig.run("backup")
+    await rig.new_leader()
+    await asyncio.sleep(10)
+    now, settings = rig.clock.now(), rig.settings.current.volume_backup
+    tended = backup_state.records(state(rig), backup_state.REPOSITORY, Tended)[NAMESPACE]
+    assert min(due_times(NAMESPACE, tended, tended.keys, settings, now).values()) > now
+    earlier = now - timedelta(hours=5)
+    assert due_times(NAMESPACE, tended, tended.keys, settings, earlier) == {"tidy": earlier, "check": earlier}
+    new_claim = msgspec.convert({"metadata": {"name": "new", "creationTimestamp": now}}, AnyObject)
+    assert schedule.next_backup(new_claim, "@daily", "/mnt/backup", earlier) == earlier
 
 
 @with_database

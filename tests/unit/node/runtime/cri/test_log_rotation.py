@@ -28,6 +28,10 @@ def test_log_is_rotated_and_removed_with_its_rotated_files(tmp_path: Path, monke
     log.write_text("the last")
     kept = [part.read_text() for part in reader.parts(log)]
     assert kept == ["the last", "the text 4", "the text 3"]
+    log.write_text("after the clock was set back")
+    assert log_rotation.rotate(log, datetime(2020, 1, 1, tzinfo=UTC))
+    log.touch()
+    assert [part.read_text() for part in reader.parts(log)] == ["", "after the clock was set back", "the text 4"]
     log_rotation.remove(log)
     assert [path.name for path in (tmp_path / "default_web_1").iterdir()] == ["side"]
     log_rotation.remove(other)

@@ -66,6 +66,17 @@ def test_logs_outlive_the_agent_until_their_age_and_a_crash_leaves_nothing(tmp_p
     assert [path.name for path in after.folder.iterdir()] == ["pods"]
 
 
+@pytest.mark.parametrize("jump", [timedelta(days=400), timedelta(days=-400)])
+def test_a_jump_of_the_clock_removes_no_log(tmp_path: Path, jump: timedelta) -> None:
+    archive = LogArchive(tmp_path / "logs", LIMITS)
+    keep(archive, "shop", "before")
+    keep(archive, "shop", "after", at=NOW + jump)
+    archive.trim(NOW + jump, jump.total_seconds())
+    assert sorted(kept(archive, "shop")) == ["after", "before"]
+    archive.trim(NOW + jump + timedelta(minutes=61))
+    assert kept(archive, "shop") == []
+
+
 def test_a_uid_that_is_a_path_touches_no_file(tmp_path: Path) -> None:
     archive, outside = LogArchive(tmp_path / "logs", LIMITS), tmp_path / "outside.json"
     outside.write_text("marker")

@@ -58,9 +58,10 @@ class Sources:
 class Clock:
     def __init__(self) -> None:
         self.seconds = 0.0
+        self.jump = timedelta()
 
     def now(self) -> datetime:
-        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds)
+        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds) + self.jump
 
     def monotonic(self) -> float:
         return self.seconds
@@ -214,6 +215,17 @@ def test_tokens_are_rotated_before_they_expire(disk: Disk) -> None:
     disk.sources.clock.seconds = 801
     disk.refresh(TOKEN)
     assert tree(root)["token"] == "api-2"
+
+
+def test_a_token_is_replaced_in_time_whichever_way_the_clock_jumps(disk: Disk) -> None:
+    disk.sources.config["ca"] = {"data": {"ca.crt": "CERT"}}
+    root, clock = disk.set_up(TOKEN)["t"], disk.sources.clock
+    clock.jump = timedelta(days=400)
+    disk.refresh(TOKEN)
+    assert tree(root)["token"] == "api-2"
+    clock.jump, clock.seconds = timedelta(), 801
+    disk.refresh(TOKEN)
+    assert tree(root)["token"] == "api-3"
 
 
 def test_token_files_belong_to_their_user() -> None:

@@ -37,7 +37,7 @@ MINOR = _Property()
 FOUND_AT_START = _Property()
 # While the finding lasts, its object cannot say what else is wrong.
 HIDES_OTHER_FAULTS = _Property()
-# The finding is a normal stage of a restore, and causes no alert.
+# The finding is advice, or a normal stage of a restore, and causes no alert.
 NEVER_ALERTS = _Property()
 # The absence of any machine may cause the finding, so it causes no alert while a machine is away on purpose.
 EXCUSED_BY_MAINTENANCE = _Property()
@@ -593,6 +593,8 @@ BACKUP_DESTINATION_NOT_ON_MASTERS = _reason("BackupDestinationNotOnMasters")
 # A repository is damaged, or old backups are not removed.
 BACKUP_CHECK_FAILED = _reason("BackupCheckFailed")
 BACKUP_UPKEEP_FAILED = _reason("BackupUpkeepFailed")
+# [Namespaces that were deleted](backups.md#backups-of-deleted-namespaces) more than 90 days ago still have backups.
+BACKUPS_ORPHANED = _reason("BackupsOrphaned", NEVER_ALERTS)
 # Backups still lack data after a [repair](backups.md#damaged-backups).
 BACKUP_BROKEN = _reason("BackupBroken")
 # The backup of the cluster's state has failed, is overdue, or lacks pushed images.

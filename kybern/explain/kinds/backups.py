@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from kybern import reasons
 from kybern.api import wellknown
@@ -21,6 +21,9 @@ from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
 from kybern.formatting import ago, kubectl, ref, sentence, several
+
+# For so long, the backups of a deleted namespace are nothing to report: bringing it back is what they are for.
+_ORPHAN_AGE = timedelta(days=90)
 
 
 def _command(namespace: str, *words: str) -> str:
@@ -188,6 +191,7 @@ def findings(
         *(_incomplete(status) if status else ()),
         *_of_damage(here, claims, now),
         *_of_upkeep(here),
+        *_of_orphans(here, claims, now),
     ]
 
 
@@ -320,6 +324,27 @@ def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: d
         )
         affected = refs(claim for claim in claims if claim.name in broken.get(claim.namespace, {}).values())
         yield Finding(reasons.BACKUP_BROKEN, cause, step, CLUSTER, affected=affected)
+
+
+def _of_orphans(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: datetime) -> Iterator[Finding]:
+    """That namespaces which are long gone have backups. The command takes all, so none may be another cluster's."""
+    # The record of a name that is in use again is corrected only at the next survey.
+    in_use = {claim.namespace for claim in claims}
+    orphans = sorted(
+        (left.since, name)
+        for name, record in tended.items()
+        if (left := record.orphaned) and left.backups and not left.foreign and name not in in_use
+        if now - left.since > _ORPHAN_AGE
+    )
+    if orphans:
+        names = [name for _, name in orphans]
+        cause = (
+            f"Namespaces that were deleted more than {_ORPHAN_AGE.days} days ago still have backups, "
+            f"which stay until they are removed: {several(names)}."
+        )
+        line = shlex.join(["kybern", "backup", "remove", "--all", "-n", names[0]])
+        step = Next("If nobody needs a namespace's data again, remove its backups for good", line)
+        yield Finding(reasons.BACKUPS_ORPHANED, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def _of_upkeep(tended: Mapping[str, Tended]) -> Iterator[Finding]:

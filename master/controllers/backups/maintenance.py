@@ -6,7 +6,7 @@ Tasks run on a schedule or at a user's request. Writes the ConfigMap `backup-sta
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Literal
 
@@ -14,8 +14,18 @@ import msgspec
 
 from kybern import struct
 from kybern.api.helpers.backups import backup_state
-from kybern.api.helpers.backups.backup_state import REPOSITORY, REQUEST, RESULT, STATUS, Request, Result, Status, Tended
-from kybern.api.helpers.backups.volume_backups import decode, encode
+from kybern.api.helpers.backups.backup_state import (
+    REPOSITORY,
+    REQUEST,
+    RESULT,
+    STATUS,
+    Orphaned,
+    Request,
+    Result,
+    Status,
+    Tended,
+)
+from kybern.api.helpers.backups.volume_backups import Backup, decode, encode
 from kybern.api.types import ConfigMap
 from kybern.backups import retention, schedule
 from kybern.backups.destination import CLUSTER, OWNER
@@ -42,17 +52,27 @@ _DAY = timedelta(days=1)
 _replace = msgspec.structs.replace
 
 
-def due_times(name: str, tended: Tended, keys: str, settings: VolumeBackup, now: datetime) -> dict[Task, datetime]:
-    """Return the time at which each maintenance task is next due for a repository. Pure."""
+def due_times(
+    name: str, tended: Tended, keys: str, settings: VolumeBackup, now: datetime, *, is_orphaned: bool = False
+) -> dict[Task, datetime]:
+    """Return the time at which each maintenance task is next due for a repository. Pure.
+
+    A repository is orphaned while its namespace does not exist. It gets no new backups, so nothing expires there.
+    """
     due: dict[Task, datetime | None] = {"rekey": now if tended.keys != keys else None}
     # The code that backs up the cluster's state and images applies retention to those repositories itself.
     if not name.startswith("_"):
-        tidied = tended.tidied if tended.policy == _policy(settings) else None
-        due["tidy"] = now if tidied is None or is_from_the_future(tidied, now) else tidied + _DAY
+        is_current = tended.policy == _policy(settings) and is_orphaned == (tended.orphaned is not None)
+        if tended.tidied is None or is_from_the_future(tended.tidied, now) or not is_current:
+            due["tidy"] = now
+        elif not is_orphaned:
+            due["tidy"] = tended.tidied + _DAY
     last = tended.checked or tended.since
     due["check"] = now if is_from_the_future(last, now) else schedule.next_time(settings.check_schedule, last)
     if not tended.sound and due["check"] is not None:
         due["check"] = min(due["check"], last + _DAY)
+    if tended.sound and tended.orphaned is not None and tended.orphaned.backups == 0:
+        due["check"] = None
     earliest = tended.failed + schedule.RETRY_INTERVAL if tended.failed and tended.failed <= now else None
     return {task: max(when, earliest or when) for task, when in due.items() if when is not None}
 
@@ -182,7 +202,23 @@ class Maintenance:
         (location, names, keys), settings = self._surveyed, self._settings
         if name not in names or location != settings.destination:
             return {}
-        return due_times(name, self._record(name, location), keys, settings, self._controller.clock.now())
+        tended, now = self._record(name, location), self._controller.clock.now()
+        return due_times(name, tended, keys, settings, now, is_orphaned=self._is_orphaned(name))
+
+    def _is_orphaned(self, name: str) -> bool:
+        """Whether a repository is for a namespace that does not exist."""
+        caches = self._backups.caches
+        return not name.startswith("_") and caches.namespaces.get(Key("", name)) is None and not caches.claims_in(name)
+
+    def _orphaned(self, name: str, tended: Tended, backups: Sequence[Backup] | None) -> Orphaned | None:
+        """Return the record of what a namespace has left behind, or None if the namespace exists."""
+        if not self._is_orphaned(name):
+            return None
+        now = self._controller.clock.now()
+        since = min(tended.orphaned.since, now) if tended.orphaned is not None else now
+        if backups is None:
+            return Orphaned(since)
+        return Orphaned(since, len(backups), foreign=not all(backup.own for backup in backups))
 
     def due_in(self, name: str) -> float | None:
         """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""
@@ -221,7 +257,7 @@ class Maintenance:
                 raise
             # The repository is somebody else's or does not exist, so it needs no maintenance.
             idle = Tended(tended.destination, now, self._surveyed[2], now, _policy(self._settings))
-            await self._write(name, idle)
+            await self._write(name, _replace(idle, orphaned=self._orphaned(name, tended, None)))
             if foreign:
                 raise
             return "there is no such repository"
@@ -249,8 +285,11 @@ class Maintenance:
         # Listing first keeps a check from mistaking an unreachable destination for a damaged one.
         listing = await repository.listing()
         if task == "tidy":
-            await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
-            return _replace(tended, tidied=now, policy=_policy(self._settings))
+            left = await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
+            orphaned = self._orphaned(repository.name, tended, left.backups)
+            return _replace(tended, tidied=now, policy=_policy(self._settings), orphaned=orphaned)
+        if tended.orphaned is not None:
+            tended = _replace(tended, orphaned=self._orphaned(repository.name, tended, listing.backups))
         damage, lacking = await repository.check(repair=task == "repair")
         # Only a repair can tell lost data from a lost index, so a check marks no further backups as broken.
         if task == "check" and not tended.broken.keys() >= set(lacking):
@@ -313,6 +352,10 @@ class Maintenance:
                 if tended.sound or any(backup.id in request.backups for backup in await repository.backups()):
                     raise
                 later = "; no room is freed while others are damaged"
+        if tended.orphaned is not None:
+            # A retention run counts what is left.
+            tended = _replace(tended, tidied=None)
+            await self._write(repository.name, tended)
         if tended.broken:
             left = {backup.short_id for backup in listing.backups if backup.id not in request.backups}
             broken = {one: claim for one, claim in tended.broken.items() if one in left}

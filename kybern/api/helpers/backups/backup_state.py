@@ -56,6 +56,16 @@ class Status(Record, frozen=True):
     credentials_secret: str = ""
 
 
+class Orphaned(Record, frozen=True):
+    """What a repository holds whose namespace does not exist."""
+
+    # When the namespace was first found missing.
+    since: _Time
+    # The number of backups, or None if they could not be listed; and whether another cluster has made some of them.
+    backups: int | None = None
+    foreign: bool = False
+
+
 class Tended(Record, frozen=True):
     """What has been done for a repository."""
 
@@ -75,6 +85,8 @@ class Tended(Record, frozen=True):
     # When and why any of that could last not be done.
     failed: _Time | None = None
     error: str = ""
+    # Set by the first retention run after the namespace has gone.
+    orphaned: Orphaned | None = None
 
     @property
     def sound(self) -> bool:

@@ -29,7 +29,7 @@ class JumpMeter:
     """Measures how far the wall clock moves against a monotonic one."""
 
     def __init__(self, clock: Clock, monotonic: Callable[[], float]) -> None:
-        self._offset = lambda: clock.now().timestamp() - monotonic()
+        self._offset: Callable[[], float] = lambda: clock.now().timestamp() - monotonic()
         self._last = self._offset()
 
     def read(self) -> float:

@@ -20,7 +20,7 @@ from kybern.config.models import VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
-from kybern.formatting import ago, kubectl, ref, sentence, several
+from kybern.formatting import ago, argument, kubectl, ref, sentence, several
 
 # For so long, the backups of a deleted namespace are nothing to report: bringing it back is what they are for.
 _ORPHAN_AGE = timedelta(days=90)
@@ -342,7 +342,7 @@ def _of_orphans(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: 
             f"Namespaces that were deleted more than {_ORPHAN_AGE.days} days ago still have backups, "
             f"which stay until they are removed: {several(names)}."
         )
-        line = shlex.join(["kybern", "backup", "remove", "--all", "-n", names[0]])
+        line = f"kybern backup remove --all -n {argument(names[0])}"
         step = Next("If nobody needs a namespace's data again, remove its backups for good", line)
         yield Finding(reasons.BACKUPS_ORPHANED, cause, step, CLUSTER, severity=Severity.WARNING)
 

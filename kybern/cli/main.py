@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import io
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -47,6 +48,8 @@ def main() -> int:
     """The command."""
     # Imports create many objects and no garbage. Searching them for cycles, also at the exit, is wasted time.
     gc.set_threshold(100_000)
+    # Python has no stream for a closed descriptor, and commands ask theirs whether it is a terminal.
+    sys.stdin = sys.stdin or io.TextIOWrapper(io.BytesIO())
     try:
         return run(sys.argv[1:])
     finally:

@@ -209,7 +209,13 @@ class VolumeRequests:
             for name, fields in wanted.items():
                 # Noted first: the write may arrive although its answer does not.
                 made[name] = Request(claim_uid="", **shared, **fields)
-                await self._submit(name, made[name], (documents or {}).get(name), notes)
+                try:
+                    await self._submit(name, made[name], (documents or {}).get(name), notes)
+                except (UserError, StatusError) as error:
+                    # A request that was refused leaves nothing to withdraw.
+                    if isinstance(error, UserError) or error.code < 500:
+                        del made[name]
+                    raise
 
         look = self._follower(made, archive, progress)
         results = await self._requests.carry_out(submit(), look, lambda: self._withdraw(made))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Annotated
@@ -11,9 +12,11 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.kinds.authorization import SELF_SUBJECT_ACCESS_REVIEWS
 from kybern.backups import consistency
 from kybern.claims.whereabouts import Copy, Place
 from kybern.cli.util.claims import (
@@ -31,6 +34,7 @@ from kybern.cli.util.claims import (
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.tables import OutputOption, format_size, render
+from kybern.client.objects import ObjectsClient, path
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import printable, several
@@ -59,7 +63,7 @@ def run_backup(
         moments: set[str] = set()
         for name in await existing_claims(requests, claims):
             print_results("backup", {name: await requests.back_up(name, moments, init=init)})
-        tell(volume_backups.KEEP_PASSWORD)
+        await _remind_of_password(requests.api)
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout)
 
@@ -84,7 +88,7 @@ def list_backups(
         typer.echo(_table(backups) if backups else f"no backups in namespace {requests.namespace}")
         for note in _notes([c for c in await requests.claims() if only in ("", c.name)], backups):
             tell(note)
-        tell(volume_backups.KEEP_PASSWORD)
+        await _remind_of_password(requests.api)
 
     run_requests(run, namespace, kubeconfig, context, folder)
 
@@ -147,6 +151,17 @@ def restore(
         print_results("restore", await requests.run_together(fields, documents))
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout)
+
+
+async def _remind_of_password(api: ObjectsClient) -> None:
+    """A user with rights in one namespace cannot read the password, so the advice is not for that user."""
+    secret = {"verb": "get", "resource": "secrets", "namespace": "kube-system", "name": volume_backups.PASSWORD_SECRET}
+    review = msgspec.json.encode({"spec": {"resourceAttributes": secret}})
+    with contextlib.suppress(StatusError):
+        answer = await api.ask("POST", path(SELF_SUBJECT_ACCESS_REVIEWS), {}, review)
+        if not msgspec.json.decode(answer)["status"].get("allowed"):
+            return
+    tell(volume_backups.KEEP_PASSWORD)
 
 
 def _choose(

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 
 import typer
 
+from kybern.api.errors import StatusError
 from kybern.daemon import StartupError
 from kybern.errors import UserError
 
@@ -30,5 +32,14 @@ def invoke(app: typer.Typer, name: str, arguments: Sequence[str]) -> int:
 
 def _hint(error: Exception) -> str:
     """A hint for an error that has none of its own."""
+    if isinstance(refusal := error.__cause__, StatusError):
+        if refusal.code == 401:
+            return (
+                "the credential has expired, or it has ended with its user or with the user who made it; "
+                "an administrator writes a new kubeconfig with `kybern user renew NAME`"
+            )
+        # Quotas and admission answer with 403 too, whoever asks.
+        if refusal.code == 403 and re.search(r'User ".*" cannot ', refusal.message):
+            return "your role does not allow that; ask an administrator, or see `kubectl auth can-i --list`"
     refused = isinstance(error, PermissionError) or isinstance(error.__cause__, PermissionError)
     return "does it need root?" if refused and "root" not in str(error) else ""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import dataclasses
 import os
 import sys
@@ -65,6 +67,10 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
 
 def _renew_if_due(access: Access, files: Sequence[Path]) -> None:
     """The old token stays valid, so the command goes on with it whatever happens here."""
+    with contextlib.suppress(RuntimeError):
+        asyncio.get_running_loop()
+        # A command that reads the file again in the middle of its work has tried at its start.
+        return
     import_aiohttp()
     from kybern.admin.users import renewal  # noqa: PLC0415 - see rest_client
 

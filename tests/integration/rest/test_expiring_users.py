@@ -129,3 +129,13 @@ async def test_a_kubeconfig_that_cannot_be_written_stays_announced(users, monkey
     with pytest.raises(PermissionError):
         await renewal.renew(ObjectsClient(access), access.token, [file])
     assert await users.announced() == ["kybern user renew ada"]
+
+
+async def test_a_kubeconfig_that_is_read_again_during_the_work_is_not_renewed_there(users, monkeypatch):
+    users.days = -250
+    file = await users.add("ada")
+    users.days, before = 0, file.read_text()
+    monkeypatch.delenv("CI", raising=False)
+    monkeypatch.setattr(kubeconfig, "sys", Mock())
+    assert kubeconfig.load_access(file, "", file.parent).token in before
+    assert file.read_text() == before

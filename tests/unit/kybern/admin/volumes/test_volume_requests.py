@@ -1,11 +1,13 @@
-"""`kybern backup volume restore --fence` beside the node controller."""
+"""Requests on claims that the API refuses, and `--fence` beside the node controller."""
 
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import resources, wellknown
+from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.core import volumes
 from kybern.client.fake import FakeClient
 from kybern.clock import LoopClock, run_virtual
@@ -48,3 +50,18 @@ def test_fencing_survives_a_conflict_and_keeps_the_other_taint():
 def test_a_node_that_returns_meanwhile_is_not_fenced():
     with pytest.raises(UserError, match="node n1 is ready"):
         taints_after_fencing({"spec": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}})
+
+
+@pytest.mark.parametrize(
+    ("error", "said"),
+    [
+        (StatusError(403, Reason.FORBIDDEN, "no"), []),
+        (StatusError(503, Reason.SERVICE_UNAVAILABLE, "no answer"), ["data: cancelled"]),
+    ],
+)
+async def test_only_a_request_that_may_have_arrived_is_cancelled(error, said):
+    api = Mock(read=AsyncMock(return_value=b'{"metadata": {"name": "data"}}'), patch=AsyncMock(side_effect=error))
+    told: list[str] = []
+    with pytest.raises(StatusError):
+        await VolumeRequests(api, "default", told.append).run("data", action="backup")
+    assert told == said

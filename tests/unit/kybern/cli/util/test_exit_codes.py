@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import sys
+from unittest.mock import Mock
+
 import pytest
 import typer
 
+from kybern.api.errors import Reason, StatusError
+from kybern.cli import main
 from kybern.cli.util.exit_codes import invoke
 from kybern.daemon import StartupError
 from kybern.errors import UserError
@@ -42,5 +47,28 @@ def test_user_errors_are_printed_without_a_traceback(
     assert capsys.readouterr().err == message
 
 
+@pytest.mark.parametrize(
+    ("refusal", "advice"),
+    [
+        (StatusError(401, Reason.UNAUTHORIZED, "Unauthorized"), "`kybern user renew NAME`"),
+        (StatusError(403, Reason.FORBIDDEN, 'forbidden: User "ada" cannot get path "/configz"'), "your role"),
+        (StatusError(403, Reason.FORBIDDEN, 'persistentvolumeclaims "data" is forbidden: exceeded quota'), ""),
+    ],
+)
+def test_a_refused_user_is_told_what_to_do(
+    capsys: pytest.CaptureFixture[str], refusal: StatusError, advice: str
+) -> None:
+    assert ending(UserError(refusal.message), refusal) == 1
+    hint = capsys.readouterr().err.partition("\n")[2]
+    assert advice in hint if advice else not hint
+
+
 def test_ctrl_c_is_130() -> None:
     assert ending(KeyboardInterrupt()) == 130
+
+
+def test_a_closed_standard_input_is_no_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdin", None)
+    monkeypatch.setattr(main, "gc", Mock())
+    monkeypatch.setattr(main, "run", lambda _: int(sys.stdin.isatty()))
+    assert main.main() == 0

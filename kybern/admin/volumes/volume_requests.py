@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -30,6 +30,7 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, reuse_buffers
 
+T = TypeVar("T")
 # Gets the bytes of an archive that the node has taken so far.
 Progress = Callable[[int], object]
 
@@ -375,7 +376,7 @@ class VolumeRequests:
         """Send an archive. If the import ends first, its result says why."""
         reuse_buffers()
         now = asyncio.get_running_loop().time
-        offset, last, reading, window = 0, False, _in_background(archive), 1
+        offset, last, reading, window = 0, False, _next_piece(archive), 1
         # For each piece on its way: its task, when that began, and the offset of the piece's end.
         flying: deque[tuple[asyncio.Task[None], float, int]] = deque()
         try:
@@ -383,7 +384,7 @@ class VolumeRequests:
                 data = b""
                 if (await asyncio.wait([reading], timeout=_KEEPALIVE_INTERVAL))[0]:
                     data = reading.result()
-                    last, reading = not data, _in_background(archive) if data else reading
+                    last, reading = not data, _next_piece(archive) if data else reading
                 piece = {"offset": str(offset), "last": str(last).lower()}
                 sending = self._send(name, request, piece, data, flying[-1][0] if flying else None)
                 offset += len(data)
@@ -420,22 +421,27 @@ class VolumeRequests:
         await self._requests.with_retries(send)
 
 
-def _in_background(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:
-    """Read the next piece of an archive in a thread; the result is empty at the end.
+def in_background(work: Callable[[], T]) -> asyncio.Future[T]:
+    """Do work that may block for good, such as reading a pipe, in a thread.
 
-    This avoids `to_thread`, because a silent pipe must not hold up Ctrl-C.
+    This avoids `to_thread`, because a silent pipe must hold up neither Ctrl-C nor the timeout.
     """
-    piece: Future[bytes] = Future()
-    piece.set_running_or_notify_cancel()
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
 
-    def read() -> None:
+    def run() -> None:
         try:
-            piece.set_result(next(pieces, b""))
+            result.set_result(work())
         except Exception as error:
-            piece.set_exception(error)
+            result.set_exception(error)
 
-    threading.Thread(target=read, daemon=True).start()
-    return asyncio.wrap_future(piece)
+    threading.Thread(target=run, daemon=True).start()
+    return asyncio.wrap_future(result)
+
+
+def _next_piece(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:
+    """The next piece of an archive, which is empty at the end."""
+    return in_background(lambda: next(pieces, b""))
 
 
 def _is_pending(claim: StorageObject, request: Request) -> bool:

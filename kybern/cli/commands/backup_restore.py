@@ -141,7 +141,9 @@ def restore(
     if option := next((option for parameter, option in foreign.items() if was_given(context, parameter)), ""):
         raise UserError(f"{option} {'cannot be combined with' if source_namespace else 'needs'} --namespace")
     if not destination and (list_only or not source_namespace):
-        raise UserError("DESTINATION is missing", "name it as in the setting volume_backup.destination: /mnt/backup")
+        hint = "name it as in the setting volume_backup.destination: /mnt/backup"
+        own = "; `kybern backup list --all` shows the backups of a running cluster" if list_only else ""
+        raise UserError("DESTINATION is missing", hint + own)
     layout = Layout(folder.absolute(), data.absolute())
     with _as_user_error(), tempfile.TemporaryDirectory(prefix="kybern-restore-") as cache:
         given = _Given(destination.rstrip("/"), password_file, credentials, Path(cache))
@@ -253,8 +255,5 @@ async def _restore_namespace(api: ObjectsClient, given: _Given, choice: Choice) 
         await namespace.drop_grant(api, target)
     if failures:
         raise UserError(f"namespace {target} is restored only in part", "fix that, and type the command again")
-    _tell(
-        f"Restored in namespace {target}: {', '.join(choice.only)}."
-        if choice.only
-        else f"Namespace {target} is restored."
-    )
+    if not choice.only:
+        _tell(f"Namespace {target} is restored.")

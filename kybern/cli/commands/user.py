@@ -105,10 +105,15 @@ def set_role(
     if (own := tokens.claims_of(access.token)) is not None and (own.namespace, own.name) == (USERS_NAMESPACE, name):
         raise UserError(f"you are {name}; nothing was changed", "another administrator, or root on a master, can do it")
     api = rest_client(access)
+    before = call_api(accounts.rights_of(api, name))
     warnings = call_api(accounts.set_role(api, name, role, namespaces or ()))
-    typer.echo(f"{name} has {_roles(call_api(accounts.rights_of(api, name)))}.")
+    after = call_api(removal.plan(api, name))
+    typer.echo(f"{name} has {_roles(after.rights)}.")
     for warning in warnings:
         typer.echo(printable(f"warning: {warning}"), err=True)
+    if after.ends and any(right not in after.rights for right in before):
+        heading = f"warning: What {name} has made keeps its own rights, until you run `kybern user remove {name}`:"
+        typer.echo(_listing(heading, after.ends).lstrip(), err=True)
 
 
 @user.command("renew")

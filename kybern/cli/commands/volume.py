@@ -14,7 +14,7 @@ import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.volumes import archives, promotion
-from kybern.admin.volumes.volume_requests import Undelete, VolumeRequests
+from kybern.admin.volumes.volume_requests import Undelete, VolumeRequests, in_background
 from kybern.api import quantity
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.backups.volume_trash import Item
@@ -162,14 +162,14 @@ def import_(
         quantity.whole(size or _DEFAULT_SIZE)
     except ValueError:
         raise UserError(f"--size: {size!r} is not a quantity such as 10Gi") from None
-    local: Iterator[bytes] | None = None
-    if source:
+
+    def open_source() -> tuple[Iterator[bytes], int | None]:
         pieces = archives.pieces(source, lambda text: tell(f"warning: {text}"))
-        # Before anything changes in the cluster.
-        local = itertools.chain([next(pieces)], pieces)
-    local_size = archives.size_of(source) if source else None
+        return itertools.chain([next(pieces)], pieces), archives.size_of(source)
 
     async def run(requests: VolumeRequests) -> None:
+        # Before anything changes in the cluster, and within the timeout.
+        local, local_size = await in_background(open_source) if source else (None, None)
         if to:
             await requests.check_node(node_name("--to", to))
         archive: Iterator[bytes] | Undelete | None = local

@@ -200,7 +200,14 @@ async def test_a_helm_release_that_is_too_large_is_not_copied_and_stops_nothing_
     secret = stored("secrets/shop/release", "Secret", type="helm.sh/release.v1", data=release)
     said = await cluster.restore(secret, stored("configmaps/shop/a", "ConfigMap"), target="copy")
     assert "error: secret/release: " in said
-    assert ": 1 objects restored" in said
+    assert ": 1 object restored" in said
+
+
+async def test_a_named_object_that_exists_is_not_taken_for_restored(cluster):
+    settings = stored("configmaps/shop/settings", "ConfigMap")
+    advice = "configmap/settings keeps its present content; to get that of the backup, delete it"
+    assert advice not in await cluster.restore(settings, only=("cm/settings",))
+    assert advice in await cluster.restore(settings, only=("cm/settings",))
 
 
 async def test_newer_files_in_the_trash_are_named(cluster, monkeypatch):

@@ -114,7 +114,7 @@ def test_a_namespace_is_copied_and_a_drill_leaves_the_original_alone(cluster, de
     cluster.kubectl("delete", "-n", "shop", "service/db")
     single = typed("kybern backup restore --namespace shop --only deployment/web", **{"deployment/web": "svc/db"})
     assert "to restore: service/db\n" in shell(cluster, f"{single} --dry-run").stdout
-    assert "namespace shop: 1 objects restored" in shell(cluster, single).stdout
+    assert "namespace shop: 1 object restored" in shell(cluster, single).stdout
 
     password = destination.with_name("password")
     shell(cluster, f"{PASSWORD} >{password}")

@@ -35,6 +35,7 @@ from kybern.claims.whereabouts import Facts, Place, locate
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
+from kybern.formatting import count
 from kybern.key import Key
 
 # The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
@@ -116,12 +117,16 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
 
 def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Tell) -> None:
     """Report how many objects were restored, and which were left as they are."""
-    count = sum(bool(stored.namespace) for stored in outcome.created.values())
-    tell(f"namespace {choice.target}: {count} objects restored")
+    created = sum(bool(stored.namespace) for stored in outcome.created.values())
+    tell(f"namespace {choice.target}: {count(created, 'object')} restored")
     if outside := [stored for stored in outcome.created.values() if not stored.namespace]:
         tell(f"also restored, because they were missing: {_listed(outside)}")
     if existing := [stored for stored in outcome.existing if stored.namespace]:
         tell(f"left as they are, because they exist: {_listed(existing)}")
+    for stored in existing:
+        is_asked_for = any(namespace_plan.is_named(stored, word) for word in choice.only)
+        if is_asked_for and stored.plural != "persistentvolumeclaims":
+            tell(f"warning: {stored} keeps its present content; to get that of the backup, delete it first")
     if outcome.differing:
         tell(f"warning: these differ from the backup, and are used as they are: {_listed(outcome.differing)}")
     for claim in (stored for stored in outcome.existing if Key(stored.namespace, stored.name) in awaited):

@@ -10,9 +10,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kybern.admin.users import tokens
 from kybern.api import errors
+from kybern.api.helpers import makers
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
-from kybern.api.resources import NAMESPACES, SERVICE_ACCOUNTS
+from kybern.api.resources import NAMESPACES, SECRETS, SERVICE_ACCOUNTS
 from kybern.cli.commands import user
 from kybern.client.fake import FakeClient
 from kybern.client.kubeconfig import Access, read_access
@@ -90,3 +91,15 @@ def test_a_finalizer_does_not_pass_an_earlier_users_role_on(cluster):
     bind(cluster, "payroll", finalizers=["example.com/hold"])
     user.add("ci", "view", ["shop"])
     assert [binding["roleRef"]["name"] for binding in cluster.all(ROLE_BINDINGS)] == ["view"]
+
+
+@pytest.mark.parametrize(("namespaces", "is_warned"), [(["blog"], True), (["shop", "blog"], False)])
+def test_a_user_who_loses_a_role_is_said_to_keep_the_tokens_made_with_it(cluster, capsys, namespaces, is_warned):
+    cluster.put(NAMESPACES, {"metadata": {"name": "blog"}})
+    user.add("ci", "view", ["shop"], out="added")
+    uid = cluster.all(SERVICE_ACCOUNTS)[0]["metadata"]["uid"]
+    notes = {makers.MADE_BY: makers.maker("ci", uid), "kubernetes.io/service-account.name": "deploy"}
+    secret = {"metadata": {"name": "mine", "namespace": "shop", "annotations": notes}}
+    cluster.put(SECRETS, {**secret, "type": "kubernetes.io/service-account-token"})
+    user.set_role("ci", "view", namespaces)
+    assert ("the token in the Secret shop/mine" in capsys.readouterr().err) == is_warned

@@ -34,10 +34,7 @@ def _hint(error: Exception) -> str:
     """A hint for an error that has none of its own."""
     if isinstance(refusal := error.__cause__, StatusError):
         if refusal.code == 401:
-            return (
-                "the credential has expired, or it has ended with its user or with the user who made it; "
-                "an administrator writes a new kubeconfig with `kybern user renew NAME`"
-            )
+            return "an administrator writes a new kubeconfig with `kybern user renew NAME`, unless the user was removed"
         # Quotas and admission answer with 403 too, whoever asks.
         if refusal.code == 403 and re.search(r'User ".*" cannot ', refusal.message):
             return "your role does not allow that; ask an administrator, or see `kubectl auth can-i --list`"

@@ -170,9 +170,20 @@ async def _take_stock(api: ObjectsClient, result: Plan) -> None:
             raise
         result.leaves.append(f"What {result.name} has made ends too, but you may not list all of it.")
     data = decode(ledger, ConfigMap).data if ledger is not None else {}
-    made = makers.entries_of(data, rfc3339(pki.utc_now()))
+    made = [entry for entry in makers.entries_of(data, rfc3339(pki.utc_now())) if not await _has_ended(api, entry)]
     has_machines = any(entry.kind in (MadeKind.NODE, MadeKind.MASTER) for entry in made)
     describe(result, made, secrets, revocations, await revoking.machines(api) if has_machines else ())
+
+
+async def _has_ended(api: ObjectsClient, entry: Made) -> bool:
+    """Whether these are tokens of an account that has been deleted since."""
+    namespace, _, account = entry.name.partition("/")
+    if entry.kind == MadeKind.TOKEN and account:
+        try:
+            await api.read(SERVICE_ACCOUNTS, account, namespace)
+        except StatusError as error:
+            return error.reason == Reason.NOT_FOUND
+    return False
 
 
 def describe(

@@ -296,8 +296,10 @@ async def test_a_namespace_that_was_only_created_again_is_restored(cluster, ther
 
 async def test_other_users_of_the_name_get_nothing_without_the_administrators_word(cluster):
     await cluster.create(binding_of("bob"))
-    with pytest.raises(UserError, match=r"an earlier namespace shop.*: user bob"):
+    with pytest.raises(UserError, match=r"an earlier namespace shop.*: user bob") as refusal:
         await cluster.restore(binding_of("ada"), SECRET)
+    # The newest backup may soon have the present namespace.
+    assert "--backup state --as NAME" in refusal.value.hint
     assert (await cluster.names(resources.SECRETS), await cluster.annotations()) == ([], {})
     await cluster.restore(binding_of("ada"), SECRET, merge=True)
     assert (await cluster.names(ROLE_BINDINGS), await cluster.names(resources.SECRETS)) == (["bob"], ["password"])
@@ -311,8 +313,9 @@ async def test_a_dry_run_shows_the_plan_and_changes_nothing(cluster):
 
 async def test_a_single_object_comes_from_the_last_backup_of_its_own_namespace_that_has_it(cluster):
     stranger = stored("namespaces/shop", "Namespace", meta={"uid": "another"})
-    with pytest.raises(UserError, match="has no cm/settings"):
+    with pytest.raises(UserError, match="has no cm/settings") as refusal:
         await cluster.restore(SECRET, older=(stranger, SETTINGS), only=("cm/settings",))
+    assert "--backup older has an earlier namespace" in refusal.value.hint
     await cluster.restore(SECRET, older=(SHOP, SETTINGS, SECRET), only=("cm/settings",))
     assert (await cluster.names(resources.CONFIG_MAPS), await cluster.names(resources.SECRETS)) == (["settings"], [])
 

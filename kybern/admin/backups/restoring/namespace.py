@@ -167,6 +167,7 @@ async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedSta
     """
     uids: frozenset[str] = frozenset()
     lacking: list[str] = []
+    hint = "--dry-run without --only lists what a backup can restore"
     for backup in await source.states(choice.prefix):
         state = await source.read(backup)
         objects = list(objects_in(state.keys, keyring_of(state)))
@@ -175,6 +176,7 @@ async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedSta
             continue
         # The search for an object does not go on into an earlier namespace of that name.
         if (uids := uids or namespace_plan.lineage_of(saved)).isdisjoint(namespace_plan.lineage_of(saved)):
+            hint = f"--backup {backup.short_id} has an earlier namespace of that name, which was not searched"
             break
         if lost := [key for key in unreadable(state.keys, objects, choice.namespace) if key.startswith("secrets/")]:
             raise UserError(f"{len(lost)} Secrets in backup {backup.short_id} cannot be decrypted with its keys")
@@ -185,7 +187,6 @@ async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedSta
         lacking = lacking or absent
     which = f"backup {choice.prefix}" if choice.prefix else f"any backup in {source.location}"
     if lacking:
-        hint = "--dry-run without --only lists what a backup can restore"
         raise UserError(f"--only: namespace {choice.namespace} has no {_listed(lacking)} to restore in {which}", hint)
     raise UserError(f"--namespace: there is no namespace {choice.namespace} in {which}")
 

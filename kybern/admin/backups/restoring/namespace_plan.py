@@ -158,8 +158,8 @@ def _require_same_people(own: Iterable[Stored], live: Live, name: str, backup: s
         raise UserError(
             f"backup {backup} has an earlier namespace {name}, and the present one has other users, who would get its "
             f"Secrets and files: {several(newcomers)}",
-            "`kybern backup run` backs the present one up. --as NAME restores the earlier one beside it, and --merge "
-            "into it",
+            f"`kybern backup run` backs the present one up. --backup {backup} --as NAME restores the earlier one "
+            "beside it, and --merge instead of --as into it",
         )
 
 

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kybern.admin.users import tokens
+from kybern.admin.users import removal, tokens
 from kybern.api import errors
 from kybern.api.helpers import makers
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
-from kybern.api.resources import NAMESPACES, SECRETS, SERVICE_ACCOUNTS
+from kybern.api.resources import CONFIG_MAPS, NAMESPACES, SECRETS, SERVICE_ACCOUNTS
 from kybern.cli.commands import user
 from kybern.client.fake import FakeClient
 from kybern.client.kubeconfig import Access, read_access
@@ -103,3 +105,15 @@ def test_a_user_who_loses_a_role_is_said_to_keep_the_tokens_made_with_it(cluster
     cluster.put(SECRETS, {**secret, "type": "kubernetes.io/service-account-token"})
     user.set_role("ci", "view", namespaces)
     assert ("the token in the Secret shop/mine" in capsys.readouterr().err) == is_warned
+
+
+def test_a_removal_does_not_say_that_a_deleted_account_stays(cluster):
+    for name in ("boss", "ci"):
+        user.add(name, "view", ["shop"])
+    uids = {account["metadata"]["name"]: account["metadata"]["uid"] for account in cluster.all(SERVICE_ACCOUNTS)}
+    boss = makers.maker("boss", uids["boss"])
+    made = [makers.Made("token", name, (boss,)) for name in ("kybern-users/ci", "kybern-users/gone", "shop/gone")]
+    ledger = {"name": makers.ledger_name(uids["boss"]), "namespace": USERS_NAMESPACE}
+    cluster.put(CONFIG_MAPS, {"metadata": ledger, "data": {m.key: msgspec.json.encode(m).decode() for m in made}})
+    plan = asyncio.run(removal.plan(vars(user)["rest_client"](None), "boss"))
+    assert (plan.ends, "gone" in "".join(plan.leaves)) == (["kubeconfigs for the user ci"], False)

@@ -159,7 +159,6 @@ async def test_a_user_has_only_the_role_and_the_audit_log_names_the_user(machine
 
 async def test_a_service_account_of_any_namespace_gets_a_kubeconfig(machine, tmp_path, capsys):
     file = tmp_path / "ci"
-    await machine.add(tmp_path / "ada", "--role view -n default")
     for name, problem in (
         ("default/nobody", "no service account"),
         ("default/a/b", "NAME"),

@@ -183,8 +183,10 @@ IMAGES_NOT_COLLECTED = _reason("ImagesNotCollected")
 IMAGE_RETENTION_OFF = _reason("ImageRetentionOff")
 # Old builds stay until the cluster's next backup.
 IMAGE_EXPIRY_WAITING = _reason("ImageExpiryWaiting")
-# The cluster holds 90 % of the 5,000 pushed images that it can, or its trend reaches that limit within two weeks.
+# The cluster holds 90 % of the 5,000 pushed images that it can.
 IMAGE_CATALOG_FILLING = _reason("ImageCatalogFilling")
+# By its trend, the cluster reaches that limit within two weeks.
+IMAGE_CATALOG_FULL_SOON = _reason("ImageCatalogFullSoon")
 
 # ## Nodes
 

@@ -40,8 +40,6 @@ KEY = b"/kybern/growth"
 INTERVAL = 300.0
 # A sample of the store names this many resources, the largest.
 _PARTS = 10
-# The catalog is announced at this share of its limit, whatever its trend.
-_CATALOG_SHARE = 0.9
 
 
 class _History(Frozen):
@@ -117,10 +115,11 @@ def _of_store(samples: Sequence[Sample], room: int) -> list[Finding]:
 
 
 def _of_catalog(samples: Sequence[Sample], count: int) -> list[Finding]:
-    forecast = trends.forecast(samples, MAX_IMAGES - count)
-    if forecast is None and count < MAX_IMAGES * _CATALOG_SHARE:
+    if (forecast := trends.forecast(samples, MAX_IMAGES - count)) is None:
         return []
-    pace = f" At {forecast.per_day} more a day, that is {forecast.when}." if forecast else ""
-    cause = f"The cluster holds {count} pushed images, and refuses new names at {MAX_IMAGES}.{pace}"
+    cause = (
+        f"The cluster will hold {MAX_IMAGES} pushed images {forecast.when}, and then refuses new names: "
+        f"there are {forecast.per_day} more each day."
+    )
     step = Next("Remove old builds", "kybern image remove --unused")
-    return [Finding(reasons.IMAGE_CATALOG_FILLING, cause, step, severity=Severity.WARNING)]
+    return [Finding(reasons.IMAGE_CATALOG_FULL_SOON, cause, step, severity=Severity.WARNING)]

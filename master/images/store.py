@@ -14,6 +14,7 @@ from kybern.api.errors import StatusError
 from kybern.api.reporting import brief
 from kybern.clock import Clock
 from kybern.config.live import LiveSettings
+from kybern.config.models import MAX_IMAGES
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.images import manifests, references
 from kybern.images.manifests import Blob, ListedImage, PushedImage, PushResponse, Variant
@@ -32,6 +33,8 @@ log = logging.getLogger(__name__)
 # Seconds between two repairs while nothing seems to change. A file that was cut short shows in no version.
 _REPAIR_INTERVAL = 3600.0
 _BATCH = 200
+# The catalog is reported at this share of its limit.
+_WARNING_SHARE = 0.9
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +64,7 @@ class ImageStore:
         self._pinned = PinnedImages(catalog, find_uses, clock)
         self._retention = ImageRetention(catalog, find_uses, settings, clock, may_purge)
         self._clock = clock
-        # What the last repair has seen, and when, if it left nothing to do.
+        # What the last repair has seen, and the time until which that needs no other.
         self._settled: tuple[object, float] | None = None
         self._tags: list[Tag] = []
         self._reported: set[str] = set()
@@ -157,10 +160,10 @@ class ImageStore:
         versions = await self.replicas.versions()
         seen, now = (await self.catalog.version(), versions), self._clock.monotonic()
         findings, leftovers = list[Finding](), list[str]()
-        if self._settled is None or self._settled[0] != seen or now - self._settled[1] >= _REPAIR_INTERVAL:
+        if self._settled is None or self._settled[0] != seen or now >= self._settled[1]:
             self._settled = None
-            is_settled = await self._repair(findings, leftovers)
-            self._settled = (seen, now) if is_settled and versions is not None else None
+            rest = await self._repair(findings, leftovers)
+            self._settled = (seen, now + rest) if versions is not None else None
         try:
             # A closed gate is a finding, so it is asked only if something may have to go.
             if (kept := [tag.name for tag in self._tags if tag.name.digest]) and await self._may_purge():
@@ -169,14 +172,15 @@ class ImageStore:
         except StatusError as error:
             leftovers.append(f"old images stay: {error.message}")
         findings += [*self._retention.findings, *map(_not_collected, leftovers[:1])]
+        findings += [_filling(len(self._tags))] if len(self._tags) >= MAX_IMAGES * _WARNING_SHARE else []
         self.findings.replace(findings)
         causes = {finding.cause for finding in findings}
         for cause in sorted(causes - self._reported):
             log.warning("%s", cause)
         self._reported = causes
 
-    async def _repair(self, findings: list[Finding], leftovers: list[str]) -> bool:
-        """Compare the nodes' blobs with the catalog, and add to the lists. Returns whether nothing is left to do."""
+    async def _repair(self, findings: list[Finding], leftovers: list[str]) -> float:
+        """Compare the nodes' blobs with the catalog, and add to the lists. Returns the seconds until more is to do."""
         # In this order: a push that the names do not show yet touches its blobs, and then nodes refuse to delete them.
         survey = await self.replicas.survey()
         images, unreadable = await self.catalog.all()
@@ -196,14 +200,19 @@ class ImageStore:
                 log.info("collected %d unused image blobs on %s", len(copies), agent.node)
             except StatusError as error:
                 leftovers.append(f"{agent.node}: {error.message}")
-        for blob, name in used.items():
+        for number, (blob, name) in enumerate(used.items(), 1):
+            if number % _BATCH == 0:
+                await asyncio.sleep(0)
             try:
                 # A node that does not answer may have the layer.
                 if not await self.replicas.replicate(blob, survey) and not survey.silent:
                     findings.append(_lost(name))
             except StatusError as error:
                 findings.append(_single(name, error))
-        return not (findings or leftovers or survey.silent or placement.garbage(survey, used, idle_seconds=0.0))
+        if findings or leftovers or survey.silent:
+            return 0.0
+        waiting = (stored for copies in placement.garbage(survey, used, idle_seconds=0.0).values() for stored in copies)
+        return min((manifests.UNUSED_TIMEOUT - stored.idle_seconds for stored in waiting), default=_REPAIR_INTERVAL)
 
 
 def _not_collected(why: str) -> Finding:
@@ -211,6 +220,12 @@ def _not_collected(why: str) -> Finding:
     return Finding(
         reasons.IMAGES_NOT_COLLECTED, cause, Next("List them", "kybern image list"), severity=Severity.WARNING
     )
+
+
+def _filling(count: int) -> Finding:
+    cause = f"The cluster holds {count} pushed images, and refuses new names at {MAX_IMAGES}."
+    step = Next("Remove old builds", "kybern image remove --unused")
+    return Finding(reasons.IMAGE_CATALOG_FILLING, cause, step, severity=Severity.WARNING)
 
 
 def _lost(name: str) -> Finding:

@@ -28,12 +28,11 @@ async def test_a_growing_store_is_announced_with_the_resource_that_grows(empty):
     assert findings[0].next.command == "kubectl get configmaps -A"
 
 
-async def test_a_catalog_is_announced_by_its_trend_or_near_its_limit(empty, monkeypatch):
+async def test_a_catalog_is_announced_by_its_trend(empty, monkeypatch):
     monkeypatch.setattr(growth, "MAX_IMAGES", 70)
     for step in range(1, 16):
         await empty.store.txn((), [Put(IMAGES + b"%d" % step, b"")])
-        assert bool(await look(empty)) == (70 - step < 14 * 4), step
+        expected = [reasons.IMAGE_CATALOG_FULL_SOON] if 70 - step < 14 * 4 else []
+        assert [finding.reason for finding in await look(empty)] == expected
     await empty.store.txn((), [Put(growth.KEY, b"damaged")])
     assert not await look(empty)
-    monkeypatch.setattr(growth, "MAX_IMAGES", 16)
-    assert [finding.reason for finding in await look(empty)] == [reasons.IMAGE_CATALOG_FILLING]

@@ -157,3 +157,21 @@ async def test_an_idle_round_reads_no_images_and_still_notices_a_lost_layer(buil
     builds.path("n1", b"layer 4").unlink()
     await builds.maintain(after=15)
     assert builds.holders(b"layer 4") == ["n1", "n2"]
+
+
+async def test_layers_that_wait_for_their_removal_cause_no_rounds_until_then(builds, monkeypatch):
+    monkeypatch.setattr(blob_store, "_TIME_STEP", 0.0)
+    await builds.push(saved("app:5", b"five"))
+    await client.remove_image(builds.api, "app:5")
+    await builds.maintain()
+    catalog = builds.images.pushed.catalog
+    monkeypatch.setattr(catalog, "all", reads := AsyncMock(wraps=catalog.all))
+    await builds.maintain(after=UNUSED_TIMEOUT - 1)
+    assert reads.call_count == 0
+    await builds.maintain(after=1)
+    assert builds.holders(b"five") == []
+
+
+async def test_a_catalog_near_its_limit_is_reported(builds, monkeypatch):
+    monkeypatch.setattr("master.images.store.MAX_IMAGES", 4)
+    assert set(await reported(builds)) == {reasons.IMAGE_CATALOG_FILLING}

@@ -5,6 +5,7 @@ import random
 from dataclasses import dataclass
 from typing import Any
 
+from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.volume_binding import path_in
@@ -262,12 +263,21 @@ class DiskRig(Rig):
             self.history.effects[self.requests[transfer.request]] += 1
             if transfer.request in self.overwrites:
                 self._replace_group(old, transfer)
+            elif self.requests[transfer.request] in ("restore", "import") and self._is_lost(node_of(old)):
+                self.ledger.go_back(old["spec"]["claimRef"].get("uid"))
         if (before := record_of(old)) and (after := record_of(new)) and after.primary:
             self.history.effects["change of the primary"] += after.primary != before.primary
             self.history.effects["replica placed anew"] += not before.blank and after.peer not in (
                 before.primary,
                 before.peer,
             )
+
+    def _is_lost(self, name):
+        """Whether a person has deleted or fenced a node. A restore of its claims needs no --overwrite then."""
+        node = self.client.read(resources.NODES, name)
+        return node is None or any(
+            t["key"].endswith("/out-of-service") for t in node.get("spec", {}).get("taints") or ()
+        )
 
     def _replace_group(self, first, transfer):
         """The change of its first volume decides an overwrite of the whole group."""

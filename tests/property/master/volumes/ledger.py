@@ -124,6 +124,12 @@ class Ledger:
     def replace(self, claim_uid, rows):
         self._replaced[claim_uid] |= rows
 
+    def go_back(self, claim_uid):
+        """The owner has asked for other files in a claim whose node is lost. Its rows stay live on that node."""
+        for seen in self._seen.values():
+            if seen.claim_uid == claim_uid:
+                seen.rows = set()
+
     def give_up(self, claim_uid, rows):
         """The owner has agreed to lose these rows at once."""
         self._held[claim_uid] -= rows

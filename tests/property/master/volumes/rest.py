@@ -70,6 +70,8 @@ class Rest(ObjectsClient):
         if path == volume_transfers.IMPORT_PATH:
             await self._imports.receive(_ADMINISTRATOR, query, body or b"")
             return b"{}"
+        if path.endswith("/selfsubjectaccessreviews"):
+            return b'{"status": {"allowed": true}}'
         if path in _DISCOVERY:
             return msgspec.json.encode(_DISCOVERY[path])
         resource, namespace, name = _target(path)

@@ -52,8 +52,8 @@ async def _inspect(_inspector, converted, _known):
     return {each["name"]: InspectedImage(each["image"], ImageFacts()) for each in containers}
 
 
-def _next_piece(pieces):
-    return asyncio.get_running_loop().run_in_executor(None, next, pieces, b"")
+def _in_executor(work):
+    return asyncio.get_running_loop().run_in_executor(None, work)
 
 
 async def _open_archive(original, api, item):
@@ -125,7 +125,8 @@ def in_place(seed, on_removal):
         "node.health.trash.several": ", ".join,
         "kybern.admin.volumes.archives.pieces": lambda source, _: iter([Path(source).read_bytes()]),
         "kybern.admin.volumes.archives.size_of": lambda source: sum(json.loads(Path(source).read_bytes()).values()),
-        "kybern.admin.volumes.volume_requests._in_background": _next_piece,
+        "kybern.admin.volumes.volume_requests.in_background": _in_executor,
+        "kybern.cli.commands.volume.in_background": _in_executor,
         "kybern.admin.requests._MIN_POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
         "kybern.admin.compose.applying.rollout.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,

@@ -72,8 +72,8 @@ PLANTS = {
         TRASH, "trash before images",
     ),
     "tenant-empties-anothers-trash": Plant(
-        "node.volumes.trash_holds:namespace_of",
-        '_key_of(entry).partition("/")[0]', '""', TRASH, "pays for another",
+        "node.volumes.trash_holds:share_of",
+        'return f"', 'return "" if entry else f"', TRASH, "pays for another",
     ),
     "undelete-needs-room": Plant(
         "kybern.cli.util.trash:source_of",

@@ -7,10 +7,14 @@ import re
 from collections.abc import Iterable
 
 from kybern.admin.compose.errors import ComposeError
+from kybern.api.helpers import docker_network
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 
 PROJECT = LABEL_COMPOSE_PROJECT
 SERVICE = "compose.kybern.io/service"
+# In place of `SERVICE`, on the pod of a command that runs once.
+ONE_OFF = "compose.kybern.io/one-off"
+SHARED_NETWORK = docker_network.SHARED_NETWORK
 NETWORK = "network.compose.kybern.io/"
 ALIAS = "alias.compose.kybern.io/"
 # Digest of the files and variables a pod uses, so that it is replaced when they change.

@@ -24,6 +24,9 @@ LOCALHOST: Final = "kybern.io/localhost"
 ADMIT_NODES: Final = "kybern.io/admit-nodes"
 # A label of a Service, which its slices inherit: the Ingress proxy disregards `publishNotReadyAddresses`.
 INGRESS_READY_ONLY: Final = "kybern.io/ingress-ready-only"
+# The prefix of a label that ends in the name of a network between namespaces. On a Pod or a Service, it counts only if
+# their Namespace has it too, which no tenant can label.
+SHARED_NETWORK: Final = "shared-network.kybern.io/"
 
 RESOLVER_ADDRESS: Final = "127.0.0.11"
 MAX_NAMES: Final = 32

@@ -282,4 +282,4 @@ def _service_of(document: Document) -> str | None:
         labels = spec.get("selector", {})
     elif document["kind"] == POLICY:
         labels = spec.get("podSelector", {}).get("matchLabels", {})
-    return labels.get(naming.SERVICE)
+    return labels.get(naming.SERVICE) or labels.get(naming.ONE_OFF)

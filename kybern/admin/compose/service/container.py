@@ -12,7 +12,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields, describe_value, quantity, text_of
 from kybern.admin.compose.loader import shell_words
 from kybern.admin.compose.loader.interpolation import env_file
-from kybern.admin.compose.service import devices, gpus, lost_variables, process_limits
+from kybern.admin.compose.service import devices, gpus, lost_variables, one_off, process_limits
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.placement import ARCHITECTURES
 from kybern.admin.compose.service.pod_builder import PodBuilder
@@ -32,8 +32,6 @@ _SECRET_VALUE = re.compile(r"://[^\s/:@]*:[^\s@]+@|(pass(word|wd)?|pwd|secret|to
 _MIN_SECRET_LENGTH = 6
 _PULL_POLICIES = {"always": "Always", "never": "Never", "missing": "IfNotPresent", "if_not_present": "IfNotPresent",
          "build": "IfNotPresent", "daily": "Always", "weekly": "Always", "refresh": "Always"}  # fmt: skip
-# Names with the same number in all common images.
-_KNOWN_IDS = {"root": "0", "nobody": "65534", "nogroup": "65534"}
 # Runtimes that isolate no more than the nodes' own.
 _PLAIN_RUNTIMES = ("", "runc", "crun", "nvidia", "io.containerd.runc.v2")
 _DEFAULT_HEALTH = {"interval": 30.0, "timeout": 30.0}
@@ -233,24 +231,12 @@ def _security_option(pod: PodBuilder, context: Document, option: str) -> None:
 
 
 def _user(pod: PodBuilder) -> None:
-    user = pod.fields.text("user")
-    if not user:
+    if not (user := pod.fields.text("user")):
         return
-    name, _, group = (_KNOWN_IDS.get(part, part) for part in user.partition(":"))
-    context: Document = {}
-    if name.isdecimal():
-        context["runAsUser"] = int(name)
+    pod.request = one_off.run_as(pod.container, pod.request, user)
+    if "runAsUser" in (context := pod.container["securityContext"]):
         # With this group the user can read secrets that have a mode, and write to the new volume of a CSI driver.
-        pod.spec.setdefault("securityContext", {})["fsGroup"] = int(group) if group.isdecimal() else int(name)
-    elif name:
-        pod.ask(user=name)
-        # An older node ignores the name, and must not run the service as root.
-        context["runAsNonRoot"] = True
-    if group.isdecimal():
-        context["runAsGroup"] = int(group)
-    else:
-        pod.ask(group=group)
-    pod.container.setdefault("securityContext", {}).update(context)
+        pod.spec.setdefault("securityContext", {})["fsGroup"] = context.get("runAsGroup", context["runAsUser"])
 
 
 def _resources(pod: PodBuilder) -> None:

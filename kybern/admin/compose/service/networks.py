@@ -340,6 +340,7 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
         if network.internal:
             egress = [{"to": peers[name]} for name in network.networks if name in peers]
             yield _policy(f"internal-{pods[service].label}", label, [], egress)
+            yield _policy(f"one-off-{pods[service].label}", {naming.ONE_OFF: pods[service].label}, [], egress)
 
 
 def _policy(

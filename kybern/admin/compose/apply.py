@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from enum import StrEnum
 from functools import partial
 from typing import Protocol
 
 import msgspec
 
-from kybern.admin.compose import building
+from kybern.admin.compose import building, naming
 from kybern.admin.compose.applying import (
     claim_changes,
     container_data,
     copying,
     exposure,
     following,
+    keeping,
     older_versions,
     pinning,
     renames,
@@ -60,6 +63,15 @@ from kybern.formatting import size
 
 # A container without a health check is ready as soon as it runs, even if it crashes a moment later.
 _STEADY_SECONDS = 5.0
+_RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
+
+
+class Recreate(StrEnum):
+    """Which of the services that exist get new pods."""
+
+    CHANGED = "changed"
+    ALWAYS = "always"
+    NEVER = "never"
 
 
 @dataclass(frozen=True)
@@ -78,6 +90,17 @@ class ApplyOptions:
     renames: Renames = ()
     # The claims that may be left behind, get a second writer, or be filled from an old source.
     consent: Consent = field(default_factory=Consent)
+    # The services to apply, as the file names them; all if there are none. The others stay as they are.
+    services: Sequence[str] = ()
+    with_dependencies: bool = True
+    # Those among them for which everything is prepared, and whose workloads are neither created nor changed.
+    idle: Sequence[str] = ()
+    # ALWAYS is about the named services, and not about their dependencies.
+    recreate: Recreate = Recreate.CHANGED
+    # A `pull_policy` that takes the place of the file's: always, missing or never.
+    pull: str = ""
+    # Whether the command is `kybern compose up`. `kybern apply --compose` keeps the effects that it was released with.
+    like_up: bool = False
 
 
 class Output(Protocol):
@@ -106,14 +129,26 @@ class Applier:
         self._output = output
         self._rollout = Rollout(client, options.timeout, output.progress)
         self._inspector = Inspector(client, options.timeout, output.progress)
+        # The DNS labels of the services that the apply covers (None for all), and of those that it must recreate.
+        self._chosen: frozenset[str] | None = None
+        self._recreated: frozenset[str] = frozenset()
+        self._idle = frozenset(map(naming.label, options.idle))
 
-    async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> None:
-        """Make the cluster run the project. `namespace` is as for `convert`."""
+    async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
+        """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
         client, options = self._client, self._options
         state, _ = await asyncio.gather(self._settled_state(project, settings), self._inspector.read_nodes())
         state = await saved_records.recalled(client, state)
         settings = renames.on_top_of(settings, state, project, options.renames)
+        if options.pull:
+            services = {name: {**each, "pull_policy": options.pull} for name, each in project.services.items()}
+            project = replace(project, services=services)
         unpinned = convert(project, settings, namespace)
+        self._chosen = keeping.chosen_services(
+            project, unpinned, options.services, with_dependencies=options.with_dependencies
+        )
+        if options.recreate is Recreate.ALWAYS:
+            self._recreated = keeping.chosen_services(project, unpinned, options.services, with_dependencies=False)
         digests = await pinning.last_digests(client, unpinned, state.workloads)
         converted = self._protect(pinning.pinned(unpinned, digests), state)
         plan, copies = await self._plan(converted, state, settings.mounted)
@@ -121,7 +156,7 @@ class Applier:
         self._output.notes([*plan.notes, *notes])
         if options.dry_run:
             self._describe(converted, plan, copies, updates)
-            return
+            return converted
         await asyncio.to_thread(building.build_images, converted.builds, self._output.line)
         digests |= await building.push_images(client.api, converted.builds, self._output.line)
         await self._create_namespace(converted, plan)
@@ -133,7 +168,8 @@ class Applier:
             shown, converted = plan.notes, final
             plan, copies = await self._plan(converted, state, settings.mounted)
             self._output.notes([note for note in plan.notes if note not in shown])
-        history, revision = History(client, state), Revision.of(converted)
+        active = (self._chosen or converted.services) - self._idle
+        history, revision = History(client, state), Revision.of(keeping.limited(converted, state, active))
         await self._copy(converted, state, settings.mounted, copies, updates)
         if not await history.begin(revision):
             self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
@@ -143,7 +179,8 @@ class Applier:
             if history.previous not in (None, revision):
                 error.hint += "; --rollback returns to the previous apply"
             raise
-        await self._finish(history, revision, state)
+        await self._finish(history, revision, state, Revision.of(converted).needs)
+        return converted
 
     async def roll_back(self) -> None:
         """Return to the last apply that succeeded before the current one. The data in volumes stays as it is."""
@@ -197,17 +234,33 @@ class Applier:
 
     def _protect(self, converted: ConvertedProject, state: State) -> ConvertedProject:
         weight = self._inspector.weight_of_failure
-        return container_data.protect(converted, state, force=self._options.force, uninspected=weight)
+        chosen = self._chosen or converted.services
+        if self._options.recreate is Recreate.NEVER:
+            converted = keeping.existing(converted, state)
+        converted = keeping.limited(converted, state, chosen)
+        force, recreated = self._options.force, self._recreated
+        return container_data.protect(converted, state, force=force, uninspected=weight, recreated=recreated)
+
+    def _is_chosen(self, workload: Document) -> bool:
+        return self._chosen is None or not self._chosen.isdisjoint(keeping.services_of(workload))
+
+    def _is_started(self, workload: Document) -> bool:
+        return self._is_chosen(workload) and self._idle.isdisjoint(keeping.services_of(workload))
 
     async def _plan(
         self, converted: ConvertedProject, state: State, mounted: Mounted, unwanted: Collection[ObjectName] = ()
     ) -> tuple[Plan, list[Copy]]:
         """`unwanted` are the objects that go without --prune if the project no longer has them."""
         options = self._options
+        spared = [name_of(each.document) for each in converted.workloads if not self._is_started(each.document)]
         plan, (copies, notes) = await asyncio.gather(
-            make_plan(self._client, converted, state, force=options.force, renamed=mounted.renamed),
+            make_plan(self._client, converted, state, force=options.force, renamed=mounted.renamed, spared=spared),
             asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),
         )
+        plan.outdated = [name for name in plan.outdated if name[0] not in WORKLOADS or name[1] not in self._idle]
+        for document in (each.document for each in converted.workloads):
+            if self._recreated & keeping.services_of(document) and self._is_started(document):
+                plan.recreate(document, state.owned.get(name_of(document)))
         plan.outdated += [name for name in plan.orphans if options.prune or name in unwanted]
         plan.orphans = [name for name in plan.orphans if name not in plan.outdated]
         # What keeps a source from being read also hides whether this computer has it.
@@ -278,10 +331,12 @@ class Applier:
             if document["kind"] == "Namespace" and plan.steps[name_of(document)].action is Action.CREATE:
                 await self._client.apply(document, force=False)
 
-    async def _finish(self, history: History, revision: Revision, state: State) -> None:
+    async def _finish(
+        self, history: History, revision: Revision, state: State, needs: Sequence[ObjectName] = ()
+    ) -> None:
         await history.succeed()
-        previous = history.previous
-        await delete_unused_copies(self._client, state, [*revision.needs, *(previous.needs if previous else ())])
+        earlier = history.previous.needs if history.previous else ()
+        await delete_unused_copies(self._client, state, [*needs, *revision.needs, *earlier])
 
     async def _copy(
         self,
@@ -334,7 +389,7 @@ class Applier:
             await self._wait_until_up(converted, state, plan)
 
     async def _wait_until_up(self, converted: ConvertedProject, state: State, plan: Plan) -> None:
-        names = [name_of(workload.document) for workload in converted.workloads]
+        names = [name_of(each.document) for each in converted.workloads if self._is_started(each.document)]
         is_quiet = all(plan.steps[name].action is Action.KEEP and not pending(state.owned[name]) for name in names)
         await self._rollout.wait(names, steady_for=0 if is_quiet else _STEADY_SECONDS)
         self._output.line(f"{converted.project} is up")
@@ -345,7 +400,7 @@ class Applier:
         documents = [workload.document for workload in converted.workloads]
         by_service = {each["name"]: name_of(document) for document in documents for each in containers_of(document)}
         previous_images = self._images_of(previous)
-        for workload in converted.workloads:
+        for workload in (each for each in converted.workloads if self._is_chosen(each.document)):
             name = name_of(workload.document)
             # Applying a service counts as starting it, so `service_started` needs no wait.
             for condition in (HEALTHY, COMPLETED):
@@ -356,6 +411,8 @@ class Applier:
                     raise RolloutError(
                         f"{error}, so the apply stops before {name[1]}", error.finding, error.hint
                     ) from None
+            if not self._is_started(workload.document):
+                continue
             present = state.owned.get(name)
             await self._apply(pinning.keeping_images(workload.document, present, previous_images), plan)
             if name[0] == "StatefulSet" and present is not None and pending(present):
@@ -369,7 +426,12 @@ class Applier:
             await self._rollout.wait_until_gone(name)
         if action not in (Action.KEEP, Action.BORROW):
             # An import has created the claim, so the API does not count its fields as applied ones.
-            await self._client.apply(document, force=self._options.force or name[0] == CLAIM)
+            force = self._options.force or name[0] == CLAIM or plan.steps[name].starts
+            await self._client.apply(document, force=force)
+        if action is Action.RECREATE:
+            restart = {"metadata": {"annotations": {_RESTARTED_AT: datetime.now(UTC).isoformat()}}}
+            patch = {"spec": {"template": restart}}
+            await self._client.api.patch(RESOURCES[name[0]], name[1], patch, self._client.namespace)
         if name[0] != "Namespace" or action is Action.BORROW:
             self._output.line(f"{format_name(name)} {Action.CHANGE if action is Action.REPLACE else action}")
 

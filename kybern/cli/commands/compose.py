@@ -164,7 +164,7 @@ def apply(
     options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run or diff, wait, not no_data, pairs, consent)
     terminal = compose_project.TerminalOutput(all_notes=all_notes)
 
-    def run(name: str, work: Callable[[Applier], Awaitable[None]]) -> None:
+    def run(name: str, work: Callable[[Applier], Awaitable[object]]) -> None:
         access = load_access(kubeconfig, context, folder)
         with compose_project.user_errors(all_notes=all_notes), closing(terminal):
             compose_project.run_with_client(access, name, namespace, lambda c: work(Applier(c, options, terminal)))

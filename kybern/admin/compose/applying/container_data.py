@@ -5,13 +5,12 @@ Such a service stays as it runs while the file asks for nothing new. Otherwise, 
 
 from __future__ import annotations
 
-import copy
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, containers_of, format_name, name_of, references
+from kybern.admin.compose.applying.keeping import as_applied, keeping
+from kybern.admin.compose.applying.objects import containers_of, format_name, name_of
 from kybern.admin.compose.applying.same_service import is_legacy, is_same
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
@@ -21,7 +20,6 @@ from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.storage.grouping import claims_of
 
-_OWN_METADATA = ("name", "namespace", "labels", "annotations")
 _MAYBE = "its image cannot be inspected, and may have a VOLUME whose data is only in the running container"
 
 
@@ -44,13 +42,19 @@ class _Service:
 
 
 def protect(
-    converted: ConvertedProject, state: State, *, force: bool = False, uninspected: Weight | None = None
+    converted: ConvertedProject,
+    state: State,
+    *,
+    force: bool = False,
+    uninspected: Weight | None = None,
+    recreated: Collection[str] = (),
 ) -> ConvertedProject:
     """The project with those services as they run, and with notes. `force` lets a changed service lose such data.
 
     If images cannot be inspected, `uninspected` is the weight of the note about replacing their containers.
+    The `recreated` services count as changed.
     """
-    services = list(_services(converted, state))
+    services = [replace(s, is_unchanged=False) if s.name in recreated else s for s in _services(converted, state)]
     unmountable = {
         naming.label(n.service) for n in converted.notes if _is_about_a_mount(n) and n.weight is Weight.BLOCKS
     }
@@ -79,8 +83,8 @@ def protect(
             if uninspected is Weight.BLOCKS:
                 text = f"{_MAYBE}. Apply when all nodes are upgraded and ready; --force-conflicts replaces it now"
             notes.append(Note(service.name, "volumes", text, uninspected))
-    kept = {service.name: service.present for service in services if service.name in reasons}
-    return replace(_keeping(converted, state, kept) if kept else converted, notes=notes)
+    kept = {name_of(s.desired.document): as_applied(s.present, state.project) for s in services if s.name in reasons}
+    return replace(keeping(converted, state, kept), notes=notes)
 
 
 def _is_about_a_mount(note: Note) -> bool:
@@ -161,39 +165,3 @@ def _with_neighbours(
     if users <= {service.name for service in services if service.is_unchanged}:
         return {**dict.fromkeys(users, "it shares a volume with a service that stays"), **reasons}
     return {name: reason for name, reason in reasons.items() if name not in users}
-
-
-def _keeping(converted: ConvertedProject, state: State, kept: Mapping[str, Document]) -> ConvertedProject:
-    """The project with these workloads and their files as they are, and without what only their successors need."""
-    workloads, successors = [], []
-    for workload in converted.workloads:
-        present = next((kept[each["name"]] for each in containers_of(workload.document) if each["name"] in kept), None)
-        workloads.append(workload if present is None else Workload(_as_manifest(present), workload.after))
-        successors += [] if present is None else [workload.document]
-    needed = set(references([workload.document for workload in workloads]))
-    shared = {name_of(document): document for document in converted.shared}
-    prefixes = tuple(
-        f"{template['metadata']['name']}-{successor['metadata']['name']}-"
-        for successor in successors
-        for template in successor["spec"].get("volumeClaimTemplates", ())
-    )
-    of_templates = {name for name in shared if name[0] == CLAIM and name[1].startswith(prefixes)}
-    for name in {*references(successors), *of_templates} - needed:
-        shared.pop(name, None)
-    for name in references(list(kept.values())):
-        if name in state.owned and name[0] != CLAIM and name not in converted.external:
-            shared.setdefault(name, _as_manifest(state.owned[name]))
-    return replace(converted, shared=list(shared.values()), workloads=workloads)
-
-
-def _as_manifest(stored: Document) -> dict[str, Any]:
-    """A stored object without what the cluster has added, so that a rollback can create it again."""
-    resource = RESOURCES[stored["kind"]]
-    document = copy.deepcopy({key: value for key, value in stored.items() if key != "status"})
-    document["apiVersion"] = f"{resource.group}/{resource.version}".removeprefix("/")
-    document["metadata"] = {key: value for key, value in stored["metadata"].items() if key in _OWN_METADATA}
-    if document["kind"] == "Job":
-        document["spec"].pop("selector", None)
-        metadata = document["spec"]["template"]["metadata"]
-        metadata["labels"] = {key: text for key, text in metadata["labels"].items() if "controller-uid" not in key}
-    return document

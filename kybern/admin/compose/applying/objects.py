@@ -126,3 +126,15 @@ def references(value: object) -> Iterator[ObjectName]:
                 yield kind, item.get(field, "")
             elif key != "metadata":
                 yield from references(item)
+
+
+def service_of(document: Document) -> str | None:
+    """The service that an object runs, or opens to others."""
+    spec, labels = document.get("spec") or {}, {}
+    if document["kind"] in WORKLOADS:
+        return str(document["metadata"]["name"])
+    if document["kind"] == "Service" and spec.get("clusterIP") != "None":
+        labels = spec.get("selector", {})
+    elif document["kind"] == POLICY:
+        labels = spec.get("podSelector", {}).get("matchLabels", {})
+    return labels.get(naming.SERVICE) or labels.get(naming.ONE_OFF)

@@ -7,17 +7,15 @@ import copy
 import re
 import shlex
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 import msgspec
 
-from kybern.admin.compose import naming
 from kybern.admin.compose.applying import pinning, rollout
 from kybern.admin.compose.applying.difference import differences
 from kybern.admin.compose.applying.objects import (
     CLAIM,
-    POLICY,
     RESOURCES,
     WORKLOADS,
     ObjectName,
@@ -26,12 +24,13 @@ from kybern.admin.compose.applying.objects import (
     format_name,
     name_of,
     references,
+    service_of,
 )
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.ownership import Document, is_applied, is_labelled, role_of
+from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_labelled, role_of
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path
 
@@ -49,6 +48,8 @@ class Action(StrEnum):
     # The object cannot be changed, so it is deleted and created, as Compose recreates a container.
     REPLACE = "replaced"
     RUN_AGAIN = "started again"
+    # The workload is unchanged, and gets new pods because the user asks for them.
+    RECREATE = "recreated"
     KEEP = "unchanged"
     # A namespace or claim that is not the project's.
     BORROW = "exists, and is used as it is"
@@ -60,6 +61,8 @@ class Step:
 
     action: Action
     details: Sequence[str] = ()
+    # Whether it starts a stopped workload, which takes the fields back from whoever has stopped it.
+    starts: bool = False
 
 
 @dataclass
@@ -79,11 +82,26 @@ class Plan:
     awaited: Sequence[ObjectName] = ()
     notes: list[Note] = field(default_factory=list)
 
+    def recreate(self, workload: Document, present: Document | None) -> None:
+        """Give a workload new pods, unless it gets them anyway."""
+        step = self.steps.get(name_of(workload))
+        if present is not None and step is not None and step.action in (Action.KEEP, Action.CHANGE):
+            action = Action.RUN_AGAIN if workload["kind"] == "Job" else Action.RECREATE
+            self.steps[name_of(workload)] = replace(step, action=action)
+
 
 async def make_plan(
-    client: ProjectClient, converted: ConvertedProject, state: State, *, force: bool, renamed: Collection[str] = ()
+    client: ProjectClient,
+    converted: ConvertedProject,
+    state: State,
+    *,
+    force: bool,
+    renamed: Collection[str] = (),
+    spared: Collection[ObjectName] = (),
 ) -> Plan:
     """Plan an apply. `force` overwrites the changes of others, and `renamed` is as for `removals`.
+
+    The `spared` workloads stay as they are, even if they are stopped or have failed.
 
     Raises:
         StatusError: the API cannot be reached.
@@ -92,6 +110,8 @@ async def make_plan(
     plan.notes += await _unknown_classes(client, converted, state)
 
     async def examine(document: Document) -> Step | str:
+        if name_of(document) in spared:
+            return Step(Action.KEEP)
         try:
             return await _step(client, document, state, force=force)
         except StatusError as error:
@@ -108,7 +128,7 @@ async def make_plan(
     manifests, files = converted.manifests(), _changed_files(converted, state)
     for document, outcome in zip(manifests, await asyncio.gather(*map(examine, manifests)), strict=True):
         if isinstance(outcome, Step):
-            plan.steps[name_of(document)] = Step(outcome.action, files.get(name_of(document), outcome.details))
+            plan.steps[name_of(document)] = replace(outcome, details=files.get(name_of(document), outcome.details))
         else:
             plan.notes.append(Note("", format_name(name_of(document)), outcome, Weight.BLOCKS))
     return plan
@@ -146,6 +166,9 @@ async def _try(
         # The API examines nothing in a namespace that does not exist yet.
         if error.reason == Reason.NOT_FOUND and present is None:
             return _invalid_fields(document) or Step(Action.CREATE)
+        if present is not None and not force and _is_only_stopped(present, error):
+            step = await _try(client, document, present, force=True)
+            return step if isinstance(step, str) else replace(step, starts=True)
         if present is None or not _needs_replacing(document["kind"], error):
             raise
         return Step(Action.REPLACE, [f"{cause.field} cannot be changed in place" for cause in error.causes])
@@ -161,6 +184,16 @@ async def _try(
         return await _try(client, document, present, force=force, retries=retries - 1)
     details = differences(present, result)
     return Step(Action.CHANGE if details else Action.KEEP, details)
+
+
+def _is_only_stopped(present: Document, error: StatusError) -> bool:
+    """Whether an apply conflicts only with what has stopped a workload: no replicas, or `kybern compose stop`."""
+    has_no_replicas = present.get("spec", {}).get("replicas") == 0
+    return (
+        error.reason == Reason.CONFLICT
+        and bool(error.causes)
+        and all(f'"{STOPPER}"' in c.message or (has_no_replicas and c.field == ".spec.replicas") for c in error.causes)
+    )
 
 
 def _cannot_grow(claim: Document) -> str:
@@ -234,10 +267,10 @@ def removals(converted: ConvertedProject, state: State, renamed: Collection[str]
         if name in copies:
             plan.unlabelled.append(name)
         elif (
-            _service_of(document) in services
+            service_of(document) in services
             or name[0] == "Ingress"
             or name in of_replaced
-            or _service_of(document) in renamed
+            or service_of(document) in renamed
             or (name[0] == "Service" and name[1] in renamed)
         ):
             plan.outdated.append(name)
@@ -271,15 +304,3 @@ def _changed_files(converted: ConvertedProject, state: State) -> dict[ObjectName
             lines = differences(state.owned[old], documents[name])
             changes[name] = [line for line in lines if not line.startswith(("metadata.", "type:"))]
     return changes
-
-
-def _service_of(document: Document) -> str | None:
-    """The service that an object runs, or opens to others."""
-    spec, labels = document.get("spec") or {}, {}
-    if document["kind"] in WORKLOADS:
-        return str(document["metadata"]["name"])
-    if document["kind"] == "Service" and spec.get("clusterIP") != "None":
-        labels = spec.get("selector", {})
-    elif document["kind"] == POLICY:
-        labels = spec.get("podSelector", {}).get("matchLabels", {})
-    return labels.get(naming.SERVICE) or labels.get(naming.ONE_OFF)

@@ -1,0 +1,176 @@
+"""Leaves some of a project's workloads as they are, with the objects that only they use. Pure."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import (
+    CLAIM,
+    RESOURCES,
+    ObjectName,
+    containers_of,
+    name_of,
+    references,
+    service_of,
+)
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.converting import ConvertedProject, Workload
+from kybern.admin.compose.ownership import Document, field_manager
+from kybern.admin.compose.project import Project, did_you_mean
+from kybern.errors import UserError
+
+_OUTSIDE_OF_PODS = ("replicas", "minReadySeconds", "progressDeadlineSeconds", "backoffLimit")
+
+
+def services_of(workload: Document) -> set[str]:
+    """The DNS labels of the services that a workload runs."""
+    return {container["name"] for container in containers_of(workload)}
+
+
+def chosen_services(
+    project: Project, converted: ConvertedProject, named: Collection[str], *, with_dependencies: bool
+) -> frozenset[str]:
+    """The DNS labels of the services that an apply of the `named` ones covers. Without names, it covers all.
+
+    Raises:
+        UserError: when the project lacks one of them.
+    """
+    for name in named:
+        if name not in project.services:
+            raise UserError(f"nothing was changed: there is no service {name}{did_you_mean(name, project.services)}")
+    chosen = set(map(naming.label, named or project.services))
+    # Dependents come after their dependencies, so one pass from the end finds all.
+    for workload in reversed(converted.workloads):
+        if chosen & (services := services_of(workload.document)):
+            chosen |= {*services, *(workload.after if with_dependencies else ())}
+    return frozenset(chosen)
+
+
+def limited(converted: ConvertedProject, state: State, chosen: Collection[str]) -> ConvertedProject:
+    """The project in which all but the `chosen` services are as the cluster has them, or absent if it has none."""
+    others = [each.document for each in converted.workloads if services_of(each.document).isdisjoint(chosen)]
+    if not others:
+        return converted
+    running = {service: workload for workload in state.workloads for service in services_of(workload)}
+    kept: dict[ObjectName, Document | None] = {}
+    for document in others:
+        present = running.get(document["metadata"]["name"])
+        kept[name_of(document)] = as_applied(present, state.project) if present is not None else None
+    result = keeping(converted, state, kept)
+    left = {service for document in others for service in services_of(document)}
+    shared = [document for document in result.shared if service_of(document) not in left]
+    shared += [
+        as_applied(document, state.project)
+        for document in state.owned.values()
+        if service_of(document) in left and document not in state.workloads
+    ]
+    workloads = [
+        replace(each, after={service: need for service, need in each.after.items() if service in chosen})
+        if services_of(each.document) & {*chosen}
+        else each
+        for each in result.workloads
+    ]
+    images = {
+        c["image"].partition("@")[0] for each in workloads for c in containers_of(each.document) if c["name"] in chosen
+    }
+    needed = {build.service for build in converted.builds if build.image in images}
+    for build in reversed(converted.builds):
+        needed.update(build.after if build.service in needed else ())
+    return replace(
+        result,
+        shared=shared,
+        workloads=workloads,
+        builds=[build for build in converted.builds if build.service in needed],
+        notes=[note for note in converted.notes if not note.service or naming.label(note.service) not in left],
+    )
+
+
+def existing(converted: ConvertedProject, state: State) -> ConvertedProject:
+    """The project in which each workload that exists keeps its pods. It still gets the file's number of replicas."""
+    present = {workload["metadata"]["name"]: workload for workload in state.workloads}
+    kept = {
+        name_of(each.document): with_pods_of(as_applied(present[name], state.project), each.document)
+        for each in converted.workloads
+        if (name := each.document["metadata"]["name"]) in present
+    }
+    return keeping(converted, state, kept)
+
+
+def with_pods_of(old: Document, new: Document) -> Document:
+    """The old workload, with those settings of the new one that replace no pod."""
+    keys = _OUTSIDE_OF_PODS if old["kind"] == new["kind"] else ("replicas",) * ("replicas" in new["spec"])
+    spec = {key: value for key, value in old["spec"].items() if key not in keys}
+    if old["kind"] == new["kind"] or old["kind"] in ("Deployment", "StatefulSet"):
+        spec |= {key: value for key, value in new["spec"].items() if key in keys}
+    return {**old, "spec": spec}
+
+
+def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName, Document | None]) -> ConvertedProject:
+    """The project with other documents in the place of these workloads. None leaves a workload out.
+
+    The kept workloads get the files and variables that the cluster has, and what only their successors need goes.
+    """
+    workloads, successors, renewed = [], [], []
+    for workload in converted.workloads:
+        if (name := name_of(workload.document)) not in kept:
+            workloads.append(workload)
+            renewed.append(workload.document)
+            continue
+        successors.append(workload.document)
+        if (document := kept[name]) is not None:
+            workloads.append(Workload(dict(document), workload.after, workload.binds))
+    needed = set(references([workload.document for workload in workloads]))
+    shared = {name_of(document): document for document in converted.shared}
+    of_templates = _template_claims(successors, shared) - _template_claims(
+        [each.document for each in workloads], shared
+    )
+    for name in {*references(successors), *of_templates} - needed:
+        shared.pop(name, None)
+    for name in sorted(needed - set(references(renewed)) - converted.external):
+        if name in state.owned and name[0] != CLAIM:
+            shared[name] = as_applied(state.owned[name], state.project)
+    return replace(converted, shared=list(shared.values()), workloads=workloads)
+
+
+def _template_claims(workloads: Collection[Document], among: Collection[ObjectName]) -> set[ObjectName]:
+    prefixes = tuple(
+        f"{template['metadata']['name']}-{workload['metadata']['name']}-"
+        for workload in workloads
+        for template in workload["spec"].get("volumeClaimTemplates", ())
+    )
+    return {name for name in among if name[0] == CLAIM and name[1].startswith(prefixes)}
+
+
+def as_applied(stored: Document, project: str) -> dict[str, Any]:
+    """The manifest that the project has last applied for an object. To apply it again changes nothing."""
+    resource, metadata = RESOURCES[stored["kind"]], stored["metadata"]
+    fields = {(entry["manager"], entry["operation"]): entry.get("fieldsV1") for entry in metadata["managedFields"]}
+    document: dict[str, Any] = _owned(stored, fields.get((field_manager(project), "Apply")) or {})
+    document.pop("status", None)
+    document["metadata"] = {
+        **document.get("metadata", {}),
+        "name": metadata["name"],
+        "namespace": metadata["namespace"],
+    }
+    document["metadata"].pop("managedFields", None)
+    return document | {"apiVersion": f"{resource.group}/{resource.version}".removeprefix("/"), "kind": stored["kind"]}
+
+
+def _owned(value: Any, fields: Mapping[str, Any]) -> Any:
+    """The part of a value that a set of managed fields covers."""
+    if not fields.keys() - {"."}:
+        return copy.deepcopy(value)
+    if isinstance(value, dict):
+        return {key: _owned(item, fields[f"f:{key}"]) for key, item in value.items() if f"f:{key}" in fields}
+    members = [(key[0], json.loads(key[2:]), inner) for key, inner in fields.items() if key != "."]
+    return [
+        _owned(item, inner) | (key if kind == "k" else {}) if isinstance(item, dict) else item
+        for item in value
+        for kind, key, inner in members
+        if (key.items() <= item.items() if kind == "k" else key == item)
+    ]

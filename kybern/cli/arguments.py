@@ -14,7 +14,7 @@ def normalize(arguments: Sequence[str]) -> list[str]:
     words: list[str] = []
     connection: list[str] = []
     rest = list(arguments)
-    while rest:
+    while rest and words != ["compose"]:
         option, has_value, _ = rest[0].partition("=")
         if not option.startswith("-"):
             words.append(rest.pop(0))
@@ -29,4 +29,22 @@ def normalize(arguments: Sequence[str]) -> list[str]:
             return [*command, "--help"]
         case ["version"]:
             return ["--version", *rest]
+        case ["compose"]:
+            return [*words, *connection, *_connection_first(rest)]
     return [*words, *connection, *rest]
+
+
+def _connection_first(arguments: Sequence[str]) -> list[str]:
+    """Move connection options in front of a verb of `kybern compose`, except where they can mean something else."""
+    if {"exec", "run"}.intersection(arguments):
+        return list(arguments)
+    connection: list[str] = []
+    others: list[str] = []
+    rest = list(arguments)
+    while rest:
+        option, has_value, _ = rest[0].partition("=")
+        is_connection = option in CONNECTION_OPTIONS and not (option == "-n" and "logs" in others)
+        length = 2 if is_connection and not has_value else 1
+        (connection if is_connection else others).extend(rest[:length])
+        del rest[:length]
+    return [*connection, *others]

@@ -3,13 +3,13 @@
 # Each name is a function or a `typer.Typer` in the module of that name in `kybern.cli.commands`.
 SECTIONS = {
     "Set up a cluster": ("cluster", "up", "config", "user", "token", "encryption"),
-    "Run applications": ("apply", "delete", "image", "logs", "dashboard"),
+    "Run applications": ("compose", "image", "logs", "dashboard"),
     "Find out what is wrong": ("status", "why", "requests", "alert", "timeline", "simulate"),
     "Keep data safe": ("backup", "volume", "store"),
     "On one machine of the cluster": ("install", "init", "join", "upgrade", "certs", "master", "reset"),
 }
-# The commands whose module has another name.
-MODULES = {"apply": "compose", "delete": "compose"}
+# Released commands that help does not show, each with its module.
+HIDDEN = {"apply": "compose_legacy", "delete": "compose_legacy"}
 # The subcommands that have modules of their own: by group and name, the module and its function or `typer.Typer`.
 # The commands of a `typer.Typer` without a name are added to the group itself.
 SUBCOMMANDS = {
@@ -18,6 +18,17 @@ SUBCOMMANDS = {
         "restore": ("backup_restore", "restore"),
         "": ("backup_maintenance", "maintenance"),
         "volume": ("backup_volume", "volume"),
+    },
+    "compose": {
+        "up": ("compose_up", "up"),
+        "down": ("compose", "down"),
+        "ps": ("compose_view", "ps"),
+        "logs": ("compose_view", "logs"),
+        "stop": ("compose", "stop"),
+        "start": ("compose", "start"),
+        "restart": ("compose", "restart"),
+        "config": ("compose_view", "config"),
+        "version": ("compose", "version"),
     },
     "cluster": {
         "reboot": ("cluster_reboot", "reboot"),

@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
 from typing import Any
 
 import typer
 from typer.core import TyperCommand, TyperGroup
+from typing_extensions import override
 
 from kybern.cli.arguments import HELP_OPTIONS
-from kybern.cli.catalog import ALIASES, MODULES, SECTIONS, SUBCOMMANDS
+from kybern.cli.catalog import ALIASES, HIDDEN, SECTIONS, SUBCOMMANDS
 from kybern.cli.help import rendering
+from kybern.cli.refusals import REFUSED
 from kybern.cli.util.options import global_options
+from kybern.errors import UserError
+
+# The functions whose last arguments are a container's command, with options of its own.
+_WITH_A_COMMAND = ("exec_in_service", "run_service")
 
 
 class _PlainHelp:
@@ -23,11 +31,38 @@ class _PlainHelp:
 
 
 class _Command(_PlainHelp, TyperCommand):
-    pass
+    @override
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        with _refusing_options(ctx):
+            return super().parse_args(ctx, args)
 
 
 class _Group(_PlainHelp, TyperGroup):
-    pass
+    @override
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        with _refusing_options(ctx):
+            return super().parse_args(ctx, args)
+
+    @override
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        _refuse(ctx, args[0])
+        return super().resolve_command(ctx, args)
+
+
+@contextmanager
+def _refusing_options(ctx: Any) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        # The error for an unknown option has moved between typer's versions, and has kept this attribute.
+        _refuse(ctx, getattr(error, "option_name", ""))
+        raise
+
+
+def _refuse(ctx: Any, word: str) -> None:
+    command = " ".join(["kybern", *ctx.command_path.split()[1:]])
+    if reason := REFUSED.get(command, {}).get(word):
+        raise UserError(f"`{command} {word}` cannot work: {reason}")
 
 
 def application(command: str = "") -> typer.Typer:
@@ -43,9 +78,9 @@ def application(command: str = "") -> typer.Typer:
         context_settings={"help_option_names": list(HELP_OPTIONS)},
         callback=global_options,
     )
-    names = [name for section in SECTIONS.values() for name in section]
+    names = [name for section in SECTIONS.values() for name in section] + list(HIDDEN)
     for name in [command] if command in names else names:
-        _add(app, name, _assemble(name))
+        _add(app, name, _assemble(name), hidden=name in HIDDEN)
     _use_plain_help(app)
     return app
 
@@ -54,17 +89,18 @@ def _load(module: str, name: str) -> Any:
     return getattr(import_module(f"kybern.cli.commands.{module}"), name)
 
 
-def _add(group: typer.Typer, name: str, implementation: Any) -> None:
+def _add(group: typer.Typer, name: str, implementation: Any, *, hidden: bool = False) -> None:
     if isinstance(implementation, typer.Typer):
         group.add_typer(implementation, name=name or None)
     else:
-        group.command(name)(implementation)
+        settings = {"allow_interspersed_args": False} if implementation.__name__ in _WITH_A_COMMAND else None
+        group.command(name, hidden=hidden, context_settings=settings)(implementation)
 
 
 @cache
 def _assemble(name: str) -> Any:
     """Import a top-level command, and give it its aliases and the subcommands from other modules, once."""
-    command = _load(MODULES.get(name, name), name)
+    command = _load(HIDDEN.get(name, name), name)
     for subcommand, (module, attribute) in SUBCOMMANDS.get(name, {}).items():
         _add(command, subcommand, _load(module, attribute))
     for alias, (module, function) in ALIASES.get(name, {}).items():

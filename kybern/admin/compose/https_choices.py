@@ -64,9 +64,14 @@ class HttpsChoices(msgspec.Struct, frozen=True):
         document: Document = {
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": {"name": f"compose.{project}{_SUFFIX}"},
+            "metadata": {"name": choices_name(project)[1]},
         }
         return [{**document, "data": {_KEY: msgspec.json.encode(record).decode()}}] if needed else []
+
+
+def choices_name(project: str) -> tuple[str, str]:
+    """The kind and name of the object with a project's choices."""
+    return "ConfigMap", f"compose.{project}{_SUFFIX}"
 
 
 def parse_flags(https: Sequence[str], route_labels: bool | None, services: Collection[str]) -> HttpsChoices:

@@ -35,6 +35,8 @@ class LoadOptions:
     name: str = ""
     profiles: Sequence[str] = ()
     env_files: Sequence[Path] = ()
+    # What relative paths start from, if that is not the first file's folder.
+    folder: Path | None = None
 
 
 @dataclass(frozen=True)
@@ -63,7 +65,7 @@ def load(asked: LoadOptions) -> Project:
         ComposeError: naming the file, the field and the rule that it breaks.
     """
     files = [file for path in asked.files for file in _named_files(path, asked) or _files(path)]
-    folder = files[0].absolute().parent
+    folder = asked.folder or files[0].absolute().parent
     values = _environment(folder, asked)
     name_variable = values.get("COMPOSE_PROJECT_NAME")
     name = asked.name or name_variable or _declared_name(files, values) or folder.name
@@ -91,6 +93,13 @@ def load(asked: LoadOptions) -> Project:
     )
 
 
+def nearest_folder(start: Path, options: LoadOptions) -> Path | None:
+    """The folder whose project Compose takes without `-f`: this one, or the nearest one above it with a file."""
+    if _named_files(start, options):
+        return start
+    return next((path for path in (start, *start.parents) if any((path / n).exists() for n in _FILE_NAMES)), None)
+
+
 def _declared_name(files: Sequence[Path], values: Mapping[str, str]) -> str:
     """The last `name:` of the files. It is needed before their other variables are filled in."""
     names = reversed([d.get("name") for path in files for d in yaml_tags.parse_all(yaml_tags.read(path), str(path))])
@@ -113,7 +122,7 @@ def _files(path: Path) -> list[Path]:
             stems = ("compose", "docker-compose")
             above = (path / f"{stem}.override.{end}" for stem in stems for end in ("yml", "yaml"))
             return [path / name, *(p for p in above if p.exists())][:2]
-    raise ComposeError(f"{path} has none of {', '.join(_FILE_NAMES)}", "name the file: --compose FILE")
+    raise ComposeError(f"{path} has none of {', '.join(_FILE_NAMES)}", "name the file: -f FILE")
 
 
 def _environment(folder: Path, options: LoadOptions) -> dict[str, str]:

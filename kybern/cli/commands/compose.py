@@ -1,229 +1,154 @@
-"""`kybern apply --compose` and `kybern delete --compose`: deploy and remove a Compose project."""
+"""`kybern compose`: the options before a verb, and the verbs that stop, start and remove services."""
 
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Awaitable, Callable
-from contextlib import closing
-from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated
 
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
+from kybern.cli.util.compose_selection import (
+    EnvFileOption,
+    GraceOption,
+    NamespaceOption,
+    ProfileOption,
+    ProjectOption,
+    Selection,
+    ServicesArgument,
+    WaitOption,
+    WaitTimeoutOption,
+    selection_of,
+)
+from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.quick_import import import_aiohttp
-from kybern.client.kubeconfig import default_files
 from kybern.errors import UserError
+from kybern.version import version as kybern_version
 
-ComposeOption = Annotated[
-    list[Path] | None,
-    typer.Option(
-        "--compose", "-f", metavar="FILE", help="A Compose file, or its folder. Later files override earlier ones."
-    ),
-]
-ProjectOption = Annotated[
-    str, typer.Option("--project-name", "-p", help="Name of the project. Default: `name:`, or the file's folder.")
-]
-TargetNamespaceOption = Annotated[
-    str, typer.Option("--namespace", "-n", help="Namespace of the project. Default: the project's name.")
-]
-ProfileOption = Annotated[
-    list[str] | None, typer.Option("--profile", help="Also include the services of this profile.")
-]
-EnvFileOption = Annotated[
-    list[Path] | None, typer.Option("--env-file", help="A file with variables. Default: .env beside the file.")
-]
+compose = typer.Typer(no_args_is_help=True)
 
 
-def apply(
-    compose: ComposeOption = None,
+@compose.callback()
+def select(
+    ctx: typer.Context,
+    file: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--file",
+            "-f",
+            metavar="FILE",
+            help="A Compose file, or its folder. Later files override earlier ones. Default: $COMPOSE_FILE, or the "
+            "file in this folder or the nearest one above it.",
+        ),
+    ] = None,
     project_name: ProjectOption = "",
-    namespace: TargetNamespaceOption = "",
     profile: ProfileOption = None,
     env_file: EnvFileOption = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Change nothing: as --diff on a terminal, and as -o yaml elsewhere.")
-    ] = False,
-    diff: Annotated[bool, typer.Option("--diff", help="Show what would change; change nothing.")] = False,
-    output: Annotated[
-        Literal["table", "yaml", "json"],
-        typer.Option("--output", "-o", help="yaml and json print the manifests, and change nothing."),
-    ] = "table",
-    prune: Annotated[
-        bool, typer.Option("--prune", "--remove-orphans", help="Remove services that are no longer in the file.")
-    ] = False,
-    strict: Annotated[
-        bool, typer.Option("--strict", help="Change nothing unless everything can be converted.")
-    ] = False,
-    force_conflicts: Annotated[
+    project_directory: Annotated[
+        Path | None,
+        typer.Option(metavar="FOLDER", help="Where relative paths start. Default: the first file's folder."),
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what `up` would change; change nothing.")] = False,
+    namespace: NamespaceOption = "",
+    context: ContextOption = "",
+    kubeconfig: KubeconfigOption = None,
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+    # Docker's options for its own display and pace.
+    _values: Annotated[list[str] | None, typer.Option("--ansi", "--progress", "--parallel", hidden=True)] = None,
+    _flags: Annotated[bool, typer.Option("--no-ansi", "--verbose", "--compatibility", hidden=True)] = False,
+) -> None:
+    """Run a Compose project, with the verbs and options of `docker compose`.
+
+    The options below come before the verb.
+    """
+    if Path("-") in (file or ()):
+        raise UserError("-f - cannot work: the file is read more than once", "save it, and name it with -f FILE")
+    if project_directory is not None and not project_directory.is_dir():
+        raise UserError(f"--project-directory: {project_directory} is not a folder")
+    env_files = env_file or [Path(name) for name in os.environ.get("COMPOSE_ENV_FILES", "").split(",") if name]
+    ctx.obj = Selection(
+        file or (),
+        project_name,
+        profile or (),
+        env_files,
+        project_directory,
+        namespace,
+        context,
+        kubeconfig,
+        folder,
+        dry_run,
+    )
+
+
+def down(
+    ctx: typer.Context,
+    services: ServicesArgument = None,
+    volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Remove the volumes too, with all data.")] = False,
+    remove_orphans: Annotated[
         bool,
         typer.Option(
-            "--force-conflicts",
-            help="Overwrite fields that others have changed, and go on although a port or host is taken. It also "
-            "gives up data: a mounted folder may leave its claim or node, and a container may be replaced although "
-            "only it has the files. It lifts no other guard of a claim.",
+            "--remove-orphans", envvar="COMPOSE_REMOVE_ORPHANS", help="Also remove services that are not in the file."
         ),
     ] = False,
-    rename: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--rename",
-            metavar="OLD=NEW",
-            help="A service, volume or folder has a new name. It keeps its data, and the old service stops first.",
-        ),
-    ] = None,
-    leave_behind: Annotated[
-        list[str] | None,
-        typer.Option("--leave-behind", metavar="CLAIM", help="Let services go on without this claim, which stays."),
-    ] = None,
-    share: Annotated[
-        list[str] | None,
-        typer.Option("--share", metavar="CLAIM", help="Let a service write to this claim beside one outside the file."),
-    ] = None,
-    copy_again: Annotated[
-        list[str] | None,
-        typer.Option("--copy-again", metavar="CLAIM", help="Fill this claim although its source is out of date."),
-    ] = None,
-    wait: Annotated[
-        bool, typer.Option("--wait", help="Wait until every service runs and is healthy; fail with the cause if not.")
-    ] = False,
-    timeout: Annotated[float, typer.Option("--timeout", min=0, help="Seconds that each wait may take.")] = 300.0,
-    rollback: Annotated[
-        bool, typer.Option("--rollback", help="Return to the previous apply, with its images and files.")
-    ] = False,
-    all_notes: Annotated[bool, typer.Option("--all-notes", help="Show the notes that exceed one screen too.")] = False,
-    mount: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--mount",
-            metavar="PATH=WHAT",
-            help="What a mounted path becomes: `data`, a volume; `follow`, a volume that gets your changes; "
-            "`files`, a copy at each apply; or `NODE:/PATH`.",
-        ),
-    ] = None,
-    https: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--https",
-            metavar="SERVICE[:PORT]=HOST",
-            help="Serve a service at this host name, with a certificate. It stays until you give SERVICE= alone.",
-        ),
-    ] = None,
-    route_labels: Annotated[
-        bool | None,
-        typer.Option(
-            "--route-labels/--no-route-labels",
-            help="Serve the hosts in Traefik's labels and VIRTUAL_HOST. Default: as before, or yes for a new project.",
-        ),
-    ] = None,
-    no_data: Annotated[bool, typer.Option("--no-data", help="Start new volumes without this computer's data.")] = False,
-    folders_on: Annotated[
-        str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the bind-mounted folders.")
-    ] = "",
-    skip_mount: Annotated[
-        list[str] | None,
-        typer.Option("--skip-mount", metavar="PATH", help="Run without this file or folder of the host."),
-    ] = None,
-    volume_size: Annotated[str, typer.Option("--volume-size", help="Default size of volumes.")] = "10Gi",
-    no_build: Annotated[
-        bool, typer.Option("--no-build", help="Build nothing: run what `image:` names, or what was pushed last.")
-    ] = False,
-    context: ContextOption = "",
-    kubeconfig: KubeconfigOption = None,
-    folder: ReadOnlyFolderOption = CONFIG_DIR,
+    timeout: GraceOption = None,
 ) -> None:
-    """Run a Compose file on the cluster, with its data, and report what could not be converted.
+    """Stop and remove services, and keep their volumes.
 
-    Services become Deployments, StatefulSets or Jobs, and keep their DNS names. Those with `build:` are built
-    with the local Docker and pushed into the cluster. Data folders and Docker's volumes are copied once, so stop the
-    project first. Applying a file again updates only what has changed.
-
-    kybern apply --compose . --wait · kybern apply --compose . --rollback · kybern apply --compose . -o yaml
+    Each service ends before those that it depends on. A named service takes those with it that depend on it.
     """
-    import_aiohttp()
-    # Imported here because it takes half a second.
-    from kybern.admin.compose import building, exporting  # noqa: PLC0415
-    from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415
-    from kybern.admin.compose.applying import renames  # noqa: PLC0415
-    from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
-    from kybern.admin.compose.https_choices import parse_flags  # noqa: PLC0415
-    from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
-    from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
-    from kybern.cli.util import compose_project  # noqa: PLC0415
+    selection = selection_of(ctx, changes=True)
+    name, scope = selection.scope(services)
+    from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    if diff and output != "table":
-        raise UserError("--diff shows a difference and -o prints manifests, so give only one of them")
-    with compose_project.user_errors():
-        pairs = renames.parse_flags(rename or ())
-    consent = Consent(leave_behind or (), share or (), copy_again or ())
-    options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run or diff, wait, not no_data, pairs, consent)
-    terminal = compose_project.TerminalOutput(all_notes=all_notes)
-
-    def run(name: str, work: Callable[[Applier], Awaitable[object]]) -> None:
-        access = load_access(kubeconfig, context, folder)
-        with compose_project.user_errors(all_notes=all_notes), closing(terminal):
-            compose_project.run_with_client(access, name, namespace, lambda c: work(Applier(c, options, terminal)))
-
-    if rollback:
-        if output != "table" or mount or skip_mount or folders_on or https or route_labels is not None or pairs:
-            raise UserError(
-                "--rollback repeats an earlier apply, so it takes no -o and no options for mounts, hosts or names"
-            )
-        run(compose_project.project_name(compose, project_name, env_file), Applier.roll_back)
-        return
-    project = compose_project.load_project(compose, project_name, profile, env_file)
-    with compose_project.user_errors():
-        sites = parse_flags(https or (), route_labels, project.services)
-    settings = ConvertOptions(
-        https=sites,
-        folders_on=folders_on,
-        volume_size=volume_size,
-        skipped=frozenset(absolute_path(path, project.folder) for path in skip_mount or ()),
-        chosen=compose_project.mount_choices(mount or (), project.folder),
-    )
-    has_cluster = (
-        kubeconfig or context or any(os.access(f, os.R_OK) for f in default_files(folder / "admin.kubeconfig"))
-    )
-    # Scripts pipe the manifests of --dry-run into kubectl.
-    shows_difference = diff or (has_cluster and sys.stdout.isatty())
-    if output != "table" or (dry_run and not shows_difference):
-        if pairs:
-            raise UserError("--rename needs what the cluster has, and manifests are printed without it", "use --diff")
-        with compose_project.user_errors(all_notes=True):
-            exported = exporting.export(project, settings, namespace, strict=strict, with_data=not no_data)
-        typer.echo(compose_project.format_manifests(exported, "json" if output == "json" else "yaml"), nl=False)
-        compose_project.TerminalOutput(all_notes=True).notes(exported.notes)
-        return
-    # A host without Docker can still apply a file that names every image.
-    named = all(service.get("image") for service in project.services.values())
-    settings = replace(settings, build=not no_build and (building.has_docker() or not named))
-    run(project.name, lambda applier: applier.apply(project, settings, namespace))
+    selection.act(name, lambda *on: Lifecycle(*on).down(scope, volumes=volumes, orphans=remove_orphans, grace=timeout))
 
 
-def delete(
-    compose: ComposeOption = None,
-    project_name: ProjectOption = "",
-    namespace: TargetNamespaceOption = "",
-    volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Remove the volumes too, with all data.")] = False,
-    context: ContextOption = "",
-    kubeconfig: KubeconfigOption = None,
-    folder: ReadOnlyFolderOption = CONFIG_DIR,
+def stop(ctx: typer.Context, services: ServicesArgument = None, timeout: GraceOption = None) -> None:
+    """Stop services until `start` or `up`.
+
+    Each service ends before those that it depends on. Files outside of volumes do not survive a stop.
+    """
+    selection = selection_of(ctx, changes=True)
+    name, scope = selection.scope(services)
+    from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
+
+    selection.act(name, lambda *on: Lifecycle(*on).stop(scope, timeout))
+
+
+def start(
+    ctx: typer.Context, services: ServicesArgument = None, wait: WaitOption = False, timeout: WaitTimeoutOption = 300.0
 ) -> None:
-    """Remove what `kybern apply --compose` created, except for volumes.
+    """Start stopped services, after those that they depend on.
 
-    kybern delete --compose compose.yaml · kybern delete --project-name shop --volumes
+    A task that has ended runs again if you name it.
     """
-    from kybern.admin.compose.applying.deleting import delete_project  # noqa: PLC0415
-    from kybern.cli.util import compose_project  # noqa: PLC0415 - as above
+    selection = selection_of(ctx, changes=True)
+    name, scope = selection.scope(services)
+    from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    project = None if project_name and not compose else compose_project.load_project(compose, project_name, ["*"], None)
-    name = compose_project.project_name(None, project_name) if project is None else project.name
-    access = load_access(kubeconfig, context, folder)
-    remove = partial(delete_project, volumes=volumes, report=typer.echo, project=project)
-    with compose_project.user_errors():
-        compose_project.run_with_client(access, name, namespace, remove)
+    selection.act(name, lambda client, output: Lifecycle(client, output, timeout or 300.0).start(scope, wait=wait))
+
+
+def restart(
+    ctx: typer.Context,
+    services: ServicesArgument = None,
+    timeout: GraceOption = None,
+    no_deps: Annotated[
+        bool, typer.Option("--no-deps", help="Leave out the services that depend on these with `restart: true`.")
+    ] = False,
+) -> None:
+    """Stop services and start them again.
+
+    Edits of the Compose file and of mounted files take effect with `up`, not with a restart.
+    """
+    selection = selection_of(ctx, changes=True)
+    name, scope = selection.scope(services)
+    from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
+
+    selection.act(name, lambda *on: Lifecycle(*on).restart(scope, timeout, dependents=not no_deps))
+
+
+def version(short: Annotated[bool, typer.Option("--short", help="Print only the number.")] = False) -> None:
+    """Print Kybern's version."""
+    typer.echo(kybern_version() if short else f"kybern {kybern_version()}")

@@ -86,8 +86,7 @@ def logs(
 ) -> None:
     """Show the logs of all pods of a workload, including new, restarted and deleted ones.
 
-    It exits with 1 if lines are missing, and names the node that has them. For a Compose project, it shows the
-    services that you name, or else all.
+    It exits with 1 if lines are missing, and names the node that has them.
 
     kybern logs deploy/web · kybern logs cronjob/nightly --since 12h · kybern logs pod/web-1 -n shop
     """
@@ -95,7 +94,7 @@ def logs(
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which `kybern --help` can do without
 
     if not (project := compose_services.chosen_project(compose, project_name)) and not words:
-        raise typer.BadParameter("name an object as KIND/NAME, or a Compose project with --compose")
+        raise typer.BadParameter("name an object as KIND/NAME; `kybern compose logs` shows a Compose project")
     query = {"node": node}
     if since:
         query["sinceSeconds"] = str(_seconds(since))
@@ -155,9 +154,12 @@ class Printer:
             print(json.dumps(msgspec.to_builtins(line)))
             return
         prefix = harmless(f"{line.at + ' ' if self._timestamps else ''}{line.pod} {line.container} |")
-        if self._coloured:
-            prefix = typer.style(prefix, fg=_COLOURS[zlib.crc32(line.pod.encode()) % len(_COLOURS)])
-        print(prefix, harmless(line.text))
+        print(self.styled(prefix, line), harmless(line.text))
+
+    def styled(self, prefix: str, line: Line) -> str:
+        """A line's prefix in the colour of its pod."""
+        colour = _COLOURS[zlib.crc32(line.pod.encode()) % len(_COLOURS)]
+        return typer.style(prefix, fg=colour) if self._coloured else prefix
 
     def notice(self, notice: Notice) -> None:
         """Print a remark."""

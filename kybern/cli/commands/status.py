@@ -23,14 +23,10 @@ from kybern.client.kubeconfig import default_files
 
 
 def status(
-    services: Annotated[
-        list[str] | None, typer.Argument(metavar="SERVICE...", help="Only these services of the Compose project.")
-    ] = None,
+    services: Annotated[list[str] | None, typer.Argument(metavar="SERVICE...", hidden=True)] = None,
     compose: ComposeOption = None,
     project_name: ProjectOption = "",
-    namespace: Annotated[
-        str, typer.Option("--namespace", "-n", help="Namespace of the project. Default: the project's name.")
-    ] = "",
+    namespace: Annotated[str, typer.Option("--namespace", "-n", hidden=True)] = "",
     output: OutputOption = "table",
     strict: Annotated[bool, typer.Option("--strict", help="Exit with 1 for the findings in namespaces too.")] = False,
     checklist: Annotated[
@@ -44,8 +40,6 @@ def status(
 
     On a host of the cluster it also asks every store, master and node, so it works when no master does. Elsewhere it
     uses your kubeconfig. Exits with 1 if a part of the cluster itself does not work or could not be checked.
-
-    For a Compose project it shows each service instead, and exits with 1 unless all are healthy.
     """
     if checklist:
         if services or compose or project_name or namespace or strict:
@@ -57,7 +51,7 @@ def status(
         access = load_access(kubeconfig, context, folder)
         raise typer.Exit(0 if compose_services.print_status(access, project, namespace, services or (), output) else 1)
     if services or namespace:
-        raise typer.BadParameter("services and --namespace need --compose or --project-name")
+        raise typer.BadParameter("the status is about the whole cluster; `kybern compose ps` shows a Compose project")
     if kubeconfig is not None or context or _has_only_a_kubeconfig(folder):
         report = report_for(load_access(kubeconfig, context, folder))
         result = ClusterStatus("", [], findings=list(report.findings), complete=report.complete)

@@ -54,11 +54,15 @@ def load_project(
         UserError: naming what is wrong with its files.
     """
     if not compose:
-        raise UserError(
-            "name a Compose file: --compose FILE", "apply Kubernetes manifests with `kubectl apply -f FILE`"
-        )
+        raise no_file()
     with user_errors():
         return load(LoadOptions(compose, os.environ, name, profiles or (), env_files or ()))
+
+
+def no_file() -> UserError:
+    """The error of the earlier spellings, which do not look for a file."""
+    hint = "`kybern compose` runs the project in this folder, and `kubectl apply -f FILE` applies manifests"
+    return UserError("name a Compose file with -f FILE", hint)
 
 
 def project_name(compose: Sequence[Path] | None, name: str, env_files: Sequence[Path] | None = None) -> str:
@@ -118,14 +122,16 @@ def run_with_client(access: Access, project: str, namespace: str, work: Callable
 class TerminalOutput(ProgressLine):
     """Prints the steps of an apply to standard output, and its notes to standard error."""
 
-    def __init__(self, *, all_notes: bool) -> None:
+    def __init__(self, *, all_notes: bool, to_stderr: bool = False) -> None:
+        """`to_stderr` leaves standard output to a container."""
         super().__init__()
+        self._to_stderr = to_stderr
         self._all_notes = all_notes
 
     def line(self, text: str) -> None:
         """Print a step."""
         self.close()
-        typer.echo(printable(text))
+        typer.echo(printable(text), err=self._to_stderr)
 
     def notes(self, notes: Sequence[Note]) -> None:
         """Print notes, if there are any."""

@@ -16,10 +16,9 @@ from kybern.client.kubeconfig import Access
 from kybern.explain.model import State
 from kybern.formatting import printable, several
 
-ComposeOption = Annotated[
-    list[Path] | None, typer.Option("--compose", metavar="FILE", help="The project of this Compose file or folder.")
-]
-ProjectOption = Annotated[str, typer.Option("--project-name", "-p", help="The Compose project of this name.")]
+# Legacy (0.3.0): its spellings of `kybern compose ps` and `kybern compose logs`.
+ComposeOption = Annotated[list[Path] | None, typer.Option("--compose", hidden=True)]
+ProjectOption = Annotated[str, typer.Option("--project-name", "-p", hidden=True)]
 
 
 def is_service_name(words: Sequence[str]) -> bool:

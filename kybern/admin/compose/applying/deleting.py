@@ -9,9 +9,10 @@ from datetime import UTC, datetime
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import following, saved_records
+from kybern.admin.compose.applying import following, saved_records, stopping
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, references
 from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.https_choices import choices_name
 from kybern.admin.compose.mounted import Mounted, Record
 from kybern.admin.compose.ownership import COPY, RECORD, Document, foreign_content, is_applied, role_of
 from kybern.admin.compose.project import Project
@@ -99,6 +100,10 @@ def plan_deletion(
         record = _remainder(record, {claim for _, claim in set(claims) - set(spared)}, spared)
     if keeps_data or record != Record():
         kept = [*kept, record_name(name)]
+    if not volumes and choices_name(name) in owned:
+        # Without them, the next apply would take a site down, or publish a host that was kept private.
+        kept, keeps_data = [*kept, choices_name(name)], True
+        remarks.append("Kept: the choices of --https and --no-route-labels. --volumes forgets them.")
     if keeps_data and claims:
         remarks.append(f"Kept, with their data: {', '.join(map(format_name, claims))}. --volumes removes them.")
     if folders:
@@ -132,9 +137,17 @@ def _remainder(record: Record, deleted: Collection[str], spared: Collection[Obje
 
 
 async def delete_project(
-    client: ProjectClient, *, volumes: bool, report: Callable[[str], object], project: Project | None = None
+    client: ProjectClient,
+    *,
+    volumes: bool,
+    report: Callable[[str], object],
+    project: Project | None = None,
+    wait: bool = False,
+    grace: int | None = None,
 ) -> None:
     """Remove a project as `plan_deletion` says, and its namespace if that held nothing else. `project` is its file.
+
+    A service ends before those that it depends on. The last ones are waited for only with `wait`.
 
     Raises:
         StatusError: the API refuses, or cannot be reached.
@@ -146,7 +159,11 @@ async def delete_project(
         report(line)
     if deletion.record is not None:
         await client.apply(record_object(client.project, deletion.record), force=True)
-    for name in deletion.doomed:
+    workloads = [name for name in deletion.doomed if name[0] in WORKLOADS]
+    for pod in await client.all("Pod", f"{naming.PROJECT}={client.project},{naming.ONE_OFF}") if owned else ():
+        await stopping.delete_pod(client, pod["metadata"]["name"], grace)
+    await _delete_in_order(client, State(client.project, owned, {}), workloads, report, wait=wait, grace=grace)
+    for name in (name for name in deletion.doomed if name not in workloads):
         await client.delete(name)
         if role_of(owned[name]) != RECORD:
             report(f"{format_name(name)} removed")
@@ -154,6 +171,72 @@ async def delete_project(
         report(line)
     if not deletion.keeps_data:
         await _delete_namespace(client, deletion, report)
+
+
+async def delete_services(
+    client: ProjectClient,
+    state: State,
+    names: Sequence[ObjectName],
+    *,
+    volumes: bool,
+    report: Callable[[str], object],
+    grace: int | None = None,
+) -> None:
+    """Remove some workloads and their ports. With `volumes`, also the claims that nothing else uses.
+
+    Raises:
+        StatusError: the API refuses, or cannot be reached.
+        UserError: when the record is damaged.
+    """
+    mounted, services = state.mounted(), {name for _, name in names}
+    used = {claim for kind, claim in references([state.owned[name] for name in names]) if kind == CLAIM}
+    own = {claim for claim in used if (CLAIM, claim) in state.owned and role_of(state.owned[CLAIM, claim]) != COPY}
+    facts = await gathering.gather_live(client.api, client.namespace)
+    doomed = []
+    for found in (locate(facts, claim) for claim in sorted(own.difference(mounted.record.external)) if volumes):
+        staying = (user for user in found.users if user.project != client.project or (user.kind, user.name) not in names)
+        if others := sorted({str(user) for user in staying if not user.leaving}):
+            report(f"Kept: the volume {found.name}, which is used by {several(others)}.")
+        elif found.claim is not None:
+            doomed.append(found.name)
+            report(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.")
+    record = mounted.record.updated(Record(copied=mounted.copied, deleted=tuple(mounted.copied.keys() & doomed)))
+    record = msgspec.structs.replace(
+        record,
+        filled=tuple(claim for claim in record.filled if claim not in doomed),
+        last_used=tuple(sorted({*record.last_used, *own}.difference(doomed))),
+    )
+    if record != mounted.record:
+        await client.apply(record_object(client.project, record), force=True)
+    await _delete_in_order(client, state, names, report, wait=True, grace=grace)
+    for name, document in state.owned.items():
+        spec = document.get("spec", {})
+        has_address = name[0] == "Service" and spec.get("clusterIP") != "None"
+        if has_address and spec.get("selector", {}).get(naming.SERVICE) in services:
+            await client.delete(name)
+            report(f"{format_name(name)} removed")
+    for claim in doomed:
+        await client.delete((CLAIM, claim))
+        await client.delete(following.record_name(client.project, claim))
+        report(f"{format_name((CLAIM, claim))} removed")
+
+
+async def _delete_in_order(
+    client: ProjectClient,
+    state: State,
+    names: Sequence[ObjectName],
+    report: Callable[[str], object],
+    *,
+    wait: bool,
+    grace: int | None,
+) -> None:
+    groups = stopping.in_stop_order(names, stopping.dependencies(client, state))
+    for group in groups:
+        for name in group:
+            await client.delete(name)
+            report(f"{format_name(name)} removed")
+        if wait or group is not groups[-1]:
+            await stopping.wait_for_pods(client, group, grace, report)
 
 
 async def _delete_namespace(client: ProjectClient, deletion: Deletion, report: Callable[[str], object]) -> None:

@@ -66,6 +66,6 @@ def test_dry_run_gives_a_script_the_manifests_and_a_terminal_the_difference(
 
 def test_delete_spells_a_project_name_as_apply_does(monkeypatch: pytest.MonkeyPatch) -> None:
     projects: list[str] = []
-    monkeypatch.setattr("kybern.cli.commands.compose.load_access", lambda *_: None)
+    monkeypatch.setattr("kybern.cli.util.compose_selection.load_access", lambda *_: None)
     monkeypatch.setattr("kybern.cli.util.compose_project.run_with_client", lambda _, name, *__: projects.append(name))
     assert (run(["delete", "-p", "my_shop"]), projects) == (0, ["my-shop"])

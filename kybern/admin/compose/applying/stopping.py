@@ -1,0 +1,135 @@
+"""Stops a workload's pods without removing the workload, starts them again, and knows the order of both."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
+
+import msgspec
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.history import History
+from kybern.admin.compose.applying.objects import RESOURCES, ObjectName, ProjectClient, containers_of, name_of
+from kybern.admin.compose.applying.rollout import POLL_INTERVAL
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.ownership import Document
+from kybern.api.errors import Reason, StatusError
+from kybern.client.objects import path
+from kybern.formatting import several
+
+# As an annotation, the number of replicas before the stop. As a DaemonSet's node selector, a label that no node has.
+STOPPED = "compose.kybern.io/stopped"
+_MANAGER = "kybern-stop"
+_SUSPENDED = ("Job", "CronJob")
+# How long after its grace period a pod may still be there. Its node is not answering then.
+_MARGIN = 30.0
+
+
+def is_stopped(workload: Document) -> bool:
+    """Whether a workload is to have no pods, be it through `stop` or through `kubectl scale`. Pure."""
+    spec = workload["spec"]
+    if workload["kind"] in _SUSPENDED:
+        return bool(spec.get("suspend"))
+    if workload["kind"] == "DaemonSet":
+        return STOPPED in spec["template"]["spec"].get("nodeSelector", ())
+    return bool(spec.get("replicas") == 0)
+
+
+def has_ended(workload: Document) -> bool:
+    """Whether it is a Job that has completed or failed. Pure."""
+    conditions = workload.get("status", {}).get("conditions", ()) if workload["kind"] == "Job" else ()
+    return any(each["type"] in ("Complete", "Failed") and each["status"] == "True" for each in conditions)
+
+
+async def stop(client: ProjectClient, workload: Document) -> None:
+    """Begin to stop a workload's pods. Raises StatusError."""
+    if not is_stopped(workload) and not has_ended(workload):
+        await _switch(client, workload, stopped=True, replicas=0)
+
+
+async def start(client: ProjectClient, workload: Document, replicas: int | None = None) -> None:
+    """Undo `stop`. A workload without replicas gets `replicas`; an apply has set them already. Raises StatusError."""
+    await _switch(client, workload, stopped=False, replicas=replicas)
+
+
+def replicas_before(workload: Document) -> int | None:
+    """How many replicas a workload had when `stop` took them. Pure."""
+    text = workload["metadata"].get("annotations", {}).get(STOPPED, "")
+    return int(text) if text.isdecimal() else None
+
+
+async def _switch(client: ProjectClient, workload: Document, *, stopped: bool, replicas: int | None) -> None:
+    kind, name = name_of(workload)
+    patch: dict[str, Any]
+    if kind in _SUSPENDED:
+        patch = {"spec": {"suspend": stopped}}
+    elif kind == "DaemonSet":
+        patch = {"spec": {"template": {"spec": {"nodeSelector": {STOPPED: "true" if stopped else None}}}}}
+    else:
+        patch = {"metadata": {"annotations": {STOPPED: str(workload["spec"].get("replicas", 1)) if stopped else None}}}
+        patch |= {} if replicas is None else {"spec": {"replicas": replicas}}
+    stored = await client.api.patch(RESOURCES[kind], name, patch, client.namespace, manager=_MANAGER)
+    # The fields stay the file's. If this manager kept them, the next apply would take that for a conflict.
+    entries = msgspec.json.decode(stored)["metadata"].get("managedFields", ())
+    if (others := [entry for entry in entries if entry["manager"] != _MANAGER]) != entries and others:
+        disown = {"metadata": {"managedFields": others}}
+        await client.api.patch(RESOURCES[kind], name, disown, client.namespace, manager=_MANAGER)
+
+
+def dependencies(client: ProjectClient, state: State) -> dict[str, dict[str, str]]:
+    """By the name of a workload, those that it waits for, each with its condition, as they were last applied. Pure."""
+    history = History(client, state)
+    revisions = filter(None, (history.previous, history.current))
+    applied = {name_of(each.document)[1]: each.after for revision in revisions for each in revision.workloads}
+    # A service that shares the network of another is a container in that one's workload.
+    hosts = {each["name"]: name_of(workload)[1] for workload in state.workloads for each in containers_of(workload)}
+    return {name: {hosts.get(n, n): condition for n, condition in after.items()} for name, after in applied.items()}
+
+
+def in_stop_order(names: Collection[ObjectName], after: Mapping[str, Collection[str]]) -> list[list[ObjectName]]:
+    """Workloads in groups, each of which nothing in a later group depends on, not even through others. Pure."""
+    left, groups = {*after, *(name for needed in after.values() for name in needed), *(n for _, n in names)}, []
+    while left:
+        # Two applies with opposite dependencies can leave a cycle.
+        free = left - {needed for name in left for needed in after.get(name, ())} or left
+        groups.append([name for name in names if name[1] in free])
+        left = left - free
+    return [group for group in groups if group]
+
+
+async def wait_for_pods(
+    client: ProjectClient, names: Collection[ObjectName], grace: int | None, report: Callable[[str], object]
+) -> bool:
+    """Wait until the pods of workloads that were stopped or deleted have ended; returns whether they have.
+
+    `grace` shortens their grace period, in seconds. Raises StatusError.
+    """
+    now, hurried = asyncio.get_running_loop().time, set[str]()
+    began, services = now(), {name for _, name in names}
+    while pods := [pod for pod in await client.labelled("Pod") if _still_runs(pod, services)]:
+        for name in {pod["metadata"]["name"] for pod in pods} - hurried if grace is not None else ():
+            hurried.add(name)
+            await delete_pod(client, name, grace)
+        if now() - began > max(pod["spec"].get("terminationGracePeriodSeconds", 0) for pod in pods) + _MARGIN:
+            late = several(sorted(f"{pod['metadata']['name']} on {pod['spec'].get('nodeName')}" for pod in pods))
+            report(f"warning: not known to have stopped: {late}; see `kybern status`")
+            return False
+        await asyncio.sleep(POLL_INTERVAL)
+    return True
+
+
+async def delete_pod(client: ProjectClient, name: str, grace: int | None = None) -> None:
+    """Begin to delete a pod, if it exists. Raises StatusError."""
+    # With 0 the API would forget the pod at once, while it may still write to a volume.
+    query = {} if grace is None else {"gracePeriodSeconds": str(max(grace, 1))}
+    try:
+        await client.api.ask("DELETE", path(RESOURCES["Pod"], client.namespace, name), query)
+    except StatusError as error:
+        if error.reason != Reason.NOT_FOUND:
+            raise
+
+
+def _still_runs(pod: Document, services: Collection[str]) -> bool:
+    has_ended = pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
+    return pod["metadata"]["labels"].get(naming.SERVICE) in services and not has_ended

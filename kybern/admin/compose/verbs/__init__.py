@@ -1,0 +1,1 @@
+"""What the verbs of `kybern compose` do besides applying a project."""

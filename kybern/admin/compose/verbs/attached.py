@@ -1,0 +1,54 @@
+"""When an `up` that shows the logs ends by itself, and with which exit code."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.verbs.containers import Container, containers
+
+# The code of a container that SIGTERM has ended.
+_TERMINATED = 143
+
+
+@dataclass(frozen=True)
+class Ending:
+    """The options of an `up` that end it, and what had happened before it."""
+
+    services: Sequence[str]
+    on_exit: bool = False
+    on_failure: bool = False
+    exit_code_from: str = ""
+    began: datetime = field(default_factory=lambda: datetime.now(UTC))
+    # How often each container had ended before.
+    before: Mapping[tuple[str, str, str], int] = field(default_factory=dict)
+
+    async def from_now(self, client: ProjectClient) -> Ending:
+        """The same, counting only what ends from now on. Raises StatusError."""
+        return replace(self, before={_key(each): _ends(each) for each in await containers(client)})
+
+    def exit_code(self, found: Sequence[Container]) -> int | None:
+        """The command's exit code, or None while it goes on. Pure."""
+        labels = set(map(naming.label, self.services))
+        own = [each for each in found if each.service in labels and not each.one_off]
+        ended = [each for each in own if each.created_at and _ends(each) > self.before.get(_key(each), 0)]
+        causes = [each for each in ended if self.on_exit or (self.on_failure and each.exit_code)]
+        if not causes and any(each.state != "exited" for each in own):
+            return None
+        if self.exit_code_from:
+            label = naming.label(self.exit_code_from)
+            chosen = [each for each in own if each.service == label and each.created_at and _ends(each)]
+            return chosen[0].exit_code if chosen else _TERMINATED
+        return causes[0].exit_code if causes else 0
+
+
+def _key(container: Container) -> tuple[str, str, str]:
+    # A StatefulSet's new pod has the name of the old one.
+    return container.name, container.service, container.created_at
+
+
+def _ends(container: Container) -> int:
+    return container.restarts + (container.state in ("exited", "restarting"))

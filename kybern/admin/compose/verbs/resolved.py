@@ -1,0 +1,51 @@
+"""A project as one Compose file, for `kybern compose config`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.definitions import variables_of
+from kybern.admin.compose.loader.short_syntax import PORT_CHOICE
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.verbs.selecting import with_dependencies
+from kybern.document import Document
+
+
+def document_of(project: Project, names: Sequence[str]) -> Document:
+    """The file with these services and their dependencies, or with all. Loading it gives the same project.
+
+    Raises:
+        ComposeError: naming the field that breaks a rule.
+    """
+    convert(project)
+    services = {}
+    for name in sorted(with_dependencies(project, names) if names else project.services):
+        service = services[name] = {key: value for key, value in project.services[name].items() if key != "env_file"}
+        if variables := variables_of(project, name):
+            service["environment"] = dict(variables)
+        if ports := service.get("ports"):
+            service["ports"] = [_port(port) for port in ports]
+    parts = {part: value for part in ("networks", "volumes", "configs", "secrets") if (value := getattr(project, part))}
+    document: Document = _escaped({"name": project.name, "services": services, **parts})
+    return document
+
+
+def profiles_of(project: Project) -> list[str]:
+    """All profiles that the file names."""
+    of_active = (service.get("profiles") or () for service in project.services.values())
+    return sorted({str(profile) for profiles in (*of_active, *project.inactive.values()) for profile in profiles})
+
+
+def _port(port: Document) -> Document:
+    written = {key: value for key, value in port.items() if key != PORT_CHOICE}
+    return {**written, "published": port[PORT_CHOICE]} if port.get(PORT_CHOICE) else written
+
+
+def _escaped(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _escaped(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_escaped(item) for item in value]
+    return value.replace("$", "$$") if isinstance(value, str) else value

@@ -1,0 +1,57 @@
+"""The verbs and options of `docker compose` that cannot work on a cluster, each with the reason."""
+
+_NO_SIGNALS = "Kubernetes cannot send a signal to a container, or freeze it"
+_ONE_STEP = "a pod cannot exist without being started"
+_AS_WRITTEN = "the file is only kept with its variables, paths and defaults filled in"
+_NO_DIGESTS = "the nodes resolve tags; `kybern compose ps --no-trunc` shows the digests"
+_NO_WATCH = "files are copied by each `kybern compose up`, and nothing watches them"
+_NO_PORTS = "ports lead to services, not to one-off pods; use `kubectl port-forward`"
+_BY_DOCKER = "it needs no cluster; use `docker compose` for it"
+
+# By the command's full name, what it refuses: subcommands and options.
+REFUSED = {
+    "kybern compose": {
+        "attach": "use `kybern compose logs -f`, or `kubectl attach` with a name from `kybern compose ps`",
+        "bridge": "`kybern compose up -o yaml` prints the manifests",
+        **dict.fromkeys(("commit", "export"), "nodes do not hand out a container's files; use `kybern compose cp`"),
+        "create": f"{_ONE_STEP}; `kybern compose up --no-start` prepares images and volumes",
+        "events": "use `kybern timeline`",
+        "images": "`kybern compose ps` shows them",
+        "kill": f"{_NO_SIGNALS}; use `kybern compose stop -t 0`, or `kybern compose exec SERVICE kill -HUP 1`",
+        "ls": "`kubectl get namespaces -l compose.kybern.io/project` lists the projects",
+        **dict.fromkeys(("pause", "unpause"), f"{_NO_SIGNALS}; use `kybern compose stop` and `start`"),
+        "port": "a published port answers on every node; `kybern compose ps` shows the ports",
+        **dict.fromkeys(("publish", "push"), _BY_DOCKER),
+        "rm": "a stopped service has no container; `kybern compose down SERVICE` removes the service",
+        "scale": "use `kybern compose up -d --scale SERVICE=NUMBER`",
+        "stats": "use `kubectl top pods`",
+        "top": "use `kybern compose exec SERVICE ps`",
+        "volumes": "`kybern compose ps` shows them",
+        "wait": "use `kybern compose up --exit-code-from SERVICE`",
+        "watch": _NO_WATCH,
+        "--all-resources": "only the volumes and networks that services use become objects",
+        "--insecure-registry": "Compose files are not read from registries",
+    },
+    "kybern compose up": {
+        **dict.fromkeys(("--watch", "-w"), _NO_WATCH),
+        **dict.fromkeys(
+            ("--renew-anon-volumes", "-V"),
+            "an `up` never deletes data; `kybern compose down -v SERVICE` removes the service's volumes",
+        ),
+        "--menu": "there is no menu",
+    },
+    "kybern compose down": {"--rmi": "nodes remove unused images by themselves; see also `kybern image remove`"},
+    "kybern compose exec": {"--privileged": "a process cannot have more privileges than its container"},
+    "kybern compose run": {
+        **dict.fromkeys(("--publish", "-p"), f"{_NO_PORTS}, or --service-ports"),
+    },
+    "kybern compose cp": {"--all": "one-off pods are reached with `kubectl cp`"},
+    "kybern compose config": {
+        **dict.fromkeys(("--resolve-image-digests", "--lock-image-digests"), _NO_DIGESTS),
+        **dict.fromkeys(
+            ("--no-interpolate", "--no-normalize", "--no-path-resolution", "--no-env-resolution", "--no-consistency"),
+            f"{_AS_WRITTEN}; {_BY_DOCKER}",
+        ),
+        **dict.fromkeys(("--variables", "--models", "--hash"), _BY_DOCKER),
+    },
+}

@@ -1,0 +1,148 @@
+"""Shows the logs of a project's services, for `kybern compose logs` and for an `up` that stays attached."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+
+from typing_extensions import override
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying import stopping
+from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of, name_of
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.verbs import containers
+from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.apply import Output
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.verbs.attached import Ending
+from kybern.api.errors import StatusError
+from kybern.api.helpers.log_records import Line
+from kybern.cli.commands.logs import Printer, harmless, show
+from kybern.duration import parse_duration
+from kybern.errors import UserError
+
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_INTERRUPTED = 130
+_POLL_INTERVAL = 1.0
+
+
+class ServicePrinter(Printer):
+    """Prints lines as Compose does."""
+
+    def __init__(self, *, timestamps: bool, coloured: bool, prefix: bool, until: datetime | None = None) -> None:
+        super().__init__(timestamps=timestamps, coloured=coloured)
+        self._has_prefix = prefix
+        self._until = until
+
+    @override
+    def line(self, line: Line) -> None:
+        if self._until is not None and datetime.fromisoformat(line.at) >= self._until:
+            return
+        text = harmless(f"{line.at} {line.text}" if self._timestamps else line.text)
+        # A service that shares the network of another is a container in that one's pod.
+        name = line.pod if line.pod.startswith(line.container) else f"{line.pod} {line.container}"
+        print(f"{self.styled(harmless(f'{name} |'), line)} {text}" if self._has_prefix else text)
+
+
+def moment(option: str, text: str) -> datetime:
+    """The time that a duration before now, a date or a number of seconds since 1970 stands for.
+
+    Raises:
+        UserError: when the text is none of these.
+    """
+    with contextlib.suppress(ValueError, OverflowError, OSError):
+        return datetime.fromtimestamp(float(text), UTC)
+    with contextlib.suppress(ValueError, OverflowError):
+        return datetime.now(UTC) - timedelta(seconds=parse_duration(text))
+    try:
+        return datetime.fromisoformat(text).astimezone(UTC)
+    except (ValueError, OverflowError):
+        raise UserError(f"{option} must be like 42m or 2026-01-02T13:23:37Z, not {text!r}") from None
+
+
+def query_of(*, follow: bool, tail: str = "all", since: str = "") -> dict[str, str]:
+    """The API's parameters for Docker's options.
+
+    Raises:
+        UserError: when a value is malformed.
+    """
+    query = {"follow": "true"} if follow else {}
+    if tail.isascii() and tail.isdecimal():
+        query["tailLines"] = tail
+    elif tail not in ("all", "-1"):
+        raise UserError(f"--tail must be a number or `all`, not {tail!r}")
+    return query | ({"sinceTime": moment("--since", since).isoformat()} if since else {})
+
+
+async def show_services(
+    client: ProjectClient, scope: Scope, query: Mapping[str, str], printer: Printer, index: int = 0
+) -> None:
+    """Print the logs of the services in a scope. Raises StatusError and UserError."""
+    # The role `view` may read logs, and not the Secrets that a whole state has.
+    state = State(client.project, {name_of(each): each for each in await client.labelled(*WORKLOADS)}, {})
+    queries = []
+    for kind, name in scope.workloads(state):
+        workload = state.owned[kind, name]
+        # Only with a time does the API look for the lines of pods that are gone.
+        past = {"sinceTime": workload["metadata"]["creationTimestamp"]} if stopping.is_stopped(workload) else {}
+        for container in (each["name"] for each in containers_of(workload)):
+            if not scope.names or container in map(naming.label, scope.names):
+                where = {"namespace": client.namespace, "kind": kind, "name": name, "container": container}
+                queries.append({**past, **query, **where})
+    if index:
+        (chosen,) = containers.replicas(await containers.containers(client), scope.names[0], index)
+        queries = [{**each, "kind": "Pod", "name": chosen.name} for each in queries]
+    await asyncio.gather(*(show(client.api, each, printer) for each in queries))
+
+
+async def stay(
+    client: ProjectClient,
+    output: Output,
+    project: Project,
+    shown: Sequence[str],
+    ending: Ending,
+    printer: Printer,
+    grace: int | None,
+) -> int:
+    """Follow the logs until the `ending` or a signal, then stop the services. Returns the exit code.
+
+    Raises:
+        StatusError: the API refuses.
+        UserError: when a service does not stop.
+    """
+    loop, interrupted = asyncio.get_running_loop(), asyncio.Event()
+    for number in _STOP_SIGNALS:
+        loop.add_signal_handler(number, interrupted.set)
+    query = {"follow": "true", "sinceTime": ending.began.isoformat()}
+    logs = asyncio.create_task(show_services(client, Scope(shown, project), query, printer) if shown else _nothing())
+    try:
+        code = None
+        while code is None and not interrupted.is_set():
+            if logs.done():
+                logs.result()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(interrupted.wait(), _POLL_INTERVAL)
+            try:
+                code = ending.exit_code(await containers.containers(client))
+            except StatusError as error:
+                # The logs say so when a master is away, and wait for it too.
+                if error.code < 500:
+                    raise
+        # A second Ctrl-C ends the command at once.
+        for number in _STOP_SIGNALS:
+            loop.remove_signal_handler(number)
+        await Lifecycle(client, output).stop(Scope(ending.services, project), grace)
+        # The last lines are still on their way.
+        await asyncio.wait([logs], timeout=_POLL_INTERVAL)
+    finally:
+        logs.cancel()
+        await asyncio.gather(logs, return_exceptions=True)
+    return _INTERRUPTED if code is None else code
+
+
+async def _nothing() -> None:
+    pass

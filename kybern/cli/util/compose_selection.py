@@ -1,0 +1,147 @@
+"""The project and the cluster that the options before a verb of `kybern compose` select.
+
+The modules of Compose take half a second to import, so the methods import them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import typer
+
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.cli.util.kubeconfig import load_access
+from kybern.cli.util.quick_import import import_aiohttp
+from kybern.client.kubeconfig import Access, default_files
+from kybern.errors import UserError
+
+if TYPE_CHECKING:
+    from kybern.admin.compose.applying.objects import ProjectClient
+    from kybern.admin.compose.project import Project
+    from kybern.admin.compose.verbs.lifecycle import Scope
+    from kybern.cli.util.compose_project import TerminalOutput
+
+T = TypeVar("T")
+
+ProjectOption = Annotated[
+    str, typer.Option("--project-name", "-p", help="Name of the project. Default: `name:`, or the file's folder.")
+]
+NamespaceOption = Annotated[
+    str, typer.Option("--namespace", "-n", help="Namespace of the project. Default: the project's name.")
+]
+ProfileOption = Annotated[
+    list[str] | None, typer.Option("--profile", help="Also include the services of this profile.")
+]
+EnvFileOption = Annotated[
+    list[Path] | None, typer.Option("--env-file", help="A file with variables. Default: .env beside the file.")
+]
+ServicesArgument = Annotated[
+    list[str] | None, typer.Argument(metavar="SERVICE...", help="Only these services. Default: all.")
+]
+GraceOption = Annotated[
+    int | None,
+    typer.Option("--timeout", "-t", min=0, metavar="SECONDS", help="Kill containers sooner than `stop_grace_period`."),
+]
+WaitOption = Annotated[
+    bool, typer.Option("--wait", help="Wait until every service runs and is healthy; fail with the cause if not.")
+]
+WaitTimeoutOption = Annotated[
+    float, typer.Option("--wait-timeout", min=0, metavar="SECONDS", help="How long each wait may take.")
+]
+IndexOption = Annotated[int, typer.Option("--index", min=0, help="Which of the replicas, counted from 1.")]
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The options. Methods raise UserError."""
+
+    files: Sequence[Path] = ()
+    name: str = ""
+    profiles: Sequence[str] = ()
+    env_files: Sequence[Path] = ()
+    directory: Path | None = None
+    namespace: str = ""
+    context: str = ""
+    kubeconfig: Path | None = None
+    config_folder: Path = CONFIG_DIR
+    dry_run: bool = False
+
+    def project(self, services: Sequence[str] = ()) -> Project:
+        """The project, with the profiles of these services."""
+        import_aiohttp()
+        from kybern.admin.compose.project import LoadOptions, nearest_folder  # noqa: PLC0415
+        from kybern.admin.compose.verbs.selecting import load_with  # noqa: PLC0415
+        from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
+
+        directory = self.directory.resolve() if self.directory else None
+        with user_errors():
+            files = list(self.files)
+            if not files:
+                start = directory or Path.cwd()
+                files = [nearest_folder(start, LoadOptions((), os.environ, env_files=self.env_files)) or start]
+            options = LoadOptions(files, os.environ, self.name, self.profiles, self.env_files, directory)
+            return load_with(options, services)
+
+    def scope(self, services: Sequence[str] | None) -> tuple[str, Scope]:
+        """The project's name, and what a verb is about. As in Compose, a name without `-f` needs no file."""
+        import_aiohttp()
+        from kybern.admin.compose.verbs.lifecycle import Scope  # noqa: PLC0415
+        from kybern.cli.util.compose_project import project_name  # noqa: PLC0415
+
+        name = "" if self.files else self.name
+        if not name:
+            try:
+                project = self.project(services or ())
+            except UserError:
+                if self.files or not (name := os.environ.get("COMPOSE_PROJECT_NAME", "")) or self._has_a_file():
+                    raise
+            else:
+                return project.name, Scope(services or (), project)
+        return project_name(None, name), Scope(services or ())
+
+    def _has_a_file(self) -> bool:
+        from kybern.admin.compose.project import LoadOptions, nearest_folder  # noqa: PLC0415
+
+        return nearest_folder(self.directory or Path.cwd(), LoadOptions((), os.environ)) is not None
+
+    @property
+    def has_cluster(self) -> bool:
+        """Whether there is a kubeconfig."""
+        files = default_files(self.config_folder / "admin.kubeconfig")
+        return bool(self.kubeconfig or self.context or any(os.access(file, os.R_OK) for file in files))
+
+    def access(self) -> Access:
+        """The way to the cluster."""
+        return load_access(self.kubeconfig, self.context, self.config_folder)
+
+    def act(
+        self,
+        project: str,
+        work: Callable[[ProjectClient, TerminalOutput], Awaitable[T]],
+        *,
+        all_notes: bool = False,
+        to_stderr: bool = False,
+    ) -> T:
+        """Do something with a project in the cluster."""
+        from kybern.cli.util import compose_project  # noqa: PLC0415
+
+        access, output = self.access(), compose_project.TerminalOutput(all_notes=all_notes, to_stderr=to_stderr)
+        with compose_project.user_errors(all_notes=all_notes), closing(output):
+            return compose_project.run_with_client(access, project, self.namespace, lambda c: work(c, output))
+
+
+def selection_of(context: typer.Context, *, changes: bool = False) -> Selection:
+    """The options before the verb. `changes` is for a verb that has no dry run.
+
+    Raises:
+        UserError: when a dry run is asked of such a verb.
+    """
+    selection: Selection = context.obj
+    if changes and selection.dry_run:
+        raise UserError(f"--dry-run works only with `up`, and `{context.info_name}` would change the project")
+    return selection

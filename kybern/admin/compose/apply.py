@@ -24,6 +24,7 @@ from kybern.admin.compose.applying import (
     pinning,
     renames,
     saved_records,
+    stopping,
 )
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy
@@ -415,6 +416,10 @@ class Applier:
                 continue
             present = state.owned.get(name)
             await self._apply(pinning.keeping_images(workload.document, present, previous_images), plan)
+            if present is not None and stopping.is_stopped(present):
+                await stopping.start(self._client, present)
+                if plan.steps[name].action is Action.KEEP and "replicas" not in present["spec"]:
+                    self._output.line(f"{format_name(name)} started")
             if name[0] == "StatefulSet" and present is not None and pending(present):
                 await self._rollout.release_stuck_pods(name)
 

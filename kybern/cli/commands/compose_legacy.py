@@ -9,8 +9,8 @@ from typing import Annotated
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.cli.commands import compose_up
-from kybern.cli.commands.compose_up import (
+from kybern.cli.util import compose_applying
+from kybern.cli.util.compose_applying import (
     AllNotesOption,
     Choices,
     CopyAgainOption,
@@ -108,12 +108,12 @@ def apply(
     if not compose and not (rollback and project_name):
         raise compose_project.no_file()
     if rollback:
-        compose_up.roll_back(selection, options, choices, output, all_notes=all_notes)
+        compose_applying.roll_back(selection, options, choices, output, all_notes=all_notes)
     # Scripts pipe the manifests of --dry-run into kubectl.
     elif output != "table" or (dry_run and not diff and not (selection.has_cluster and sys.stdout.isatty())):
-        compose_up.print_manifests(selection, selection.project(), options, choices, output)
+        compose_applying.print_manifests(selection, selection.project(), options, choices, output)
     else:
-        compose_up.apply_project(selection, selection.project(), options, choices, all_notes=all_notes)
+        compose_applying.apply_project(selection, selection.project(), options, choices, all_notes=all_notes)
 
 
 def delete(

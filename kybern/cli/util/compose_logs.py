@@ -11,17 +11,17 @@ from datetime import UTC, datetime, timedelta
 from typing_extensions import override
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.apply import Output
 from kybern.admin.compose.applying import stopping
 from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.state import State
-from kybern.admin.compose.verbs import containers
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
-from kybern.admin.compose.apply import Output
 from kybern.admin.compose.project import Project
+from kybern.admin.compose.verbs import containers
 from kybern.admin.compose.verbs.attached import Ending
+from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.errors import StatusError
 from kybern.api.helpers.log_records import Line
-from kybern.cli.commands.logs import Printer, harmless, show
+from kybern.cli.util.log_stream import Printer, harmless, show
 from kybern.duration import parse_duration
 from kybern.errors import UserError
 
@@ -125,7 +125,8 @@ async def stay(
             if logs.done():
                 logs.result()
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(interrupted.wait(), _POLL_INTERVAL)
+                async with asyncio.timeout(_POLL_INTERVAL):
+                    await interrupted.wait()
             try:
                 code = ending.exit_code(await containers.containers(client))
             except StatusError as error:

@@ -18,7 +18,7 @@ from kybern.api.helpers.log_records import Line, Notice
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.api.types.pods import MIRROR
-from kybern.cli.commands.logs import Printer, harmless, show
+from kybern.cli.util.log_stream import Printer, harmless, show
 from kybern.client.interface import Propagation
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api

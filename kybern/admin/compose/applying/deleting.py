@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 import msgspec
@@ -100,10 +100,6 @@ def plan_deletion(
         record = _remainder(record, {claim for _, claim in set(claims) - set(spared)}, spared)
     if keeps_data or record != Record():
         kept = [*kept, record_name(name)]
-    if not volumes and choices_name(name) in owned:
-        # Without them, the next apply would take a site down, or publish a host that was kept private.
-        kept, keeps_data = [*kept, choices_name(name)], True
-        remarks.append("Kept: the choices of --https and --no-route-labels. --volumes forgets them.")
     if keeps_data and claims:
         remarks.append(f"Kept, with their data: {', '.join(map(format_name, claims))}. --volumes removes them.")
     if folders:
@@ -155,6 +151,11 @@ async def delete_project(
     owned = await client.owned()
     facts = await gathering.gather_live(client.api, client.namespace) if owned else None
     deletion = plan_deletion(client.project, owned, volumes=volumes, project=project, facts=facts)
+    if not volumes and (choices := choices_name(client.project)) in owned:
+        # Without them, the next apply would take a site down, or publish a host that was kept private.
+        remarks = [*deletion.remarks, "Kept: the choices of --https and --no-route-labels. --volumes forgets them."]
+        doomed = [name for name in deletion.doomed if name != choices]
+        deletion = replace(deletion, doomed=doomed, remarks=remarks, keeps_data=True)
     for line in deletion.warnings:
         report(line)
     if deletion.record is not None:
@@ -194,7 +195,9 @@ async def delete_services(
     facts = await gathering.gather_live(client.api, client.namespace)
     doomed = []
     for found in (locate(facts, claim) for claim in sorted(own.difference(mounted.record.external)) if volumes):
-        staying = (user for user in found.users if user.project != client.project or (user.kind, user.name) not in names)
+        staying = (
+            user for user in found.users if user.project != client.project or (user.kind, user.name) not in names
+        )
         if others := sorted({str(user) for user in staying if not user.leaving}):
             report(f"Kept: the volume {found.name}, which is used by {several(others)}.")
         elif found.claim is not None:

@@ -6,21 +6,18 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-import msgspec
-
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.history import History
 from kybern.admin.compose.applying.objects import RESOURCES, ObjectName, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.rollout import POLL_INTERVAL
 from kybern.admin.compose.applying.state import State
-from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.ownership import STOPPER, Document
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path
 from kybern.formatting import several
 
 # As an annotation, the number of replicas before the stop. As a DaemonSet's node selector, a label that no node has.
 STOPPED = "compose.kybern.io/stopped"
-_MANAGER = "kybern-stop"
 _SUSPENDED = ("Job", "CronJob")
 # How long after its grace period a pod may still be there. Its node is not answering then.
 _MARGIN = 30.0
@@ -50,7 +47,9 @@ async def stop(client: ProjectClient, workload: Document) -> None:
 
 async def start(client: ProjectClient, workload: Document, replicas: int | None = None) -> None:
     """Undo `stop`. A workload without replicas gets `replicas`; an apply has set them already. Raises StatusError."""
-    await _switch(client, workload, stopped=False, replicas=replicas)
+    # A workload that the file gives no replicas was never stopped.
+    if replicas is not None or "replicas" not in workload["spec"] or replicas_before(workload) is not None:
+        await _switch(client, workload, stopped=False, replicas=replicas)
 
 
 def replicas_before(workload: Document) -> int | None:
@@ -69,12 +68,12 @@ async def _switch(client: ProjectClient, workload: Document, *, stopped: bool, r
     else:
         patch = {"metadata": {"annotations": {STOPPED: str(workload["spec"].get("replicas", 1)) if stopped else None}}}
         patch |= {} if replicas is None else {"spec": {"replicas": replicas}}
-    stored = await client.api.patch(RESOURCES[kind], name, patch, client.namespace, manager=_MANAGER)
-    # The fields stay the file's. If this manager kept them, the next apply would take that for a conflict.
-    entries = msgspec.json.decode(stored)["metadata"].get("managedFields", ())
-    if (others := [entry for entry in entries if entry["manager"] != _MANAGER]) != entries and others:
-        disown = {"metadata": {"managedFields": others}}
-        await client.api.patch(RESOURCES[kind], name, disown, client.namespace, manager=_MANAGER)
+    entries = (await client.find((kind, name)) or workload)["metadata"].get("managedFields", ())
+    await client.api.patch(RESOURCES[kind], name, patch, client.namespace, manager=STOPPER)
+    # The fields stay the file's. If this manager kept them, a later edit of `replicas` would count as a conflict.
+    if owners := [entry for entry in entries if entry["manager"] != STOPPER]:
+        as_before = {"metadata": {"managedFields": owners}}
+        await client.api.patch(RESOURCES[kind], name, as_before, client.namespace, manager=STOPPER)
 
 
 def dependencies(client: ProjectClient, state: State) -> dict[str, dict[str, str]]:

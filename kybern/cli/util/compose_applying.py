@@ -1,0 +1,185 @@
+"""The options that `kybern compose up`, `run` and `pull` share, and the ways to apply a project."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from kybern.cli.util.compose_selection import (
+    Selection,
+)
+from kybern.errors import UserError
+
+if TYPE_CHECKING:
+    from kybern.admin.compose.apply import ApplyOptions
+    from kybern.admin.compose.project import Project
+    from kybern.admin.compose.service.pod_builder import ConvertOptions
+
+OutputOption = Annotated[
+    Literal["table", "yaml", "json"],
+    typer.Option("--output", "-o", help="yaml and json print the manifests, and change nothing."),
+]
+StrictOption = Annotated[bool, typer.Option("--strict", help="Change nothing unless everything can be converted.")]
+ForceOption = Annotated[
+    bool,
+    typer.Option(
+        "--force-conflicts",
+        help="Overwrite fields that others have changed, and go on although a port or host is taken. It also "
+        "gives up data: a mounted folder may leave its claim or node, and a container may be replaced although "
+        "only it has the files. It lifts no other guard of a claim.",
+    ),
+]
+RenameOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--rename",
+        metavar="OLD=NEW",
+        help="A service, volume or folder has a new name. It keeps its data, and the old service stops first.",
+    ),
+]
+LeaveBehindOption = Annotated[
+    list[str] | None,
+    typer.Option("--leave-behind", metavar="CLAIM", help="Let services go on without this claim, which stays."),
+]
+ShareOption = Annotated[
+    list[str] | None,
+    typer.Option("--share", metavar="CLAIM", help="Let a service write to this claim beside one outside the file."),
+]
+CopyAgainOption = Annotated[
+    list[str] | None,
+    typer.Option("--copy-again", metavar="CLAIM", help="Fill this claim although its source is out of date."),
+]
+RollbackOption = Annotated[
+    bool, typer.Option("--rollback", help="Return to the previous apply, with its images and files.")
+]
+AllNotesOption = Annotated[bool, typer.Option("--all-notes", help="Show the notes that exceed one screen too.")]
+MountOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--mount",
+        metavar="PATH=WHAT",
+        help="What a mounted path becomes: `data`, a volume; `follow`, a volume that gets your changes; "
+        "`files`, a copy at each apply; or `NODE:/PATH`.",
+    ),
+]
+HttpsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--https",
+        metavar="SERVICE[:PORT]=HOST",
+        help="Serve a service at this host name, with a certificate. It stays until you give SERVICE= alone.",
+    ),
+]
+RouteLabelsOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--route-labels/--no-route-labels",
+        help="Serve the hosts in Traefik's labels and VIRTUAL_HOST. Default: as before, or yes for a new project.",
+    ),
+]
+NoDataOption = Annotated[bool, typer.Option("--no-data", help="Start new volumes without this computer's data.")]
+FoldersOnOption = Annotated[
+    str, typer.Option("--host-folders-on", metavar="NODE", help="The node that has the bind-mounted folders.")
+]
+SkipMountOption = Annotated[
+    list[str] | None, typer.Option("--skip-mount", metavar="PATH", help="Run without this file or folder of the host.")
+]
+VolumeSizeOption = Annotated[str, typer.Option("--volume-size", help="Default size of volumes.")]
+NoBuildOption = Annotated[
+    bool, typer.Option("--no-build", help="Build nothing: run what `image:` names, or what was pushed last.")
+]
+NoDepsOption = Annotated[bool, typer.Option("--no-deps", help="Leave the dependencies as they are.")]
+OrphansOption = Annotated[
+    bool,
+    typer.Option(
+        "--remove-orphans", envvar="COMPOSE_REMOVE_ORPHANS", help="Remove services that are no longer in the file."
+    ),
+]
+PullOption = Annotated[
+    Literal["policy", "always", "missing", "never"], typer.Option("--pull", help="Takes the place of `pull_policy`.")
+]
+# Services with `build:` are built each time, and the others are about Docker's display.
+NeedlessOption = Annotated[bool, typer.Option("--build", "--quiet-pull", "--quiet-build", hidden=True)]
+
+
+@dataclass(frozen=True)
+class Choices:
+    """The options that say how the file is converted."""
+
+    mount: Sequence[str] = ()
+    skip_mount: Sequence[str] = ()
+    folders_on: str = ""
+    https: Sequence[str] = ()
+    route_labels: bool | None = None
+    volume_size: str = "10Gi"
+    no_build: bool = False
+
+    def settings(self, project: Project, *, builds: bool = True) -> ConvertOptions:
+        """The converter's options. Raises UserError."""
+        from kybern.admin.compose import building  # noqa: PLC0415 - slow
+        from kybern.admin.compose.https_choices import parse_flags  # noqa: PLC0415
+        from kybern.admin.compose.loader.short_syntax import absolute_path  # noqa: PLC0415
+        from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
+        from kybern.cli.util import compose_project  # noqa: PLC0415
+
+        with compose_project.user_errors():
+            sites = parse_flags(self.https, self.route_labels, project.services)
+        # A host without Docker can still apply a file that names every image.
+        named = all(service.get("image") for service in project.services.values())
+        return ConvertOptions(
+            https=sites,
+            folders_on=self.folders_on,
+            volume_size=self.volume_size,
+            skipped=frozenset(absolute_path(path, project.folder) for path in self.skip_mount),
+            chosen=compose_project.mount_choices(self.mount, project.folder),
+            build=builds and not self.no_build and (building.has_docker() or not named),
+        )
+
+
+def apply_project(
+    selection: Selection, project: Project, options: ApplyOptions, choices: Choices, *, all_notes: bool
+) -> None:
+    """Make the cluster run a project. Raises UserError."""
+    from kybern.admin.compose.apply import Applier  # noqa: PLC0415 - slow
+
+    settings = choices.settings(project)
+    selection.act(
+        project.name,
+        lambda client, output: Applier(client, options, output).apply(project, settings, selection.namespace),
+        all_notes=all_notes,
+    )
+
+
+def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, output: str, *, all_notes: bool) -> None:
+    """Return to the previous apply. Raises UserError."""
+    from kybern.admin.compose.apply import Applier  # noqa: PLC0415 - slow
+
+    if (
+        output != "table"
+        or options.renames
+        or replace(choices, volume_size="", no_build=False) != Choices(volume_size="")
+    ):
+        raise UserError(
+            "--rollback repeats an earlier apply, so it takes no -o and no options for mounts, hosts or names"
+        )
+    name, _ = (replace(selection, files=()) if selection.name else selection).scope(())
+    selection.act(name, lambda client, output: Applier(client, options, output).roll_back(), all_notes=all_notes)
+
+
+def print_manifests(selection: Selection, project: Project, options: ApplyOptions, choices: Choices, form: str) -> None:
+    """Print what the project becomes, without asking the cluster. Raises UserError."""
+    from kybern.admin.compose import exporting  # noqa: PLC0415 - slow
+    from kybern.cli.util import compose_project  # noqa: PLC0415
+
+    settings = choices.settings(project, builds=False)
+    if options.renames:
+        raise UserError("--rename needs what the cluster has, and manifests are printed without it", "leave out -o")
+    with compose_project.user_errors(all_notes=True):
+        exported = exporting.export(
+            project, settings, selection.namespace, strict=options.strict, with_data=options.with_data
+        )
+    typer.echo(compose_project.format_manifests(exported, "json" if form == "json" else "yaml"), nl=False)
+    compose_project.TerminalOutput(all_notes=True).notes(exported.notes)

@@ -51,4 +51,4 @@ def _key(container: Container) -> tuple[str, str, str]:
 
 
 def _ends(container: Container) -> int:
-    return container.restarts + (container.state in ("exited", "restarting"))
+    return container.restarts + (1 if container.state in ("exited", "restarting") else 0)

@@ -183,7 +183,7 @@ class NetworkStack:
             self._forwarder,
             lambda servers: Forwarder(Upstreams(servers, settings.dns, clock), clock),
         )
-        docker_names = DockerNames(settings, directory, self.pods)
+        docker_names = DockerNames(settings, directory, self.pods, self._informers.of(kinds.NAMESPACES).get)
         responder = Responder(Zone(settings, directory), directory, resolver, docker_names)
         return DnsServer(responder, str(settings.dns), settings.dns_port)
 

@@ -2,18 +2,26 @@
 
 Such a pod gets a stable address for another service, because nginx and others resolve a name only once. It gets its own
 address for its own service, because Kafka and others listen on the address that their name has. It may also leave out
-the namespace and the domain, because nginx's resolver has no search list.
+the namespace and the domain, because nginx's resolver has no search list. A name that its namespace lacks may be that
+of a Service on one of its shared networks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
-from kybern.api.helpers.docker_network import DOCKER_DNS, HOST_GATEWAY_NAMES, STABLE_ADDRESSES, asks_for, names_in
-from kybern.api.types import Service
+from kybern.api.helpers.docker_network import (
+    DOCKER_DNS,
+    HOST_GATEWAY_NAMES,
+    STABLE_ADDRESSES,
+    asks_for,
+    names_in,
+    shared_networks,
+)
+from kybern.api.types import Object, Service
 from kybern.key import Key
 from node.dns.records import Answer, Labels, Record, Type, address_record, labels_of
-from node.dns.services import Directory
+from node.dns.services import InformerDirectory
 from node.network.ipam import Address, parse_any
 from node.network.local_pods import LocalPods, PlacedPod
 from node.network.settings import NetworkSettings
@@ -22,7 +30,14 @@ from node.network.settings import NetworkSettings
 class DockerNames:
     """Knows those pods of this node by their addresses, and answers their questions."""
 
-    def __init__(self, settings: NetworkSettings, directory: Directory, pods: LocalPods) -> None:
+    def __init__(
+        self,
+        settings: NetworkSettings,
+        directory: InformerDirectory,
+        pods: LocalPods,
+        namespace: Callable[[Key], Object | None],
+    ) -> None:
+        self._namespace = namespace
         self._node_address = settings.address
         self._suffix = ("svc", *labels_of(settings.domain))
         self._directory = directory
@@ -48,14 +63,29 @@ class DockerNames:
         *relative, namespace = name[: -len(self._suffix)] if qualified else (*name, placed.pod.namespace)
         key = Key(namespace, ".".join(relative))
         service = self._directory.service(key) or self._directory.service_named(key)
+        if service is None and namespace == placed.pod.namespace:
+            service = self._on_shared_network(placed, key.name)
         if service is None:
             return None
         if kind in (Type.A, Type.AAAA) and (addresses := list(self._addresses(service, placed))):
             return _answer(name, kind, addresses)
-        if qualified:
+        if qualified and service.namespace == namespace:
             return None
-        target = (service.name, namespace, *self._suffix)
+        target = (service.name, service.namespace, *self._suffix)
         return Answer(answers=(Record(name, Type.CNAME, target),), alias=target)
+
+    def _on_shared_network(self, client: PlacedPod, name: str) -> Service | None:
+        """Of several Services the oldest, so that a new project cannot take a name that is in use."""
+        if not (networks := self._networks_of(client.pod)):
+            return None
+        found = (service for service in self._directory.shared_services(name) if networks & self._networks_of(service))
+        return min(found, key=lambda service: (str(service.metadata.creation_timestamp), service.key), default=None)
+
+    def _networks_of(self, source: Object) -> set[str]:
+        """A tenant can label a pod or a Service, so the label of the Namespace decides."""
+        namespace = self._namespace(Key("", source.namespace))
+        allowed = shared_networks(namespace) if namespace is not None else ()
+        return {label for label in allowed if source.metadata.labels.get(label) == "true"}
 
     def _addresses(self, service: Service, client: PlacedPod) -> Iterator[Address]:
         for name in names_in(service, STABLE_ADDRESSES):

@@ -8,6 +8,7 @@ from typing import Protocol
 from typing_extensions import override
 
 from kybern.api import wellknown
+from kybern.api.helpers.docker_network import shared_networks
 from kybern.api.types import Endpoint, EndpointSlice, Node, Service
 from kybern.key import Key
 from node.network.informers import NetworkInformers, service_of
@@ -16,6 +17,7 @@ from node.network.ipam import Address
 _NAMESPACE = "dns-namespace"
 _ADDRESS = "dns-address"
 _NAME = "dns-name"
+_SHARED = "dns-shared"
 # Further names of one Service that are read.
 MAX_DNS_NAMES = 256
 
@@ -60,6 +62,7 @@ class InformerDirectory(Directory):
         informers.services.index(_NAMESPACE, lambda s: [s.namespace])
         informers.services.index(_ADDRESS, _cluster_ips)
         informers.services.index(_NAME, lambda s: [str(Key(s.namespace, name)) for name in dns_names(s)])
+        informers.services.index(_SHARED, lambda s: {s.name, *dns_names(s)} if shared_networks(s) else ())
         informers.slices.index(_ADDRESS, _endpoint_addresses)
         informers.nodes.index(_ADDRESS, lambda n: [n.internal_ip] if n.internal_ip else [])
 
@@ -76,6 +79,10 @@ class InformerDirectory(Directory):
     def service_named(self, name: Key) -> Service | None:
         """If several have the name, the first by their own."""
         return min(self._informers.services.indexed(_NAME, str(name)), key=lambda s: s.key, default=None)
+
+    def shared_services(self, name: str) -> Iterable[Service]:
+        """The Services of all namespaces that have this name, and say that they are on a shared network."""
+        return self._informers.services.indexed(_SHARED, name)
 
     @override
     def slices(self, service: Key) -> Iterable[EndpointSlice]:

@@ -233,7 +233,7 @@ class CsiVolumes:
                     publish_context=published,
                     staging_target_path=str(staged),
                     volume_capability=use,
-                    secrets=await self._secrets(volume_spec.stage_secret),
+                    secrets=await self.secrets(volume_spec.stage_secret),
                     volume_context=volume_spec.attributes,
                 )
                 await self._call(driver, "NodeStageVolume", request)
@@ -244,7 +244,7 @@ class CsiVolumes:
                 target_path=str(target),
                 volume_capability=use,
                 readonly=volume_spec.read_only,
-                secrets=await self._secrets(volume_spec.publish_secret) | secrets,
+                secrets=await self.secrets(volume_spec.publish_secret) | secrets,
                 volume_context=context,
             )
             await self._call(driver, "NodePublishVolume", publish)
@@ -286,7 +286,7 @@ class CsiVolumes:
             capacity_range=pb.CapacityRange(required_bytes=size_bytes),
             staging_target_path=str(self._staged(volume_spec)) if driver.stages else "",
             volume_capability=capability(volume_spec, by_pod=driver.counts_writers),
-            secrets=await self._secrets(volume_spec.expand_secret),
+            secrets=await self.secrets(volume_spec.expand_secret),
         )
         async with self._lock(volume_spec.driver, volume_spec.handle):
             await self._call(driver, "NodeExpandVolume", request)
@@ -431,7 +431,8 @@ class CsiVolumes:
             tokens[audience] = {"token": token.text, "expirationTimestamp": until}
         return {"csi.storage.k8s.io/serviceAccount.tokens": json.dumps(tokens)} if tokens else {}
 
-    async def _secrets(self, reference: tuple[str, str] | None) -> dict[str, str]:
+    async def secrets(self, reference: tuple[str, str] | None) -> dict[str, str]:
+        """The contents of the Secret with this namespace and name. Raises VolumeError if it is missing."""
         if reference is None:
             return {}
         secret = await self._sources.secret(*reference)

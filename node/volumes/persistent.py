@@ -16,11 +16,12 @@ from typing import Any, TypeAlias
 import msgspec
 
 from kybern.api.helpers import replication
+from kybern.api.helpers.smb import DRIVER as SMB_DRIVER
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Pod
-from kybern.api.types.pods import NfsSource, Volume
-from node.volumes import csi, host_path, identity, kubelet_layout
+from kybern.api.types.pods import CsiSource, NfsSource, Volume
+from node.volumes import csi, host_path, identity, kubelet_layout, smb
 from node.volumes.csi import CsiVolumes
 from node.volumes.fs import devices, tree
 from node.volumes.fs.prober import PathProber
@@ -99,6 +100,8 @@ class PersistentVolumes:
         """
         if volume.nfs is not None:
             mounted = await self._nfs(volume.name, volume.nfs, (), path)
+        elif volume.csi is not None and volume.csi.driver == SMB_DRIVER:
+            mounted = await self._smb(pod, volume.csi, path)
         elif volume.csi is not None:
             mounted = await self._set_up_csi(pod, csi.of_pod(pod, volume))
         else:
@@ -248,15 +251,23 @@ class PersistentVolumes:
         mount_options = (*options, "ro") if source.read_only else tuple(options)
 
         def mount() -> None:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            # Not `exist_ok`, whose stat would hang on a mounted share whose server is down.
-            with suppress(FileExistsError):
-                path.mkdir()
+            _make_mount_point(path)
             server = f"[{source.server}]" if ":" in source.server else source.server
             self._mounter.mount(f"{server}:{source.path}", path, "nfs", mount_options)
 
         await self._blocking(mount)
         return replace(await self._watched(path), read_only=source.read_only, place=f"{kubelet_layout.NFS}/{name}")
+
+    async def _smb(self, pod: Pod, source: CsiSource, path: Path) -> MountedVolume:
+        reference = source.node_publish_secret_ref
+        secret = await self._csi.secrets((pod.namespace, reference.name) if reference is not None else None)
+
+        def mount() -> None:
+            _make_mount_point(path)
+            smb.mount(self._mounter, source, secret, path)
+
+        await self._blocking(mount)
+        return await self._watched(path)
 
     async def _watched(self, path: Path) -> MountedVolume:
         """A path that must go on leading to the same inode, and stay a mount point if it is one."""
@@ -315,6 +326,13 @@ def check_volume_mode(pod: Pod, name: str, mode: str) -> None:
 def is_provisioned_here(volume: Mapping[str, Any]) -> bool:
     """Whether a PersistentVolume is a directory of the built-in provisioner."""
     return bool((volume["metadata"].get("annotations") or {}).get(PROVISIONED_BY) == PROVISIONER)
+
+
+def _make_mount_point(path: Path) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    # Not `exist_ok`, whose stat would hang on a mounted share whose server is down.
+    with suppress(FileExistsError):
+        path.mkdir()
 
 
 def _make_writable(path: Path, group: int | None) -> None:

@@ -15,7 +15,7 @@ from kybern.document import Document
 from tests.compose import values
 from tests.compose.keys import Keys
 from tests.compose.reference import project_of
-from tests.unit.kybern.admin.compose.test_converting import complaints
+from tests.unit.kybern.admin.compose.converted import complaints
 
 
 @dataclass

@@ -25,6 +25,7 @@ from kybern.admin.compose.applying import (
     renames,
     saved_records,
     stopping,
+    sharing,
 )
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy
@@ -33,6 +34,7 @@ from kybern.admin.compose.applying.history import History, Revision
 from kybern.admin.compose.applying.inspection import Inspector
 from kybern.admin.compose.applying.objects import (
     CLAIM,
+    CRON_JOB,
     POLICY,
     RESOURCES,
     WORKLOADS,
@@ -283,6 +285,9 @@ class Applier:
         plan.notes += await exposure.conflicts(
             self._client, converted.shared, state, plan.outdated, force=options.force
         )
+        plan.notes += await sharing.obstacles(
+            self._client, converted, state, consent, with_data=options.with_data, insists=options.like_up
+        )
         require_no_blockers(plan.notes, strict=options.strict)
         return plan, copies
 
@@ -372,12 +377,13 @@ class Applier:
             label = {"metadata": {"labels": {ROLE: COPY}}}
             await self._client.api.patch(RESOURCES[kind], name, label, self._client.namespace)
         # These go first, so that a service's old pods are gone before new ones use their volumes and ports.
-        first = [name for name in plan.outdated if name[0] in (*WORKLOADS, "Service", "Ingress")]
+        first = [name for name in plan.outdated if name[0] in (CRON_JOB, *WORKLOADS, "Service", "Ingress")]
         # A restricted Ingress goes last, or an open one for a shorter path would get its requests meanwhile.
         first = [name for name in first if not is_restricted(state.owned[name])]
         await self._remove([*first, *plan.stop_first])
         for pod in plan.awaited:
             await self._rollout.wait_until_gone(pod)
+        await sharing.join(self._client, converted)
         for document in converted.shared:
             if document["kind"] != CLAIM or document["metadata"]["name"] not in filled:
                 await self._apply(document, plan)
@@ -420,6 +426,8 @@ class Applier:
                 await stopping.start(self._client, present)
                 if plan.steps[name].action is Action.KEEP and "replicas" not in present["spec"]:
                     self._output.line(f"{format_name(name)} started")
+            for cron_job in workload.cron_jobs:
+                await self._apply(cron_job, plan)
             if name[0] == "StatefulSet" and present is not None and pending(present):
                 await self._rollout.release_stuck_pods(name)
 

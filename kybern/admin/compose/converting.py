@@ -13,9 +13,19 @@ from kybern.admin.compose.https import sites
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
-from kybern.admin.compose.service import backup_hooks, build, container, networks, shared_network, workload
+from kybern.admin.compose.service import (
+    backup_hooks,
+    build,
+    container,
+    networks,
+    ofelia,
+    shared_network,
+    tasks,
+    workload,
+)
 from kybern.admin.compose.service.build import Build
 from kybern.admin.compose.service.pod_builder import ConvertOptions, PodBuilder, ProjectBuilder
+from kybern.admin.compose.service.tasks import Task
 from kybern.admin.compose.storage import binds, claim_names, claims, grouping, volumes
 from kybern.admin.compose.storage.model import DataFolder, Origin, Storage
 from kybern.document import Document
@@ -33,6 +43,12 @@ class Workload:
     after: Mapping[str, str]
     # The paths in the container at which the file mounts something of the host.
     binds: Sequence[str] = ()
+    tasks: Sequence[Task] = ()
+
+    @property
+    def cron_jobs(self) -> list[Document]:
+        """The objects of the service's scheduled tasks."""
+        return [tasks.cron_job(self.document, task) for task in self.tasks]
 
 
 @dataclass(frozen=True)
@@ -71,10 +87,18 @@ class ConvertedProject:
     shared_volumes: frozenset[str] = frozenset()
     # As `Record.renamed`.
     renamed: tuple[str, ...] = ()
+    # As `Storage.on_every_node`.
+    on_every_node: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def network_labels(self) -> list[str]:
+        """The labels that the namespace needs in order to be on the project's shared networks."""
+        keys = {key for document in self.shared for key in document["metadata"].get("labels", ())}
+        return sorted(key for key in keys if key.startswith(naming.SHARED_NETWORK))
 
     def manifests(self) -> list[Document]:
         """All manifests, in the order to apply them."""
-        return [*self.shared, *(w.document for w in self.workloads)]
+        return [*self.shared, *(each for w in self.workloads for each in (w.document, *w.cron_jobs))]
 
 
 def convert(project: Project, settings: ConvertOptions | None = None, namespace: str = "") -> ConvertedProject:
@@ -98,11 +122,12 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         dependency: condition for workloads in conditions.values() for dependency, condition in workloads.items()
     }
     ended = {dependency for workloads in conditions.values() for dependency, c in workloads.items() if c == COMPLETED}
+    schedule = ofelia.read(building)
     pods: dict[str, PodBuilder] = {}
     for name, document in project.services.items():
         if document.get("provider"):
             building.notes.add(name, "provider", f"left out: {notes.SERVICE['provider']}")
-        else:
+        elif name not in schedule.schedulers:
             pods[name] = PodBuilder(building, name, Fields(document, f"services.{name}"), awaited=name in awaited)
     builds = {name: each for name, pod in pods.items() if (each := build.read(pod)) is not None}
     hosts = shared_network.take_hosts(pods)
@@ -111,6 +136,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     record = binds.mount_all(building, storage)
     for pod in pods.values():
         backup_hooks.read(pod)
+    scheduled = _tasks(pods, hosts, schedule)
     order = _start_order(conditions)
     for name in pods:
         _note_dependencies(pods, name, conditions[name])
@@ -126,7 +152,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
             after = {labels[dependency]: c for dependency, c in conditions[name].items() if dependency in pods}
             document = workload.build_workload(pods[name], awaited_end=name in ended)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
-            workloads[name] = Workload(document, after, pods[name].binds)
+            tasks.check(pods[name], document, scheduled[name])
+            workloads[name] = Workload(document, after, pods[name].binds, scheduled[name])
     claims.keep_sizes(building, storage)
     grouping.place_together(building, [each.document for each in workloads.values()])
     shared = [*building.objects.values(), *shared]
@@ -141,7 +168,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         list(workloads.values()),
         building.notes.entries,
         refused,
-        frozenset(volumes.external_objects(project, named)),
+        frozenset((*volumes.external_objects(project, named), *networks.external(project))),
         _ordered(builds, order),
         left_out,
         record,
@@ -154,14 +181,33 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
         spellings={claim: claim_names.spellings(project, key) for key, claim in named.items()},
         shared_volumes=frozenset(claim for key, claim in named.items() if claim_names.is_named(project, key)),
         renamed=claim_names.renamed(project, building.volumes),
+        on_every_node=storage.on_every_node,
     )
+
+
+def _tasks(
+    pods: Mapping[str, PodBuilder], hosts: Mapping[str, str], schedule: ofelia.Schedule
+) -> dict[str, list[Task]]:
+    """The scheduled tasks of each service."""
+    scheduled, names = {}, []
+    for name, pod in pods.items():
+        scheduled[name] = [*tasks.read(pod.building.project, name), *schedule.tasks.get(name, ())]
+        names += [tasks.name_of(pod.label, task) for task in scheduled[name]]
+        if scheduled[name] and name in hosts:
+            raise ComposeError(f"{name} has the network of {hosts[name]}, which a scheduled task of it cannot join")
+        if name in schedule.labelled:
+            pods[hosts.get(name, name)].outer[ofelia.CONVERTED] = "true"
+    if repeated := sorted(name for name in names if names.count(name) > 1):
+        raise ComposeError(f"two scheduled tasks would both be called {repeated[0]}", "rename one of them")
+    return scheduled
 
 
 def _add_project_notes(building: ProjectBuilder) -> None:
     """Add project-wide notes."""
     project = building.project
     for name, profiles in project.inactive.items():
-        building.notes.add(name, "profiles", f"left out: it runs with --profile {' or --profile '.join(profiles)}")
+        text = notes.Remark(f"left out: it runs with --profile {' or --profile '.join(profiles)}")
+        building.notes.add(name, "profiles", text)
     for variable in project.missing:
         building.notes.add("", f"${{{variable}}}", "the variable is not set, so it is empty")
     if project.models:

@@ -33,6 +33,8 @@ def export(
             awaited.add((CLAIM, claim))
     # A refused service is not among the manifests.
     require_no_blockers([note for note in notes if strict or note.service not in converted.refused], strict=strict)
+    for namespace_object in (each for each in converted.shared if each["kind"] == "Namespace"):
+        namespace_object["metadata"]["labels"] |= dict.fromkeys(converted.network_labels, "true")
     return replace(converted, shared=[each for each in converted.shared if name_of(each) not in awaited], notes=notes)
 
 

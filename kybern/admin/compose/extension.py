@@ -9,7 +9,7 @@ from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.project import Project, did_you_mean
 
 KEY = "x-kybern"
-_SERVICE_KEYS = ("backup", "https")
+_SERVICE_KEYS = ("backup", "https", "schedule")
 _VOLUME_KEYS = ("class", "size")
 
 

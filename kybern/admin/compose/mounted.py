@@ -17,6 +17,8 @@ from kybern.api.wellknown import LABEL_HOSTNAME
 COPY_PREFIX = "files-"
 # With this value of --mount, a folder is a claim that gets the changes of this checkout.
 FOLLOW = "follow"
+# In the place of a node's name: whichever node a pod runs on.
+EVERY_NODE = "*"
 
 
 class Kind(StrEnum):
@@ -131,6 +133,8 @@ class Mounted:
     present: frozenset[str] = frozenset()
     # The new names of the services that this apply renames, by their old ones. Both are DNS labels.
     renamed: Mapping[str, str] = field(default_factory=dict)
+    # By Docker's name of a volume, the claim that another project in the namespace has for it.
+    of_neighbours: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def copied(self) -> dict[str, str]:
@@ -157,7 +161,7 @@ def locations_of(workload: Mapping[str, Any]) -> dict[str, dict[str, Location]]:
     """By container and mount path, the claims, folders of a node and copies that a workload mounts."""
     pod = workload["spec"]["template"]["spec"]
     volumes = {volume["name"]: volume for volume in pod.get("volumes") or ()}
-    node = (pod.get("nodeSelector") or {}).get(LABEL_HOSTNAME, "")
+    node = (pod.get("nodeSelector") or {}).get(LABEL_HOSTNAME, EVERY_NODE)
     return {
         container["name"]: {
             mount["mountPath"]: location

@@ -34,11 +34,13 @@ class Note(msgspec.Struct, frozen=True):
     field: str
     text: str
     weight: Weight = Weight.DIFFERENCE
+    # Whether the project has run like this before, so that a strict apply that has passed must pass again.
+    inherited: bool = False
 
     @property
     def harmless(self) -> bool:
         """Whether the note passes --strict."""
-        return self.weight in (Weight.DATA, Weight.REMARK)
+        return self.inherited or self.weight in (Weight.DATA, Weight.REMARK)
 
 
 class Remark(str):
@@ -49,6 +51,12 @@ class Remark(str):
 
 class DataNote(str):
     """An explanation of what happens to data."""
+
+    __slots__ = ()
+
+
+class Inherited(str):
+    """An explanation of a difference that the project keeps from an earlier apply."""
 
     __slots__ = ()
 
@@ -84,7 +92,7 @@ class Notes:
 
     def add(self, service: str, name: str, text: str) -> None:
         """Add a note about a field."""
-        note = Note(service, name, str(text), _WEIGHTS.get(type(text), Weight.DIFFERENCE))
+        note = Note(service, name, str(text), _WEIGHTS.get(type(text), Weight.DIFFERENCE), isinstance(text, Inherited))
         if note not in self.entries:
             self.entries.append(note)
 
@@ -126,7 +134,7 @@ SERVICE: Mapping[str, str] = {
     "cpuset": f"{_HOST}; `cpus` limits how much it gets",
     "credential_spec": "only for Windows containers",
     "device_cgroup_rules": _HOST,
-    "external_links": "other projects' services are at SERVICE.PROJECT",
+    "external_links": "put both services on an external network, or use the name SERVICE.PROJECT",
     "isolation": "only for Windows containers",
     "mac_address": "pods have addresses of their own",
     "mem_swappiness": _HOST,

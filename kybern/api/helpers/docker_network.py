@@ -38,6 +38,11 @@ def asks_for(source: Object, annotation: str) -> bool:
     return source.metadata.annotations.get(annotation) == "true"
 
 
+def shared_networks(source: Object) -> set[str]:
+    """The labels of the shared networks that an object says it is on."""
+    return {key for key, value in source.metadata.labels.items() if value == "true" and key.startswith(SHARED_NETWORK)}
+
+
 def names_in(source: Object, annotation: str) -> list[str]:
     """The first `MAX_NAMES` names of an annotation that lists them with commas."""
     text = source.metadata.annotations.get(annotation, "")[: MAX_NAMES * _MAX_NAME_LENGTH]

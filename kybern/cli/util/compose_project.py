@@ -18,7 +18,7 @@ from kybern.admin.compose.applying.rollout import RolloutError
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.loader.short_syntax import absolute_path
-from kybern.admin.compose.mounted import FOLLOW, Kind
+from kybern.admin.compose.mounted import EVERY_NODE, FOLLOW, Kind
 from kybern.admin.compose.notes import BlockedError, Note, Weight
 from kybern.admin.compose.project import LoadOptions, Project, load, normal_name
 from kybern.api.errors import StatusError
@@ -37,12 +37,15 @@ _MAX_PARALLEL_REQUESTS = 6
 _SCREEN_ROWS = 20
 _SCREEN_COLUMNS = 120
 _MAX_NAMED_SERVICES = 5
-_HEADINGS = {
-    Weight.BLOCKS: "In the way:",
-    Weight.DATA: "Data:",
-    Weight.DIFFERENCE: "Not taken over as it is:",
-    Weight.REMARK: "Remarks:",
+# In the order in which they are shown: each weight's heading, and what its notes begin with.
+_SECTIONS = {
+    Weight.BLOCKS: ("In the way:", "  "),
+    Weight.DIFFERENCE: ("Runs differently than under Compose:", "! "),
+    Weight.DATA: ("Data:", "  "),
+    Weight.REMARK: ("Remarks:", "  "),
 }
+# Differences leave this many rows for the notes about data.
+_DATA_ROWS = 7
 
 
 def load_project(
@@ -82,7 +85,8 @@ def mount_choices(words: Sequence[str], folder: Path) -> dict[str, str]:
         path, _, choice = word.rpartition("=")
         node, _, on_node = choice.partition(":")
         if not path or not (
-            choice in (Kind.DATA, Kind.FILES, FOLLOW) or (on_node.startswith("/") and not names.subdomain(node))
+            choice in (Kind.DATA, Kind.FILES, FOLLOW)
+            or (on_node.startswith("/") and (node == EVERY_NODE or not names.subdomain(node)))
         ):
             raise UserError(f"--mount must be PATH=data, PATH=files, PATH=follow or PATH=NODE:/PATH, not {word!r}")
         choices[absolute_path(path, folder)] = f"{node}:{posixpath.normpath(on_node)}" if on_node else choice
@@ -153,19 +157,39 @@ def format_notes(notes: Sequence[Note], *, complete: bool = True) -> str:
 
     Unless `complete`, only those that block may go beyond one screen.
     """
-    services: dict[tuple[Weight, str, str], list[str]] = {}
-    for note in sorted(notes, key=lambda note: (note.weight, note.service)):
+    lines: list[str] = []
+    hidden = 0
+    for weight, (heading, mark) in _SECTIONS.items():
+        entries = _entries([note for note in notes if note.weight is weight], complete=complete)
+        texts = [printable(mark + text) for _, text in entries]
+        room = _SCREEN_ROWS - _rows(lines) - 1
+        if weight is Weight.DIFFERENCE and any(note.weight is Weight.DATA for note in notes):
+            room -= _DATA_ROWS
+        if not complete and weight is not Weight.BLOCKS and _rows(texts) > max(room, 0):
+            shown = sum(_rows(texts[: number + 1]) < room for number in range(len(texts)))
+            hidden += len(texts) - shown
+            # That a service runs differently is never hidden, even if there is no room to say how.
+            topics = several(list(dict.fromkeys(topic for topic, _ in entries[shown:])), _MAX_NAMED_SERVICES)
+            rest = [] if weight is Weight.REMARK else [printable(f"{mark}{len(texts) - shown} more, about {topics}")]
+            texts = [*texts[:shown], *rest]
+        lines += [heading, *texts] if texts else []
+    return "\n".join([*lines, *([f"--all-notes shows {count(hidden, 'more note')}."] if hidden else [])])
+
+
+def _entries(notes: Sequence[Note], *, complete: bool) -> list[tuple[str, str]]:
+    """The topic and the text of each line."""
+    subjects: dict[tuple[str, str], list[str]] = {}
+    for note in sorted(notes, key=lambda note: note.service):
         # The project's own notes share a line too: a file may have a hundred variables that are not set.
         by_field = not note.service and note.weight is not Weight.BLOCKS
         field, subject = ("", note.field) if by_field else (note.field, note.service)
-        services.setdefault((note.weight, field, note.text), []).append(subject)
-    lines: list[str] = []
-    for shown, ((weight, field, text), named) in enumerate(services.items()):
-        rows = sum(len(line) // _SCREEN_COLUMNS + 1 for line in lines)
-        if rows >= _SCREEN_ROWS and weight is not Weight.BLOCKS and not complete:
-            return "\n".join([*lines, f"--all-notes shows {count(len(services) - shown, 'more note')}."])
-        if _HEADINGS[weight] not in lines:
-            lines.append(_HEADINGS[weight])
+        subjects.setdefault((field, note.text), []).append(subject)
+    entries = []
+    for (field, text), named in subjects.items():
         who = ", ".join(named) if complete else several(named, _MAX_NAMED_SERVICES)
-        lines.append(printable("  " + ": ".join(filter(None, (who, field, text)))))
-    return "\n".join(lines)
+        entries.append((field or named[0], ": ".join(filter(None, (who, field, text)))))
+    return entries
+
+
+def _rows(lines: Sequence[str]) -> int:
+    return sum(len(line) // _SCREEN_COLUMNS + 1 for line in lines)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from kybern.api.helpers import sysctls
+from kybern.api.helpers import smb, sysctls
 from kybern.api.helpers.pods import apparmor
 
 Json = Mapping[str, Any]
@@ -175,6 +175,9 @@ def _sysctls(pod: _Subject) -> Iterator[str]:
 def _volume_types(pod: _Subject) -> Iterator[str]:
     if kinds := sorted({key for volume in pod.spec.get("volumes") or () for key in volume} - _VOLUMES - {"name"}):
         yield f"restricted volume types ({', '.join(kinds)})"
+    # A node mounts such a share from any server, as it does for `nfs`, and no administrator has installed a driver.
+    elif any((volume.get("csi") or {}).get("driver") == smb.DRIVER for volume in pod.spec.get("volumes") or ()):
+        yield f"restricted volume types ({smb.DRIVER})"
 
 
 def _escalation(pod: _Subject) -> Iterator[str]:

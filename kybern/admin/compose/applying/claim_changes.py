@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.copying import Copy, new_claims
-from kybern.admin.compose.applying.objects import WORKLOADS, ObjectName, containers_of, name_of
+from kybern.admin.compose.applying.objects import CRON_JOB, WORKLOADS, ObjectName, containers_of, name_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Location, Mounted, locations_of
 from kybern.admin.compose.notes import Note, Weight
@@ -275,7 +275,8 @@ def _second_writers(change: _Change) -> Iterator[Note]:
     for user, other in _meetings(change):
         claim = user.claim
         is_own = other.project == converted.project and other.kind != "Pod"
-        if other.leaving or (is_own and (other.kind, other.name) in change.removed):
+        is_its_task = is_own and other.kind == CRON_JOB and other.container == user.container
+        if other.leaving or is_its_task or (is_own and (other.kind, other.name) in change.removed):
             continue
         text = f"it would write to the claim {claim} while {other} does"
         share = f"--share {claim} lets both write"

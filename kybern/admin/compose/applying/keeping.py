@@ -19,7 +19,7 @@ from kybern.admin.compose.applying.objects import (
     service_of,
 )
 from kybern.admin.compose.applying.state import State
-from kybern.admin.compose.converting import ConvertedProject, Workload
+from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.ownership import Document, field_manager
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.errors import UserError
@@ -72,7 +72,8 @@ def limited(converted: ConvertedProject, state: State, chosen: Collection[str]) 
     workloads = [
         replace(each, after={service: need for service, need in each.after.items() if service in chosen})
         if services_of(each.document) & {*chosen}
-        else each
+        # Its CronJobs are among the shared objects, as the cluster has them.
+        else replace(each, tasks=())
         for each in result.workloads
     ]
     images = {
@@ -123,7 +124,7 @@ def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName,
             continue
         successors.append(workload.document)
         if (document := kept[name]) is not None:
-            workloads.append(Workload(dict(document), workload.after, workload.binds))
+            workloads.append(replace(workload, document=dict(document)))
     needed = set(references([workload.document for workload in workloads]))
     shared = {name_of(document): document for document in converted.shared}
     of_templates = _template_claims(successors, shared) - _template_claims(

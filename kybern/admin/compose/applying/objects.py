@@ -20,7 +20,8 @@ from kybern.client.objects import ObjectsClient, path
 CLAIM = "PersistentVolumeClaim"
 POLICY = "NetworkPolicy"
 WORKLOADS = ("Deployment", "StatefulSet", "DaemonSet", "Job")
-KINDS = (*WORKLOADS, "Ingress", "Service", POLICY, "ConfigMap", "Secret", CLAIM)
+CRON_JOB = "CronJob"
+KINDS = (CRON_JOB, *WORKLOADS, "Ingress", "Service", POLICY, "ConfigMap", "Secret", CLAIM)
 RESOURCES: Mapping[str, Resource] = {r.kind: r for r in resources.BUILT_IN if r.group != "extensions"}
 # The fields by which a pod names an object, each with the object's kind and the key of its name.
 _REFERENCES = {
@@ -67,8 +68,8 @@ class ProjectClient:
         try:
             return await self.all(kind, f"{naming.PROJECT}={self.project}" if self.project else naming.PROJECT)
         except StatusError as error:
-            # A role for projects without HTTPS need not cover Ingresses.
-            if kind != "Ingress" or error.reason != Reason.FORBIDDEN:
+            # A role for projects without HTTPS or scheduled tasks need not cover their objects.
+            if kind not in ("Ingress", CRON_JOB) or error.reason != Reason.FORBIDDEN:
                 raise
             return []
 
@@ -135,6 +136,8 @@ def service_of(document: Document) -> str | None:
         return str(document["metadata"]["name"])
     if document["kind"] == "Service" and spec.get("clusterIP") != "None":
         labels = spec.get("selector", {})
+    elif document["kind"] == CRON_JOB:
+        labels = document["metadata"].get("labels", {})
     elif document["kind"] == POLICY:
         labels = spec.get("podSelector", {}).get("matchLabels", {})
     return labels.get(naming.SERVICE) or labels.get(naming.ONE_OFF)

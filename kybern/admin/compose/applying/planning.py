@@ -16,6 +16,7 @@ from kybern.admin.compose.applying import pinning, rollout
 from kybern.admin.compose.applying.difference import differences
 from kybern.admin.compose.applying.objects import (
     CLAIM,
+    CRON_JOB,
     RESOURCES,
     WORKLOADS,
     ObjectName,
@@ -151,7 +152,7 @@ async def _step(client: ProjectClient, document: Document, state: State, *, forc
         document = pinning.keeping_images(document, present, {})
     step = await _try(client, document, present, force=force or kind == CLAIM)
     if isinstance(step, str) or step.action is not Action.KEEP:
-        return (await _pod_security(client, document) if kind in WORKLOADS else "") or step
+        return (await _pod_security(client, document) if kind in (*WORKLOADS, CRON_JOB) else "") or step
     if present is not None and rollout.has_failed(present):
         return Step(Action.RUN_AGAIN)
     return step if is_own else Step(Action.CHANGE)
@@ -217,7 +218,7 @@ def _invalid_fields(document: Document) -> str:
 
 async def _pod_security(client: ProjectClient, workload: Document) -> str:
     """Why the namespace would refuse a workload's pods. The API accepts the workload itself all the same."""
-    template = workload["spec"]["template"]
+    template = workload["spec"].get("jobTemplate", workload)["spec"]["template"]
     metadata = {**template["metadata"], "generateName": f"{workload['metadata']['name']}-"}
     pod = msgspec.json.encode({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]})
     try:

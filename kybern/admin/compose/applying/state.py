@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -35,6 +36,8 @@ class State:
     claims: Mapping[str, Document]
     # What `kybern delete --volumes` has saved of the record when it deleted the namespace.
     saved: Record | None = None
+    # As `Mounted.of_neighbours`.
+    of_neighbours: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def workloads(self) -> list[Document]:
@@ -70,7 +73,8 @@ class State:
         services = {name: mounts for workload in self.workloads for name, mounts in locations_of(workload).items()}
         is_unrecorded = all(role_of(document) != RECORD for document in self.owned.values())
         record, filled = self.saved or self.record, frozenset(self.filled)
-        return Mounted(sizes, services, record, is_unrecorded, frozenset(self.claims.keys() - filled), filled)
+        unfilled = frozenset(self.claims.keys() - filled)
+        return Mounted(sizes, services, record, is_unrecorded, unfilled, filled, of_neighbours=self.of_neighbours)
 
     @property
     def record(self) -> Record:
@@ -81,7 +85,25 @@ class State:
 async def read_state(client: ProjectClient) -> State:
     """Ask the cluster. Raises StatusError."""
     owned, claims = await asyncio.gather(client.owned(), client.all(CLAIM))
-    return State(client.project, owned, {claim["metadata"]["name"]: claim for claim in claims})
+    by_name = {claim["metadata"]["name"]: claim for claim in claims}
+    records = await client.all("ConfigMap", f"{ROLE}={RECORD}") if any((CLAIM, n) not in owned for n in by_name) else ()
+    of_neighbours = {
+        name: claim
+        for project, _, record in records_of(records)
+        for claim, name in record.volumes.items()
+        if project != client.project and claim in by_name
+    }
+    return State(client.project, owned, by_name, of_neighbours=of_neighbours)
+
+
+def records_of(config_maps: Iterable[Document]) -> Iterator[tuple[str, str, Record]]:
+    """Project, namespace and record of those ConfigMaps that hold one. Another project's damage stops nobody."""
+    for stored in config_maps:
+        metadata = stored["metadata"]
+        project = metadata.get("labels", {}).get(naming.PROJECT, "")
+        if metadata["name"] == record_name(project)[1]:
+            with suppress(UserError):
+                yield project, metadata["namespace"], record_in(stored)
 
 
 async def being_deleted(client: ProjectClient, state: State) -> list[ObjectName]:

@@ -47,7 +47,7 @@ def read(pod: PodBuilder) -> None:
     for key, field in (("entrypoint", "command"), ("command", "args")):
         argv = _argv(pod, key)
         if argv is not None:
-            container[field] = [_escape_expansion(word) for word in argv]
+            container[field] = [escape_expansion(word) for word in argv]
     if container.get("command") == []:
         # In Kubernetes an empty command means the image's entrypoint.
         container["command"] = container.pop("args", [])
@@ -116,7 +116,7 @@ def _lifecycle(pod: PodBuilder) -> None:
         pod.container["lifecycle"] = lifecycle
 
 
-def _escape_expansion(text: str) -> str:
+def escape_expansion(text: str) -> str:
     """Escape text against Kubernetes' expansion of `$(NAME)` and `$$`."""
     return text.replace("$", "$$") if "$$" in text or "$(" in text else text
 
@@ -152,7 +152,7 @@ def _environment(pod: PodBuilder) -> None:
             reference = {"name": f"{pod.label}-environment", "key": name}
             result.append({"name": name, "valueFrom": {"secretKeyRef": reference}})
         else:
-            result.append({"name": name, "value": _escape_expansion(value)})
+            result.append({"name": name, "value": escape_expansion(value)})
     if result:
         pod.container["env"] = result
     if secret:
@@ -313,7 +313,7 @@ def _readiness_probe(pod: PodBuilder) -> None:
     command = argv[1:] if argv[0] == "CMD" else ["/bin/sh", "-c", *argv[1:]]
     interval = times["interval"] or _DEFAULT_HEALTH["interval"]
     pod.container["readinessProbe"] = {
-        "exec": {"command": [_escape_expansion(word) for word in command]},
+        "exec": {"command": [escape_expansion(word) for word in command]},
         "periodSeconds": max(math.ceil(interval), 1),
         "timeoutSeconds": max(math.ceil(times["timeout"] or _DEFAULT_HEALTH["timeout"]), 1),
         "failureThreshold": max(retries or 3, 1),

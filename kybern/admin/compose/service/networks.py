@@ -17,12 +17,15 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import PORT_CHOICE
 from kybern.admin.compose.notes import Remark
+from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
+from kybern.admin.compose.storage.claim_names import declared_name, is_external
 from kybern.api import wellknown
 from kybern.api.helpers import docker_network
 from kybern.api.syntax import names
 from kybern.document import Document
 
+KIND = "Network"
 _LOCALHOST = ("127.0.0.1", "localhost")
 _STABLE_SUFFIX = "stable-ip"
 # The API requires a port of a Service that has an address. This is the discard port.
@@ -40,7 +43,8 @@ _ATTACHMENT_NOTES: Mapping[str, str] = {
 }
 _DEFINITION_NOTES: Mapping[str, str] = {
     **dict.fromkeys(("ipam", "enable_ipv4", "enable_ipv6"), _NO_ADDRESSES),
-    **dict.fromkeys(("name", "attachable"), Remark("other projects reach its services at SERVICE.PROJECT")),
+    "name": "",
+    "attachable": Remark("other projects join a network by its `name`"),
     "labels": Remark("a network is no object here"),
     "internal": "",
 }
@@ -86,6 +90,7 @@ def read(pod: PodBuilder) -> Network:
         pod.annotations[docker_network.DOCKER_DNS] = "true"
     if mode == "none":
         network.networks = []
+    pod.labels |= _shared_labels(pod, network)
     network.internal = mode != "host" and all(_is_internal(pod.building, name) for name in network.networks)
     for port in pod.fields.sections("ports"):
         _port(pod, port, network, host_network=mode == "host")
@@ -132,8 +137,8 @@ def note_definitions(building: ProjectBuilder) -> None:
     for name in building.project.networks:
         definition, path = _definition(building, name), f"networks.{name}"
         if definition.external():
-            text = f"{definition.text('name') or name} is external: services of other projects are at SERVICE.PROJECT"
-            building.notes.add("", path, text)
+            if not shared_label(building.project, name):
+                building.notes.add("", path, "it is one of Docker's own networks; write `network_mode` instead")
             continue
         if (driver := definition.text("driver") or "bridge") not in ("bridge", "overlay"):
             building.notes.add("", f"{path}.driver", f"{driver}: pods are on the cluster's network instead")
@@ -141,6 +146,25 @@ def note_definitions(building: ProjectBuilder) -> None:
             text = Remark(f"{', '.join(options)}: the cluster's network has settings of its own")
             building.notes.add("", f"{path}.driver_opts", text)
         building.notes.leftovers("", definition, _DEFINITION_NOTES, f"{path}.")
+
+
+def shared_label(project: Project, key: str) -> str:
+    """The label of a network that other projects can be on, because it is external or has a name. Otherwise empty."""
+    definition = project.networks.get(key)
+    name = declared_name(key if is_external("networks", key, definition) else "", definition)
+    if name in ("", "host", "none"):
+        return ""
+    return naming.SHARED_NETWORK + (naming.label(name) if "/" in name or names.qualified(name) else name)
+
+
+def external(project: Project) -> list[tuple[str, str]]:
+    """The networks that the file declares external, by their labels, as entries of `ConvertedProject.external`."""
+    keys = (key for key, definition in project.networks.items() if is_external("networks", key, definition))
+    return [(KIND, shared_label(project, key)) for key in keys]
+
+
+def _shared_labels(pod: PodBuilder, network: Network) -> dict[str, str]:
+    return {label: "true" for name in network.networks if (label := shared_label(pod.building.project, name))}
 
 
 def _definition(building: ProjectBuilder, name: str) -> Fields:
@@ -272,7 +296,8 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
             stable = (_free_name(f"{pods[service].label}-{_STABLE_SUFFIX}", owners) for service in owning)
             annotations[docker_network.STABLE_ADDRESSES] = ",".join(stable)
         document = _service(name, selector, spec, annotations)
-        document["metadata"]["labels"] = {docker_network.INGRESS_READY_ONLY: "true"}
+        shared_labels = {k: v for each in owning for k, v in _shared_labels(pods[each], networks[each]).items()}
+        document["metadata"]["labels"] = {docker_network.INGRESS_READY_ONLY: "true", **shared_labels}
         yield document
     for service, network in networks.items():
         yield from _addresses(pods[service].label, network, owners)
@@ -322,7 +347,8 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
     if not (separated or silent or any(n.internal or n.bound for n in networks.values())):
         return
     labels = {name: {f"{naming.NETWORK}{naming.label(name)}": "true"} for name in names}
-    peers = {name: [{"podSelector": {"matchLabels": labels[name]}}] for name in names if name not in silent}
+    project = next(iter(pods.values())).building.project
+    peers = {name: _peers(labels[name], shared_label(project, name)) for name in names if name not in silent}
     for name in names:
         policy = _policy(
             f"network-{naming.label(name)}", labels[name], [{"from": peers[name]}] if name in peers else []
@@ -341,6 +367,15 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
             egress = [{"to": peers[name]} for name in network.networks if name in peers]
             yield _policy(f"internal-{pods[service].label}", label, [], egress)
             yield _policy(f"one-off-{pods[service].label}", {naming.ONE_OFF: pods[service].label}, [], egress)
+
+
+def _peers(own: Mapping[str, str], shared: str) -> list[Document]:
+    """The pods on a network: the project's, and on a shared one those of each namespace that is allowed onto it."""
+    peers: list[Document] = [{"podSelector": {"matchLabels": dict(own)}}]
+    if shared:
+        selector = {"matchLabels": {shared: "true"}}
+        peers += [{"podSelector": selector}, {"namespaceSelector": selector, "podSelector": selector}]
+    return peers
 
 
 def _policy(

@@ -8,10 +8,10 @@ from pathlib import Path, PurePosixPath
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.errors import ComposeError
-from kybern.admin.compose.mounted import FOLLOW, Entry, Kind, Location, Record
+from kybern.admin.compose.mounted import EVERY_NODE, FOLLOW, Entry, Kind, Location, Record, spellings
 from kybern.admin.compose.notes import Blocker, DataNote
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
-from kybern.admin.compose.storage import copies, local_files
+from kybern.admin.compose.storage import copies, every_node, local_files
 from kybern.admin.compose.storage.deciding import Source, UnmountableError, is_source_code
 from kybern.admin.compose.storage.model import Bind, DataFolder, Storage
 from kybern.api.helpers.backups.volume_transfers import new_claim
@@ -59,7 +59,8 @@ def _shown(bind: Bind) -> str:
 def _block(bind: Bind, error: Exception) -> None:
     path = _shown(bind)
     reason = f"{error.filename}: {error.strerror}" if isinstance(error, OSError) else str(error)
-    text = f"{path} cannot be mounted: {reason}. Use a node's with --mount {path}=NODE:PATH, or --skip-mount {path}"
+    choice = f"'{path}={EVERY_NODE}:PATH'" if every_node.is_global(bind.pod.definition) else f"{path}=NODE:PATH"
+    text = f"{path} cannot be mounted: {reason}. Use a node's with --mount {choice}, or --skip-mount {path}"
     if isinstance(error, PermissionError):
         text = f"{path} cannot be read whole: {reason}. {local_files.SUDO_ADVICE}"
     bind.pod.note("volumes", Blocker(text))
@@ -99,16 +100,19 @@ def _mount(bind: Bind, storage: Storage, binds: Sequence[Bind], decided: Mapping
             _mount_data(bind, entry.location, storage)
         case Kind.FILES:
             _mount_files(bind, _mount_points(bind, binds, decided), storage)
-            if bind.writable and not entry.chosen:
-                text = (
-                    f"{_shown(bind)} is mounted read-only. If the service writes there, add --mount {_shown(bind)}=data"
-                )
-                bind.pod.note("volumes", text)
+            if bind.writable and not entry.chosen and entry.is_file:
+                bind.pod.note("volumes", "single files are read-only; if it writes to one, add --mount FILE=data")
+            elif bind.writable and not entry.chosen:
+                path = _shown(bind)
+                bind.pod.note("volumes", f"it cannot write to {path}; if it must, add --mount {path}=data, else `:ro`")
 
 
 def _mount_from_node(bind: Bind, location: Location) -> None:
-    pod = bind.pod
-    node = pod.spec.setdefault("nodeSelector", {}).setdefault(LABEL_HOSTNAME, location.node)
+    pod, node = bind.pod, location.node
+    if node != EVERY_NODE:
+        node = pod.spec.setdefault("nodeSelector", {}).setdefault(LABEL_HOSTNAME, node)
+    elif bind.writable and (pod.definition.get("deploy") or {}).get("mode") != "global":
+        raise UnmountableError("without `mode: global` or `:ro`, the service would find other data on each node")
     if node != location.node:
         raise UnmountableError(f"it is on {location.node}, and the service has another folder on {node}")
     volume = {"path": location.path, **({"type": location.path_type} if location.path_type else {})}
@@ -130,6 +134,8 @@ def _mount_data(bind: Bind, location: Location, storage: Storage) -> None:
         text = f"{path} hides the code of each new build at {bind.target}; --skip-mount {path} runs the image's code"
         pod.note("volumes", DataNote(text))
     choice = settings.chosen.get(str(bind.source), "")
+    is_chosen = choice or settings.mounted.record.find(spellings(bind.source, pod.building.project.folder))
+    every_node.on_one_node(pod, path, claim, "" if is_chosen else f"--mount {path}=data accepts one node")
     if not location.path:
         storage.folders[claim] = DataFolder(bind.source, path, choice)
     elif choice == FOLLOW:

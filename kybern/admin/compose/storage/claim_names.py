@@ -64,6 +64,8 @@ def of_volumes(project: Project, mounted: Mounted) -> dict[str, str]:
             claims[key] = f"{usual[:41]}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
         elif usual in mounted.claims:
             claims[key] = usual
+        elif name in mounted.of_neighbours:
+            claims[key] = mounted.of_neighbours[name]
         else:
             # The records of earlier releases name no volumes, but the claim's name tells which volume it was made for.
             unclaimed = mounted.claims.keys() - recorded.keys() - set(labels.values())

@@ -30,7 +30,7 @@ def of_volume(
     if not driver.get("type"):
         storage.origins[claim] = DockerVolume(name)
     if external:
-        if claim not in building.settings.mounted.claims:
+        if claim not in {*building.settings.mounted.claims, *building.settings.mounted.present}:
             text = f"it is external: unless Docker has it here, the namespace needs a PersistentVolumeClaim {claim}"
             building.notes.add("", f"volumes.{key}", text)
         return claim

@@ -15,6 +15,7 @@ from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import COPY, ROLE
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
+from kybern.admin.compose.storage import every_node
 from kybern.admin.compose.storage.local_files import MAX_TREE_BYTES, Tree, mode_of
 from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.api.helpers.backups.volume_transfers import new_claim
@@ -45,6 +46,7 @@ def mount(bind: Bind, tree: Tree, storage: Storage) -> None:
         volume = {"persistentVolumeClaim": {"claimName": name, "readOnly": True}}
         sub_path = bind.source.name if is_file else ""
         storage.origins[name] = tree
+        every_node.on_one_node(bind.pod, bind.target, name)
         bind.pod.remark("volumes", f"{bind.target} is copied into a volume, so all replicas run on that volume's node")
     document["metadata"]["labels"] = {ROLE: COPY}
     bind.pod.building.keep(document)

@@ -14,9 +14,9 @@ from pathlib import Path, PurePosixPath
 from msgspec.structs import replace
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.mounted import FOLLOW, Entry, Kind, Location, spellings
+from kybern.admin.compose.mounted import EVERY_NODE, FOLLOW, Entry, Kind, Location, spellings
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
-from kybern.admin.compose.storage import local_files
+from kybern.admin.compose.storage import every_node, local_files
 from kybern.admin.compose.storage.model import Bind
 
 _DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
@@ -161,6 +161,8 @@ class Source:
         if str(path) in _DOCKER_SOCKETS:
             raise UnmountableError("pods have no Docker socket")
         if self._belongs_to_the_machine():
+            if all(every_node.is_global(bind.pod.definition) for bind in self._binds):
+                return Location(Kind.NODE, node=EVERY_NODE, path=str(path))
             raise UnmountableError("it is a part of this machine's system")
         if not path.exists():
             self._require_new_folder()
@@ -199,7 +201,12 @@ class Source:
             return False
         if self._path.is_file():
             return local_files.is_state_file(self._path)
-        return not local_files.is_committed(self._path)
+        if not local_files.is_committed(self._path):
+            return True
+        # A fresh clone lacks the files that a service writes, but git is told to ignore them. Around a project or its
+        # code, such rules are for the developer's tools.
+        is_code = self._folder.is_relative_to(self._path) or any(map(is_source_code, self._binds))
+        return not is_code and local_files.expects_ignored_files(self._path)
 
     def _within_outer(self) -> Location | None:
         """The path's place in a claim or node that has a folder around it, so that both mounts show the same files."""

@@ -177,6 +177,20 @@ def is_as_checked_out(folder: Path) -> bool:
     return others is not None and all(PurePosixPath(path).name in _LITTER for path in others)
 
 
+def expects_ignored_files(folder: Path) -> bool:
+    """Whether a .gitignore in a folder has a rule, or one above it has a rule that spells out a path in it."""
+    for parent in (folder, *folder.parents):
+        prefix = "" if parent == folder else f"{folder.relative_to(parent)}/"
+        if (file := parent / ".gitignore").is_file():
+            rules = (line.strip().strip("/") + "/" for line in file.read_text(errors="replace").splitlines())
+            named = (rule for rule in rules if rule.startswith(prefix) and not rule.startswith(("#", "!", "/")))
+            if any(PurePosixPath(rule).name not in _LITTER for rule in named):
+                return True
+        if (parent / ".git").exists():
+            break
+    return False
+
+
 def tracked_files(folder: Path) -> set[str]:
     """The paths below a folder that git is known to track."""
     return set(_git_files(folder) or ())

@@ -63,3 +63,5 @@ class Storage:
     folders: dict[str, DataFolder] = field(default_factory=dict)
     # The claims whose size the file sets.
     sized: set[str] = field(default_factory=set)
+    # By Docker's name, the volumes that each node has for itself, with a service that mounts them.
+    on_every_node: dict[str, str] = field(default_factory=dict)

@@ -12,12 +12,12 @@ from kybern.admin.compose import extension, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
-from kybern.admin.compose.notes import Blocker, Remark
+from kybern.admin.compose.notes import Blocker, Inherited, Remark
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object, content_of
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
-from kybern.admin.compose.storage import claims
+from kybern.admin.compose.storage import claims, drivers, every_node
 from kybern.admin.compose.storage.claim_names import declared_name, is_external
 from kybern.admin.compose.storage.copies import key_of
 from kybern.admin.compose.storage.model import Bind, Storage
@@ -179,33 +179,47 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document, storag
             f"{pod.fields.path}.volumes: there is no volume {source}{did_you_mean(source, volumes)}",
             f"add it to the file: `volumes: {{{source}: }}`",
         )
-    definition = Fields(volumes[source], f"volumes.{source}")
-    driver = definition.pairs("driver_opts")
-    kind = definition.text("driver") or "local"
-    if kind != "local":
-        building.notes.add("", f"volumes.{source}.driver", f"{kind}: the default storage class is used instead")
-    external = definition.external()
-    building.notes.leftovers("", definition, {"name": "", "labels": _UNLABELLED}, f"volumes.{source}.")
-    devices, how = driver.get("device") or "", driver.get("o") or ""
-    has_no_claim = external or "bind" in how.split(",") or driver.get("type") in ("nfs", "nfs4")
-    if extension.of_volume(building.project, source).left() and has_no_claim:
-        building.notes.add("", f"volumes.{source}.x-kybern", "it has no effect on an external, bound or NFS volume")
-    if driver.get("type") in ("nfs", "nfs4") and (server := re.search(r"addr=([^,]+)", how)):
-        if others := [o for o in how.split(",") if o not in ("ro", "rw") and not o.startswith("addr=")]:
-            text = f"{', '.join(others)}: it is mounted with the node's defaults; a PersistentVolume has mountOptions"
-            building.notes.add("", f"volumes.{source}.driver_opts", text)
-        share = {"server": server[1], "path": devices.rpartition(":")[2]}
-        options = {**options, "readOnly": True} if "ro" in how.split(",") else options
-        pod.keeps = pod.keeps or "readOnly" not in options
-        pod.mount(naming.label(source), {"nfs": share}, target, **options)
-    elif "bind" in how.split(","):
-        path = Path(absolute_path(devices, building.project.folder), options.get("subPath", ""))
-        read_only = "readOnly" in options or "ro" in how.split(",")
-        storage.binds.append(Bind(pod, path, target, {"readOnly": True} if read_only else {}))
+    definition, field = Fields(volumes[source], f"volumes.{source}"), f"volumes.{source}"
+    driver, settings = definition.text("driver") or "local", definition.pairs("driver_opts")
+    external, own = definition.external(), extension.of_volume(building.project, source).left()
+    building.notes.leftovers("", definition, {"name": "", "labels": _UNLABELLED}, f"{field}.")
+    how, claim = drivers.options_of(settings), building.claims[source]
+    is_bound, is_plain = "bind" in how, external or drivers.is_plain(driver, settings)
+    has_class = "class" in own or "storage_class" in settings
+    # Whatever the file says about a volume, the data that a service has written to its claim must not be left behind.
+    has_claim = claim in building.settings.mounted.claims or claim in building.settings.mounted.present
+    is_share = drivers.is_nfs(settings) or not (is_plain or is_bound or has_class or has_claim)
+    if own and (external or is_bound or is_share):
+        building.notes.add("", f"{field}.x-kybern", "it has no effect on an external or bound volume, or on a share")
+    if "ro" in how and (is_share or is_bound):
+        options = {**options, "readOnly": True}
+    every_node.guard_folder(pod, target)
+    if is_share:
+        _share(pod, source, target, options, driver, settings)
+    elif is_bound:
+        path = Path(absolute_path(settings.get("device") or "", building.project.folder), options.get("subPath", ""))
+        storage.binds.append(Bind(pod, path, target, {"readOnly": True} if "readOnly" in options else {}))
+    elif every_node.is_global(pod.definition) and not (external or has_class or has_claim):
+        every_node.mount(pod, source, target, options, storage)
     else:
-        name = claims.of_volume(building, storage, source, driver, external=external)
+        if not is_plain and not has_class:
+            text = f"it stays the claim {claim}, without its driver or share; under another name it is converted anew"
+            building.notes.add("", field, Inherited(text))
+        claims.of_volume(building, storage, source, settings, external=external)
+        every_node.on_one_node(pod, source, claim)
         pod.keeps = pod.keeps or "readOnly" not in options
-        pod.mount(naming.label(source), {"persistentVolumeClaim": {"claimName": name}}, target, **options)
+        pod.mount(naming.label(source), {"persistentVolumeClaim": {"claimName": claim}}, target, **options)
+
+
+def _share(
+    pod: PodBuilder, key: str, target: str, options: Document, driver: str, settings: Mapping[str, str | None]
+) -> None:
+    try:
+        pod.mount(naming.label(key), drivers.share(pod, key, driver, settings), target, **options)
+    except drivers.UnsupportedError as error:
+        way_out = "`x-kybern: {class: NAME}` makes it a claim of that storage class, such as `local`"
+        pod.note("volumes", Blocker(f"{key} cannot be mounted: {error}. In the volume, {way_out}"))
+    pod.keeps = pod.keeps or "readOnly" not in options
 
 
 # --- configs and secrets

@@ -8,7 +8,7 @@ import dnslib
 import pytest
 
 from kybern.api import resources, wellknown
-from kybern.api.helpers.docker_network import DOCKER_DNS, HOST_GATEWAY_NAMES, STABLE_ADDRESSES
+from kybern.api.helpers.docker_network import DOCKER_DNS, HOST_GATEWAY_NAMES, SHARED_NETWORK, STABLE_ADDRESSES
 from kybern.client import kinds
 from kybern.client.informer import Informers
 from kybern.clock import run_virtual
@@ -67,7 +67,10 @@ def test_addresses_of_a_name_by_client(name: str, answers: dict[str, list[str]])
         directory, pods = InformerDirectory(NetworkInformers(world.informers)), LocalPods()
         pods.follow(world.informers.of(kinds.PODS))
         responder = Responder(
-            Zone(SETTINGS, directory), directory, world.forwarder, DockerNames(SETTINGS, directory, pods)
+            Zone(SETTINGS, directory),
+            directory,
+            world.forwarder,
+            DockerNames(SETTINGS, directory, pods, world.informers.of(kinds.NAMESPACES).get),
         )
         async with world.running():
             await asyncio.sleep(1)
@@ -77,5 +80,41 @@ def test_addresses_of_a_name_by_client(name: str, answers: dict[str, list[str]])
                     answer = await responder.answer_later(answer, tcp=False, client=client)
                 assert answer is not None
                 assert [str(r.rdata) for r in dnslib.DNSRecord.parse(answer).rr if r.rtype == 1] == addresses, client
+
+    run_virtual(main())
+
+
+def test_a_name_on_a_shared_network_resolves_only_between_namespaces_that_are_on_it() -> None:
+    async def main() -> None:
+        network = {f"{SHARED_NETWORK}proxy": "true"}
+        world = World([], [])
+        # The tenant labels its own pod and Service, and cannot label its namespace.
+        for namespace, labels in (("a-tenant", {}), ("data", network), ("shop", network)):
+            world.client.put(resources.NAMESPACES, {"metadata": {"name": namespace, "labels": labels}})
+        for namespace, name, labels, address in (
+            ("a-tenant", "db", network, "10.96.0.66"),
+            ("data", "db", network, STABLE),
+            ("data", "private", {}, "10.96.0.21"),
+        ):
+            service = service_document(name, address)
+            service["metadata"] |= {"namespace": namespace, "labels": labels}
+            world.client.put(resources.SERVICES, service)
+        for address, namespace, labels in ((APP, "shop", network), (FRONT, "shop", {}), (FOREIGN, "other", network)):
+            metadata = {"name": address, "namespace": namespace, "labels": labels, "annotations": {DOCKER_DNS: "true"}}
+            pod = {"metadata": metadata, "spec": {"containers": []}, "status": {"podIP": address}}
+            world.client.put(resources.PODS, pod)
+        world.informers = Informers(world.client)
+        directory, pods = InformerDirectory(NetworkInformers(world.informers)), LocalPods()
+        pods.follow(world.informers.of(kinds.PODS))
+        names = DockerNames(SETTINGS, directory, pods, world.informers.of(kinds.NAMESPACES).get)
+
+        def target(client: str, name: str) -> str:
+            answer = names.lookup(client, tuple(name.split(".")), 1)
+            return ".".join(answer.alias or ()) if answer is not None else ""
+
+        async with world.running():
+            await asyncio.sleep(1)
+            assert target(APP, "db") == target(APP, "db.shop.svc.cluster.local") == "db.data.svc.cluster.local"
+            assert [target(APP, "private"), target(FRONT, "db"), target(FOREIGN, "db")] == ["", "", ""]
 
     run_virtual(main())

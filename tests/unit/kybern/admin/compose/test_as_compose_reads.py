@@ -16,7 +16,8 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.wellknown import DNS_NAMES
 from kybern.cli.main import run
 from tests.compose.compare import compare
-from tests.unit.kybern.admin.compose.test_converting import converted, service
+from tests.unit.kybern.admin.compose.converted import converted
+from tests.unit.kybern.admin.compose.test_converting import service
 
 
 def pod_of(folder: Path) -> dict[str, Any]:
@@ -194,6 +195,6 @@ def test_the_comparison_finds_a_wrong_value_and_a_silent_drop(tmp_path: Path, mo
         return {line.partition(":")[0] for line in compare(tmp_path, model, {}).differences}
 
     assert (kinds("$(B)"), kinds("other")) == (set(), {"value", "loader"})
-    monkeypatch.setattr(container, "_escape_expansion", str)
+    monkeypatch.setattr(container, "escape_expansion", str)
     monkeypatch.setattr(explanations, "SERVICE", {**explanations.SERVICE, "cpuset": ""})
     assert kinds("$(B)") == {"value", "dropped"}

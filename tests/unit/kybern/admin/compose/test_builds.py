@@ -11,7 +11,7 @@ from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.errors import UserError
-from tests.unit.kybern.admin.compose.test_converting import converted
+from tests.unit.kybern.admin.compose.converted import converted
 
 BUILD = ConvertOptions(build=True)
 FILE = """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from pathlib import Path
 from typing import Any
 
@@ -13,37 +12,14 @@ from kybern.admin.compose.converting import ConvertedProject, convert
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.api import resources
-from kybern.api.codec.pruning import conform
-from kybern.api.defaults import apply_defaults
-from kybern.api.schema import load as schema
-from kybern.api.validation import validate
 from kybern.cli.util.compose_project import format_manifests
+from tests.unit.kybern.admin.compose.converted import complaints, converted
 
 FILES = Path(__file__).parent / "files"
 # Anchors within anchors: a few lines that stand for millions of values.
 BOMB = b"x-a: &a [1,1,1,1,1,1,1,1,1]\n" + b"".join(
     b"x-%c: &%c [%s]\n" % (c + 1, c + 1, b",".join([b"*%c" % c] * 9)) for c in range(97, 105)
 )
-
-
-def complaints(document: dict[str, Any]) -> list[str]:
-    """What the API would say of a manifest."""
-    resource = resources.built_in().by_kind(document["apiVersion"], document["kind"])
-    assert resource is not None
-    result = copy.deepcopy(document)
-    conformance = conform(schema(resource), result)
-    apply_defaults(resource, result)
-    return [*map(str, conformance.unknown), *map(str, conformance.causes), *map(str, validate(resource, result, None))]
-
-
-def converted(folder: Path, text: str, settings: ConvertOptions | None = None, **options: Any) -> ConvertedProject:
-    """A project of one file, whose manifests the API takes."""
-    file = folder / "compose.yaml"
-    file.write_text(text)
-    result = convert(load(LoadOptions([file], **{"name": "shop", **options})), settings)
-    assert [c for document in result.manifests() for c in complaints(document)] == []
-    return result
 
 
 def service(folder: Path, text: str, **more: Any) -> tuple[dict[str, Any], dict[str, Any]]:

@@ -10,7 +10,8 @@ import pytest
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
-from tests.unit.kybern.admin.compose.test_converting import converted, notes, service
+from tests.unit.kybern.admin.compose.converted import converted
+from tests.unit.kybern.admin.compose.test_converting import notes, service
 
 
 def specs(project: ConvertedProject, kind: str) -> dict[str, Any]:
@@ -122,7 +123,7 @@ def test_mounted_files_keep_their_x_bit_and_their_privacy(tmp_path: Path) -> Non
     project = converted(tmp_path, "services: {web: {image: a, volumes: ['./start.sh:/a:ro', './key.pem:/b']}}")
     script, key = specs(project, "Deployment")["web"]["template"]["spec"]["volumes"]
     assert (script["configMap"]["items"][0]["mode"], key["secret"]["items"][0]["mode"]) == (0o755, 0o644)
-    assert "key.pem is mounted read-only" in notes(project)[0]
+    assert "single files are read-only" in notes(project)[0]
 
 
 @pytest.mark.parametrize(

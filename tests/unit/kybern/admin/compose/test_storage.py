@@ -28,7 +28,8 @@ from kybern.admin.compose.storage import local_files
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, StorageObject
 from kybern.claims.whereabouts import Facts
-from tests.unit.kybern.admin.compose.test_converting import converted, service
+from tests.unit.kybern.admin.compose.converted import converted
+from tests.unit.kybern.admin.compose.test_converting import service
 
 COPY = "a read-only copy"
 NEW = State("shop", {}, {})

@@ -39,14 +39,26 @@ def test_manifests_have_no_service_without_its_mount_or_data(
 def test_notes_fit_a_screen_with_the_most_serious_first() -> None:
     notes = [Note(service, f"key{number}", "differs") for number in range(100) for service in "ab"]
     lines = format_notes([*notes, Note("z", "volumes", "missing", Weight.BLOCKS)], complete=False).splitlines()
-    assert lines[:4] == ["In the way:", "  z: volumes: missing", "Not taken over as it is:", "  a and b: key0: differs"]
-    assert lines[20:] == ["--all-notes shows 83 more notes."]
+    assert lines[:4] == [
+        "In the way:",
+        "  z: volumes: missing",
+        "Runs differently than under Compose:",
+        "! a and b: key0: differs",
+    ]
+    assert lines[19:] == ["! 84 more, about key16, key17, key18, key19 and 80 more", "--all-notes shows 84 more notes."]
+
+
+def test_notes_about_data_and_remarks_neither_hide_a_difference_nor_look_like_one() -> None:
+    harmless = [Note(f"s{n}", "volumes", f"text {n}", w) for n in range(100) for w in (Weight.DATA, Weight.REMARK)]
+    lines = format_notes([*harmless, Note("z", "cpuset", "differs")], complete=False).splitlines()
+    assert [line for line in lines if line.startswith("!")] == ["! z: cpuset: differs"]
+    assert (len(lines), lines[2]) == (21, "Data:")
 
 
 def test_many_unset_variables_do_not_push_other_notes_off_the_screen() -> None:
     notes = [*(Note("", f"${{V{number}}}", "is not set") for number in range(100)), Note("db", "volumes", "empty")]
     lines = format_notes(notes, complete=False).splitlines()
-    assert lines[1:] == ["  ${V0}, ${V1}, ${V2}, ${V3} and 96 more: is not set", "  db: volumes: empty"]
+    assert lines[1:] == ["! ${V0}, ${V1}, ${V2}, ${V3} and 96 more: is not set", "! db: volumes: empty"]
     assert "${V99}" in format_notes(notes)
 
 

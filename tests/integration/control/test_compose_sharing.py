@@ -1,0 +1,87 @@
+"""Projects that share networks and volumes, and scheduled tasks, on a real API server."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.applying.claim_changes import Consent
+from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage.grouping import claims_of
+from kybern.cli.util.compose_project import user_errors
+from kybern.errors import UserError
+from tests.integration.control.compose_shop import Shop, open_shop
+
+BOOKS = "volumes: [b:/b]}\nvolumes: {b: {external: true, name: shop_books}}"
+NETWORK = "networks: {n: {external: true, name: back_end}}"
+
+
+async def apply_blog(shop: Shop, rest: str, options: ApplyOptions, namespace: str = "") -> ConvertedProject:
+    file = shop.folder / "blog.yaml"
+    file.write_text(f"services:\n  app: {{image: b, {rest}")
+    applier = Applier(ProjectClient(shop.client.api, "blog", namespace or "blog"), options, shop)
+    with user_errors():
+        return await applier.apply(load(LoadOptions([file], name="blog")), ConvertOptions(), namespace)
+
+
+def test_a_volume_is_shared_within_a_namespace_and_split_only_on_request(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with open_shop(tmp_path, monkeypatch) as shop:
+            await shop.apply("volumes: [books:/b]", "volumes: {books: }")
+            with pytest.raises(UserError, match=r"-n shop runs this project there.*--copy-again shop-books"):
+                await apply_blog(shop, BOOKS, ApplyOptions())
+            await apply_blog(shop, BOOKS, ApplyOptions(dry_run=True, consent=Consent(copy_again=["shop-books"])))
+            assert "has a separate copy" in shop.said
+            for _ in range(2):
+                blog = await apply_blog(shop, BOOKS, ApplyOptions(), "shop")
+                assert claims_of(blog.workloads[0].document) == {"books"}
+            await shop.delete()
+            assert shop.has(RESOURCES["PersistentVolumeClaim"], "books")
+
+    asyncio.run(main())
+
+
+def test_a_namespace_with_users_of_its_own_joins_no_network_in_passing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with open_shop(tmp_path, monkeypatch) as shop:
+            label, api = f"{naming.SHARED_NETWORK}back_end", shop.client.api
+            await shop.apply("networks: [n]", NETWORK)
+            assert label in shop.read(RESOURCES["Namespace"], "shop")["metadata"]["labels"]
+            role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"}
+            binding = {"metadata": {"name": "team"}, "roleRef": role}
+            await api.create(RESOURCES["Namespace"], {"metadata": {"name": "team"}})
+            await api.create(RESOURCES["RoleBinding"], binding, "team")
+            with pytest.raises(UserError, match=f"kubectl label namespace team {label}=true"):
+                await apply_blog(shop, f"networks: [n]}}\n{NETWORK}", ApplyOptions(like_up=True), "team")
+            await apply_blog(shop, f"networks: [n]}}\n{NETWORK}", ApplyOptions(), "team")
+            assert label.encode() not in await api.read(RESOURCES["Namespace"], "team")
+
+    asyncio.run(main())
+
+
+def test_a_task_comes_goes_and_rolls_back_with_its_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with open_shop(tmp_path, monkeypatch) as shop:
+            task = "x-kybern: {schedule: {dump: {at: '0 0 31 2 *', command: dump}}}"
+            for _ in range(2):
+                await shop.apply(task)
+            assert "cronjob/db-dump unchanged" in shop.said
+            await shop.apply("")
+            assert not shop.has(RESOURCES["CronJob"], "db-dump")
+            await shop.roll_back()
+            assert shop.has(RESOURCES["CronJob"], "db-dump")
+            await shop.delete()
+            assert not shop.has(RESOURCES["CronJob"], "db-dump")
+
+    asyncio.run(main())

@@ -1,0 +1,46 @@
+"""Converts a project for a test, and looks into the result."""
+
+from __future__ import annotations
+
+import copy
+from pathlib import Path
+from typing import Any
+
+from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.api import resources
+from kybern.api.codec.pruning import conform
+from kybern.api.defaults import apply_defaults
+from kybern.api.schema import load as schema
+from kybern.api.validation import validate
+
+
+def complaints(document: dict[str, Any]) -> list[str]:
+    """What the API would say of a manifest."""
+    resource = resources.built_in().by_kind(document["apiVersion"], document["kind"])
+    assert resource is not None
+    result = copy.deepcopy(document)
+    conformance = conform(schema(resource), result)
+    apply_defaults(resource, result)
+    return [*map(str, conformance.unknown), *map(str, conformance.causes), *map(str, validate(resource, result, None))]
+
+
+def converted(folder: Path, text: str, settings: ConvertOptions | None = None, **options: Any) -> ConvertedProject:
+    """A project of one file, whose manifests the API takes."""
+    file = folder / "compose.yaml"
+    file.write_text(text)
+    result = convert(load(LoadOptions([file], **{"name": "shop", **options})), settings)
+    assert [c for document in result.manifests() for c in complaints(document)] == []
+    return result
+
+
+def of_kind(result: ConvertedProject, kind: str) -> dict[str, Any]:
+    """The manifests of a kind, by name."""
+    return {each["metadata"]["name"]: each for each in result.manifests() if each["kind"] == kind}
+
+
+def texts(result: ConvertedProject, weight: Weight) -> list[str]:
+    """What the notes of a weight say."""
+    return [note.text for note in result.notes if note.weight is weight]

@@ -1,0 +1,96 @@
+"""Scheduled tasks, from `x-kybern` and from Ofelia's labels."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
+
+LABELS = {"ofelia.enabled": "true", "ofelia.job-exec.dump.command": "dump -o 'a b'"}
+
+
+def project(folder: Path, db: dict[str, Any], ofelia: str = "", **settings: Any) -> ConvertedProject:
+    services: dict[str, Any] = {"db": {"image": "db", "restart": "always", "volumes": ["data:/data"], **db}}
+    if ofelia:
+        socket = ["/var/run/docker.sock:/var/run/docker.sock:ro"]
+        image = f"mcuadros/ofelia:{ofelia}"
+        services["ofelia"] = {"image": image, "command": "daemon --docker", "volumes": socket, "depends_on": ["db"]}
+    file = {"services": services, "volumes": {"data": None}, "networks": {"closed": {"internal": True}}}
+    return converted(folder, json.dumps(file), ConvertOptions(**settings))
+
+
+def test_a_task_has_the_services_data_and_restrictions_and_gets_none_of_its_requests(tmp_path: Path) -> None:
+    task = {"at": "0 3 * * *", "command": "dump >/data/x", "time_zone": "Europe/Berlin"}
+    db = {"x-kybern": {"schedule": {"dump": task}}, "networks": ["closed"], "environment": ["PASSWORD=secret"]}
+    result = project(tmp_path, db | {"entrypoint": "/init", "command": "serve", "healthcheck": {"test": "true"}})
+    spec = of_kind(result, "CronJob")["db-dump"]["spec"]
+    assert (spec["schedule"], spec["timeZone"], spec["concurrencyPolicy"]) == ("0 3 * * *", "Europe/Berlin", "Forbid")
+    pod, own = spec["jobTemplate"]["spec"]["template"], result.workloads[0].document["spec"]["template"]["spec"]
+    container = pod["spec"]["containers"][0]
+    assert (container["command"], container.keys() & {"args", "readinessProbe"}) == (
+        ["/bin/sh", "-c", "dump >/data/x"],
+        set(),
+    )
+    assert (container["env"], pod["spec"]["volumes"]) == (own["containers"][0]["env"], own["volumes"])
+    labels = pod["metadata"]["labels"].items()
+    assert not any(each["spec"]["selector"].items() <= labels for each in of_kind(result, "Service").values())
+    policies = (each["spec"] for each in of_kind(result, "NetworkPolicy").values())
+    assert any("Egress" in p["policyTypes"] and p["podSelector"]["matchLabels"].items() <= labels for p in policies)
+
+
+@pytest.mark.parametrize(
+    ("task", "message"),
+    [
+        ({"at": "@daily"}, "would start db a second time"),
+        ({"at": "0 0 3 * * *", "command": "x"}, "services.db.x-kybern.schedule.t: '0 0 3 .* is no schedule"),
+        ({"at": "@every 10s", "command": "x"}, "more often than once a minute"),
+        ({"at": "@daily", "command": "x", "time_zone": "../x"}, "is no time zone"),
+        ({"at": "@daily", "comand": "x"}, "did you mean command"),
+    ],
+)
+def test_a_task_that_cannot_be_kept_is_an_error(tmp_path: Path, task: dict[str, str], message: str) -> None:
+    with pytest.raises(ComposeError, match=message):
+        project(tmp_path, {"x-kybern": {"schedule": {"t": task}}})
+
+
+@pytest.mark.parametrize(
+    ("version", "written", "expected"),
+    [
+        ("latest", "30 0 1 * * *", "0 1 * * *"),
+        ("latest", "@every 1h30m", "@every 1h30m"),
+        ("", "CRON_TZ=Asia/Tokyo @daily", "@daily"),
+        ("0.3.20", "0 5 1 * *", "5 1 * * *"),
+        ("v0.4.0", "0 5 1 * *", "0 5 1 * *"),
+        ("latest", "0 5 1 * *", None),
+        ("latest", "*/10 * * * * *", None),
+        ("latest", "@every 5s", None),
+    ],
+)
+def test_ofelias_schedules(tmp_path: Path, version: str, written: str, expected: str | None) -> None:
+    result = project(tmp_path, {"labels": {**LABELS, "ofelia.job-exec.dump.Schedule": written}}, version)
+    schedules = [each["spec"]["schedule"] for each in of_kind(result, "CronJob").values()]
+    assert (schedules, bool(texts(result, Weight.BLOCKS))) == ([expected] if expected else [], expected is None)
+    assert [each.document["metadata"]["name"] for each in result.workloads] == ["db"]
+
+
+def test_ofelias_jobs_run_as_root_unless_an_older_version_has_ignored_them(tmp_path: Path) -> None:
+    db = {"user": "70", "labels": {**LABELS, "ofelia.job-exec.dump.schedule": "@hourly"}}
+    workload = project(tmp_path, db).workloads[0].document
+    again = project(tmp_path, db, applied={("StatefulSet", "db"): workload})
+    pod = of_kind(again, "CronJob")["db-dump"]["spec"]["jobTemplate"]["spec"]["template"]
+    container = pod["spec"]["containers"][0]
+    assert (container["command"], container["securityContext"]) == (["dump", "-o", "a b"], {"runAsUser": 0})
+    assert pod["metadata"]["labels"][naming.ONE_OFF] == "db"
+    del workload["metadata"]["annotations"]
+    older = project(tmp_path, db, applied={("StatefulSet", "db"): workload})
+    assert not of_kind(older, "CronJob")
+    assert [(note.weight, note.harmless) for note in older.notes] == [(Weight.DIFFERENCE, True)]

@@ -24,8 +24,8 @@ from kybern.admin.compose.applying import (
     pinning,
     renames,
     saved_records,
-    stopping,
     sharing,
+    stopping,
 )
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy

@@ -50,7 +50,11 @@ ShareOption = Annotated[
 ]
 CopyAgainOption = Annotated[
     list[str] | None,
-    typer.Option("--copy-again", metavar="CLAIM", help="Fill this claim although its source is out of date."),
+    typer.Option(
+        "--copy-again",
+        metavar="CLAIM",
+        help="Fill this claim although its source is out of date, or another project has it.",
+    ),
 ]
 RollbackOption = Annotated[
     bool, typer.Option("--rollback", help="Return to the previous apply, with its images and files.")
@@ -62,7 +66,7 @@ MountOption = Annotated[
         "--mount",
         metavar="PATH=WHAT",
         help="What a mounted path becomes: `data`, a volume; `follow`, a volume that gets your changes; "
-        "`files`, a copy at each apply; or `NODE:/PATH`.",
+        "`files`, a copy at each apply; or `NODE:/PATH`, where the node `*` is each pod's own.",
     ),
 ]
 HttpsOption = Annotated[

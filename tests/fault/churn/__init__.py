@@ -1,0 +1,1 @@
+"""Hours of ordinary changes on a cluster, after which no daemon may still grow."""

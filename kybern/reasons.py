@@ -595,7 +595,7 @@ BACKUP_DESTINATION_NOT_ON_MASTERS = _reason("BackupDestinationNotOnMasters")
 # A repository is damaged, or old backups are not removed.
 BACKUP_CHECK_FAILED = _reason("BackupCheckFailed")
 BACKUP_UPKEEP_FAILED = _reason("BackupUpkeepFailed")
-# [Namespaces that were deleted](backups.md#backups-of-deleted-namespaces) more than 90 days ago still have backups.
+# [Namespaces that were deleted](backups.md#backups-of-deleted-namespaces) over 90 days ago still have backups.
 BACKUPS_ORPHANED = _reason("BackupsOrphaned", NEVER_ALERTS)
 # Backups still lack data after a [repair](backups.md#damaged-backups).
 BACKUP_BROKEN = _reason("BackupBroken")

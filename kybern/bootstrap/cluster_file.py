@@ -20,6 +20,7 @@ from kybern.config import changes, paths, settings, validation, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import (
     NEW_IMAGE_KEEP_LAST,
+    NEW_LEFTOVER_DAYS,
     OMIT_DEFAULT,
     Cluster,
     CriRuntime,
@@ -286,6 +287,7 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
         "tenant_placement": "strict",
         "max_token_ttl": 365 * 86_400.0,
         "image_keep_last": NEW_IMAGE_KEEP_LAST,
+        "leftover_days": NEW_LEFTOVER_DAYS,
     }
     values: dict[str, Any] = new if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}

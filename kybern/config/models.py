@@ -28,6 +28,9 @@ NODES_OWN = "nodes"
 # The most pushed images that a cluster holds, and how many of each repository a new cluster keeps.
 MAX_IMAGES = 5000
 NEW_IMAGE_KEEP_LAST = 10
+# The value of `leftover_days` with which nothing goes, and that of a new cluster.
+KEEP_LEFTOVERS = 36_500
+NEW_LEFTOVER_DAYS = 90
 NodePortNumber = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 
 
@@ -282,6 +285,9 @@ class Cluster(_Config):
     image_keep_last: Annotated[int, msgspec.Meta(ge=1, le=MAX_IMAGES), OMIT_DEFAULT] = MAX_IMAGES
     # How long an older pushed image stays after the last workload has stopped using it.
     image_ttl: Annotated[float, msgspec.Meta(ge=0, le=1e9), OMIT_DEFAULT] = 259_200.0
+    # For how many days the backups of a deleted namespace stay, and a user whose kubeconfig has expired. 36500 keeps
+    # them, and `kybern init` gives a new cluster 90.
+    leftover_days: Annotated[int, msgspec.Meta(ge=1, le=KEEP_LEFTOVERS), OMIT_DEFAULT] = KEEP_LEFTOVERS
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)
     # The time window for automatic reboots.

@@ -19,7 +19,8 @@ TRASH_TTL = "volume_trash_ttl"
 KEEP = {period: f"volume_backup.keep_{period}" for period in ("last", "daily", "weekly", "monthly")}
 IMAGE_KEEP_LAST = "image_keep_last"
 IMAGE_TTL = "image_ttl"
-NAMES = (TRASH_TTL, *KEEP.values(), IMAGE_KEEP_LAST, IMAGE_TTL)
+LEFTOVER_DAYS = "leftover_days"
+NAMES = (TRASH_TTL, *KEEP.values(), IMAGE_KEEP_LAST, IMAGE_TTL, LEFTOVER_DAYS)
 
 # On the ConfigMap of the settings: the stamps, as `NAME=STAMP,...`. The API server writes it. A client that sends a
 # higher stamp confirms that setting, which then gets a new stamp although it does not change.

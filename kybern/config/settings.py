@@ -47,6 +47,7 @@ MASTERS_ONLY = (
     "tenant_placement",
     "max_token_ttl",
     "image_keep_last",
+    "leftover_days",
 )
 
 

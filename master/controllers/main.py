@@ -27,6 +27,7 @@ from master.controllers.api.policy_status import PolicyStatusController
 from master.controllers.api.resource_quota import ResourceQuotaController
 from master.controllers.api.storage_version_migration import MigrationController
 from master.controllers.auth.certificates import CertificateController, PodCertificateRequestCleaner
+from master.controllers.auth.expired_users import ExpiredUserController
 from master.controllers.auth.role_aggregation import RoleAggregationController
 from master.controllers.auth.root_ca_publisher import RootCaPublisher
 from master.controllers.auth.service_accounts import ServiceAccountController
@@ -144,6 +145,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         AttributesClassProtectionController,
         AttachDetachController,
         ServiceAccountController,
+        ExpiredUserController,
         RoleAggregationController,
         PodCertificateRequestCleaner,
         MigrationController,

@@ -20,6 +20,7 @@ from kybern.api.helpers.accounts import (
     TOKEN_MAKERS,
     Right,
     User,
+    binding_name,
     rights_in,
     users_of,
 )
@@ -116,15 +117,15 @@ async def set_role(api: ObjectsClient, name: str, role: str, namespaces: Sequenc
     if await find(api, SERVICE_ACCOUNTS, name) is None:
         raise _no_such_user(name)
     rights, wanted = await rights_of(api, name), [place.name for place in places] or [""]
-    before = {right.namespace: right.role for right in rights if right.binding == _binding_name(name)}
+    before = {right.namespace: right.role for right in rights if right.binding == binding_name(name)}
     for namespace in wanted:
         if before.get(namespace) != role:
             await _rebind(api, name, namespace, before.get(namespace), role)
     for namespace in before.keys() - wanted:
-        await delete_at_once(api, _binding_resource(namespace), _binding_name(name), namespace)
+        await delete_at_once(api, _binding_resource(namespace), binding_name(name), namespace)
     annotations = {DEFAULT_NAMESPACE: wanted[0] or None}
     await api.patch(SERVICE_ACCOUNTS, name, {"metadata": {"annotations": annotations}}, USERS_NAMESPACE)
-    others = [right for right in rights if right.binding != _binding_name(name)]
+    others = [right for right in rights if right.binding != binding_name(name)]
     kept = [f"The binding {right.binding} stays, and gives {name} {right}." for right in others]
     return [*kept, *warnings_about(name, role, places)]
 
@@ -132,7 +133,7 @@ async def set_role(api: ObjectsClient, name: str, role: str, namespaces: Sequenc
 async def _rebind(api: ObjectsClient, name: str, namespace: str, before: str | None, role: str) -> None:
     """A binding's role cannot be changed, so the binding is made anew."""
     resource = _binding_resource(namespace)
-    await delete_at_once(api, resource, _binding_name(name), namespace)
+    await delete_at_once(api, resource, binding_name(name), namespace)
     try:
         await api.create(resource, _binding(name, role), namespace)
     except StatusError:
@@ -201,7 +202,7 @@ async def rights_of(api: ObjectsClient, name: str) -> list[Right]:
         UserError: when there is no such user.
     """
     rights = rights_in(name, await all_bindings(api))
-    is_bound = any(right.binding == _binding_name(name) for right in rights)
+    is_bound = any(right.binding == binding_name(name) for right in rights)
     if not is_bound and await find(api, SERVICE_ACCOUNTS, name) is None:
         raise _no_such_user(name)
     return rights
@@ -223,7 +224,7 @@ async def delete_at_once(api: ObjectsClient, resource: Resource, name: str, name
 async def _unbind(api: ObjectsClient, name: str) -> list[Right]:
     kept = []
     for right in rights_in(name, await all_bindings(api)):
-        if right.binding == _binding_name(name):
+        if right.binding == binding_name(name):
             await delete_at_once(api, _binding_resource(right.namespace), right.binding, right.namespace)
         else:
             kept.append(right)
@@ -252,14 +253,10 @@ async def read(api: ObjectsClient, resource: Resource, name: str) -> bytes | Non
 
 def _binding(name: str, role: str) -> Document:
     return {
-        "metadata": {"name": _binding_name(name)},
+        "metadata": {"name": binding_name(name)},
         "roleRef": {"apiGroup": CLUSTER_ROLES.group, "kind": CLUSTER_ROLES.kind, "name": role},
         "subjects": [{"kind": "ServiceAccount", "namespace": USERS_NAMESPACE, "name": name}],
     }
-
-
-def _binding_name(user: str) -> str:
-    return f"kybern-user:{user}"
 
 
 def _binding_resource(namespace: str) -> Resource:

@@ -108,3 +108,8 @@ def rights_in(name: str, bindings: Sequence[RoleBinding]) -> list[Right]:
         for binding in bindings
         if any(subject in subjects for subject in binding.subjects)
     ]
+
+
+def binding_name(user: str) -> str:
+    """The name of the bindings that `kybern user` makes for a user."""
+    return f"kybern-user:{user}"

@@ -16,7 +16,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUM
 from kybern.api.resources import CONFIG_MAPS, NODES, PODS
 from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import consistency, schedule
-from kybern.config.models import VolumeBackup
+from kybern.config.models import NEW_LEFTOVER_DAYS, VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
@@ -327,14 +327,14 @@ def _of_damage(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: d
 
 
 def _of_orphans(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: datetime) -> Iterator[Finding]:
-    """That namespaces which are long gone have backups. The command takes all, so none may be another cluster's."""
+    """That namespaces which are long gone have backups which this cluster made, and which nothing will remove."""
     # The record of a name that is in use again is corrected only at the next survey.
     in_use = {claim.namespace for claim in claims}
     orphans = sorted(
         (left.since, name)
         for name, record in tended.items()
         if (left := record.orphaned) and left.backups and not left.foreign and name not in in_use
-        if now - left.since > _ORPHAN_AGE
+        if left.age is None and now - left.since > _ORPHAN_AGE
     )
     if orphans:
         names = [name for _, name in orphans]
@@ -342,8 +342,8 @@ def _of_orphans(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: 
             f"Namespaces that were deleted more than {_ORPHAN_AGE.days} days ago still have backups, "
             f"which stay until they are removed: {several(names)}."
         )
-        line = f"kybern backup remove --all -n {argument(names[0])}"
-        step = Next("If nobody needs a namespace's data again, remove its backups for good", line)
+        text = f"Remove them with `kybern backup remove --all -n {argument(names[0])}`, or let them go by themselves"
+        step = Next(text, f"kybern config set leftover_days={NEW_LEFTOVER_DAYS}")
         yield Finding(reasons.BACKUPS_ORPHANED, cause, step, CLUSTER, severity=Severity.WARNING)
 
 

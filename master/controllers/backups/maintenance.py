@@ -6,6 +6,7 @@ Tasks run on a schedule or at a user's request. Writes the ConfigMap `backup-sta
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Literal
@@ -26,6 +27,7 @@ from kybern.api.helpers.backups.backup_state import (
     Tended,
 )
 from kybern.api.helpers.backups.volume_backups import Backup, decode, encode
+from kybern.api.helpers.leftovers import aged
 from kybern.api.types import ConfigMap
 from kybern.backups import retention, schedule
 from kybern.backups.destination import CLUSTER, OWNER
@@ -34,14 +36,17 @@ from kybern.backups.keys import SYSTEM
 from kybern.backups.repository import Repository
 from kybern.client.informer import Informer
 from kybern.clock import is_from_the_future
-from kybern.config.models import VolumeBackup
+from kybern.config.models import KEEP_LEFTOVERS, VolumeBackup
+from kybern.config.retention import LEFTOVER_DAYS
 from kybern.key import Key
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
 from master.controllers.backups.repository import OwnDestination
 from master.request_gate import REPLAYED, is_replayed
 
-Task = Literal["rekey", "tidy", "check", "repair"]
+log = logging.getLogger(__name__)
+
+Task = Literal["rekey", "tidy", "check", "repair", "count"]
 
 _SURVEY_INTERVAL = 600.0
 _SURVEY_RETRY_INTERVAL = 60.0
@@ -53,11 +58,19 @@ _replace = msgspec.structs.replace
 
 
 def due_times(
-    name: str, tended: Tended, keys: str, settings: VolumeBackup, now: datetime, *, is_orphaned: bool = False
+    name: str,
+    tended: Tended,
+    keys: str,
+    settings: VolumeBackup,
+    now: datetime,
+    *,
+    is_orphaned: bool = False,
+    leftovers_go: bool = False,
 ) -> dict[Task, datetime]:
     """Return the time at which each maintenance task is next due for a repository. Pure.
 
-    A repository is orphaned while its namespace does not exist. It gets no new backups, so nothing expires there.
+    A repository is orphaned while its namespace does not exist. It gets no new backups, so it needs no daily
+    retention run. If `leftovers_go`, its days are counted.
     """
     due: dict[Task, datetime | None] = {"rekey": now if tended.keys != keys else None}
     # The code that backs up the cluster's state and images applies retention to those repositories itself.
@@ -67,6 +80,11 @@ def due_times(
             due["tidy"] = now
         elif not is_orphaned:
             due["tidy"] = tended.tidied + _DAY
+        elif (left := tended.orphaned) is not None:
+            if left.age is not None:
+                due["count"] = left.age.next_count(now) if leftovers_go else now
+            elif leftovers_go and _may_go(left):
+                due["count"] = now
     last = tended.checked or tended.since
     due["check"] = now if is_from_the_future(last, now) else schedule.next_time(settings.check_schedule, last)
     if not tended.sound and due["check"] is not None:
@@ -75,6 +93,11 @@ def due_times(
         due["check"] = None
     earliest = tended.failed + schedule.RETRY_INTERVAL if tended.failed and tended.failed <= now else None
     return {task: max(when, earliest or when) for task, when in due.items() if when is not None}
+
+
+def _may_go(left: Orphaned) -> bool:
+    """Whether a deleted namespace has backups, and all of them are this cluster's."""
+    return bool(left.backups) and not left.foreign
 
 
 def _damage_message(name: str, tended: Tended) -> str:
@@ -132,6 +155,10 @@ class Maintenance:
         """The settings, with the retention that is in force."""
         policy = self._destinations.gate.retention.backup_policy
         return struct.replace(self._backups.settings, **{f"keep_{period}": count for period, count in policy.items()})
+
+    @property
+    def _leftover_days(self) -> float:
+        return self._destinations.gate.retention.in_force(LEFTOVER_DAYS)
 
     async def survey(self) -> float | None:
         """Check that the destination is usable and owned, record its status, and queue its repositories.
@@ -203,7 +230,15 @@ class Maintenance:
         if name not in names or location != settings.destination:
             return {}
         tended, now = self._record(name, location), self._controller.clock.now()
-        return due_times(name, tended, keys, settings, now, is_orphaned=self._is_orphaned(name))
+        return due_times(
+            name,
+            tended,
+            keys,
+            settings,
+            now,
+            is_orphaned=self._is_orphaned(name),
+            leftovers_go=self._leftover_days < KEEP_LEFTOVERS,
+        )
 
     def _is_orphaned(self, name: str) -> bool:
         """Whether a repository is for a namespace that does not exist."""
@@ -218,7 +253,29 @@ class Maintenance:
         since = min(tended.orphaned.since, now) if tended.orphaned is not None else now
         if backups is None:
             return Orphaned(since)
-        return Orphaned(since, len(backups), foreign=not all(backup.own for backup in backups))
+        newest = max(backups, key=lambda backup: backup.order).id if backups else ""
+        left = Orphaned(since, len(backups), not all(backup.own for backup in backups), newest)
+        if tended.orphaned is not None and tended.orphaned.newest == newest and _may_go(left):
+            return _replace(left, age=tended.orphaned.age)
+        return left
+
+    async def _count_day(self, name: str) -> None:
+        """Count another day for the backups of a deleted namespace, and ask for a retention run once they are due."""
+        tended, limit = self._record(name, self._backups.settings.destination), self._leftover_days
+        if (left := tended.orphaned) is not None:
+            age = aged(left.age, self._controller.clock.now()) if limit < KEEP_LEFTOVERS else None
+            tidied = None if age is not None and age.days >= limit else tended.tidied
+            await self._write(name, _replace(tended, orphaned=_replace(left, age=age), tidied=tidied))
+
+    async def _has_expired(self, name: str, tended: Tended, backups: Sequence[Backup]) -> bool:
+        """Whether all backups of a repository are to go now."""
+
+        def is_due() -> bool:
+            left = self._orphaned(name, tended, backups)
+            return left is not None and left.age is not None and left.age.days >= self._leftover_days
+
+        # While the gate waits for the nodes, the namespace may come back, or a longer retention become known.
+        return tended.sound and is_due() and await self._destinations.gate.is_open() and is_due()
 
     def due_in(self, name: str) -> float | None:
         """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""
@@ -231,7 +288,10 @@ class Maintenance:
     async def run_due_task(self, name: str) -> None:
         """Run the first maintenance task that is due for a repository. A failure is recorded and not raised."""
         due, now = self._due_times(name), self._controller.clock.now()
-        if (task := next((task for task, when in due.items() if when <= now), None)) is not None:
+        task = next((task for task, when in due.items() if when <= now), None)
+        if task == "count":
+            await self._count_day(name)
+        elif task is not None:
             with contextlib.suppress(BackupError):
                 await self._run_and_record(name, task)
 
@@ -286,7 +346,12 @@ class Maintenance:
         listing = await repository.listing()
         if task == "tidy":
             left = await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
-            orphaned = self._orphaned(repository.name, tended, left.backups)
+            backups = left.backups
+            if await self._has_expired(repository.name, tended, backups):
+                await repository.remove(left.snapshots_of(backups))
+                log.info("removed the %d backups of the deleted namespace %s", len(backups), repository.name)
+                backups = []
+            orphaned = self._orphaned(repository.name, tended, backups)
             return _replace(tended, tidied=now, policy=_policy(self._settings), orphaned=orphaned)
         if tended.orphaned is not None:
             tended = _replace(tended, orphaned=self._orphaned(repository.name, tended, listing.backups))

@@ -12,6 +12,7 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 
 from kybern.api.helpers.backups.volume_backups import Record, decode
+from kybern.api.helpers.leftovers import Age
 
 T = TypeVar("T")
 
@@ -64,6 +65,10 @@ class Orphaned(Record, frozen=True):
     # The number of backups, or None if they could not be listed; and whether another cluster has made some of them.
     backups: int | None = None
     foreign: bool = False
+    # The id of the newest backup. Another one shows that the namespace has existed again, and starts the count anew.
+    newest: str = ""
+    # None while the backups are kept for ever.
+    age: Age | None = None
 
 
 class Tended(Record, frozen=True):

@@ -1,4 +1,4 @@
-"""The backups of a deleted namespace stay, are named when they are old, and cost no daily work."""
+"""The backups of a deleted namespace go after `leftover_days`. Without that, they are named and cost no daily work."""
 
 import asyncio
 import contextlib
@@ -7,6 +7,7 @@ from datetime import timedelta
 import msgspec
 import pytest
 
+from kybern import struct
 from kybern.api import resources
 from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.volume_backups import encode
@@ -20,7 +21,7 @@ from tests.unit.master.cluster import NAMESPACE
 from tests.unit.master.controllers.backups.rig import Rig, Step
 from tests.virtual_time import virtual
 
-COMMAND = f"kybern backup remove --all -n {NAMESPACE}"
+COMMAND = "kybern config set leftover_days=90"
 LOCATION = f"/mnt/backup/{NAMESPACE}", ""
 
 
@@ -110,3 +111,57 @@ async def test_a_repository_that_was_missing_for_a_while_is_not_taken_for_empty(
         rig.repositories[LOCATION] = away
         await after(rig, 8)
         assert advice(rig) == [COMMAND]
+
+
+def keep_for(rig, days):
+    rig.settings.set(struct.replace(rig.settings.current, leftover_days=days))
+
+
+async def backups_on_each_day(rig, days):
+    counts = []
+    for _ in range(days):
+        await after(rig, 1)
+        counts.append(len(backups(rig)))
+    return counts
+
+
+@virtual
+async def test_they_go_after_the_days_of_the_setting_and_a_jump_of_the_clock_is_one_day():
+    async with deleted_namespace() as rig:
+        await after(rig, 400)
+        keep_for(rig, 4)
+        await after(rig, 0)
+        await after(rig, 400)
+        assert advice(rig) == []
+        assert await backups_on_each_day(rig, 3) == [1, 1, 0]
+        assert await after(rig, 30) == set()
+
+
+@virtual
+async def test_the_count_starts_anew_after_the_setting_was_off():
+    async with deleted_namespace() as rig:
+        for days in (3, 36500, 3):
+            keep_for(rig, days)
+            await after(rig, 0)
+            assert await backups_on_each_day(rig, 2) == [1, 1]
+        assert await backups_on_each_day(rig, 1) == [0]
+
+
+@virtual
+async def test_a_count_that_a_restored_store_brings_back_does_not_remove_a_newer_backup():
+    async with deleted_namespace() as rig:
+        keep_for(rig, 3)
+        await after(rig, 0)
+        await backups_on_each_day(rig, 2)
+        key = backup_state.REPOSITORY + NAMESPACE
+        record = rig.client.read(resources.CONFIG_MAPS, backup_state.NAME, SYSTEM)["data"][key]
+        older = record.replace(backups(rig)[0], "0" * 64)
+        await rig.client.patch(resources.CONFIG_MAPS, backup_state.NAME, {"data": {key: older}}, SYSTEM)
+        assert await backups_on_each_day(rig, 4) == [1, 1, 1, 0]
+
+
+@virtual
+async def test_the_backups_of_another_cluster_never_go():
+    async with deleted_namespace(of_another_cluster=True) as rig:
+        keep_for(rig, 1)
+        assert await backups_on_each_day(rig, 3) == [1, 1, 1]

@@ -101,6 +101,12 @@ SUITES = (
         root=False,
     ),
     Suite(
+        "deploys",
+        "disk use and idle CPU time after 7,300 deploys, against those after 730, on a moved clock",
+        full="pytest -s tests/integration/images/year_of_deploys.py",
+        root=False,
+    ),
+    Suite(
         "requests",
         "random requests from the OpenAPI document",
         full="KYBERN_REQUESTS=20000 pytest tests/integration/rest/test_any_request.py",
@@ -196,6 +202,13 @@ SUITES = (
         "ordinary work that must send no alert",
         full="python -m tests.fault.alerts --quiet 1h",
         smallest="python -m tests.fault.alerts --quiet 1s",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
+        "churn",
+        "the daemons' memory through two hours of deploys, Jobs, previews and backups",
+        full="python -m tests.fault.churn",
+        smallest="python -m tests.fault.churn --time 1m",
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(

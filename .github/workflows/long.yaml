@@ -34,6 +34,7 @@ jobs:
           - workloads
           - volumes
           - planted
+          - deploys
           - requests
           - mutants
           - store-faults
@@ -44,6 +45,7 @@ jobs:
           - helm
           - alerts
           - quiet-alerts
+          - churn
           - starved
           - databases
           - backup-faults

@@ -153,7 +153,8 @@ async def test_a_year_costs_what_its_first_tenth_did(two_nodes):
     world = two_nodes
     world.server.settings.set(SETTINGS)
     await world.client.create(kinds.SERVICE_ACCOUNTS.resource, {"metadata": {"name": "default"}}, "default")
-    backups, measured = [], []
+    backups: list[Backup] = []
+    measured = []
     async with controllers(world) as revisions:
         for number in range(1, DEPLOYS + 1):
             await deploy(world, revisions, number)

@@ -34,7 +34,8 @@ class _Command(_PlainHelp, TyperCommand):
     @override
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         with _refusing_options(ctx):
-            return super().parse_args(ctx, args)
+            is_dockers = ctx.command_path.split()[1:2] == ["compose"]
+            return super().parse_args(ctx, _without_flag_values(self, args) if is_dockers else args)
 
 
 class _Group(_PlainHelp, TyperGroup):
@@ -47,6 +48,23 @@ class _Group(_PlainHelp, TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         _refuse(ctx, args[0])
         return super().resolve_command(ctx, args)
+
+
+def _without_flag_values(command: Any, args: list[str]) -> list[str]:
+    """Docker's flags can be given a value, as in `--interactive=false`."""
+    options = {spelling: parameter for parameter in command.params for spelling in parameter.opts}
+    words: list[str] = []
+    rest = list(args)
+    while rest and rest[0].startswith("-") and rest[0] != "--":
+        spelling, has_value, value = (word := rest.pop(0)).partition("=")
+        option = options.get(spelling)
+        if option is not None and option.is_flag and value in ("true", "false"):
+            off = ["--no-tty"] if "--tty" in option.opts else option.secondary_opts
+            words += [spelling] if value == "true" else off
+        else:
+            takes_next = option is not None and not option.is_flag and not has_value and rest
+            words += [word, rest.pop(0)] if takes_next else [word]
+    return [*words, *rest]
 
 
 @contextmanager

@@ -11,7 +11,7 @@ import json
 import os
 import ssl
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator, Mapping, Sequence
 from typing import Any, Self
 
 import aiohttp
@@ -156,6 +156,40 @@ class Api:
         async with self._answer("GET", path, query, None, "application/json", timeout) as answer:
             async for data in answer.content.iter_any():
                 yield data
+
+    @contextlib.asynccontextmanager
+    async def socket(
+        self, path: str, query: Sequence[tuple[str, str]], protocol: str
+    ) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+        """A WebSocket to the server that has last answered.
+
+        Raises:
+            StatusError: the API refuses, or cannot be reached (503).
+        """
+        access, url = self._access, URL(self.server + path).with_query(query)
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=_CONNECT_TIMEOUT)) as session:
+            try:
+                socket = await session.ws_connect(
+                    url,
+                    protocols=[protocol],
+                    headers={"Authorization": f"Bearer {access.token}"} if access.token else {},
+                    proxy=None if access.direct else proxy_for(url, os.environ),
+                    ssl=self._context,
+                    server_hostname=access.server_name or None,
+                )
+            except aiohttp.WSServerHandshakeError as error:
+                # aiohttp drops the body, which has the reason. Who may do what is checked without an upgrade too.
+                try:
+                    await self.ask("POST", path, dict(query))
+                except errors.StatusError as refusal:
+                    if refusal.code == error.status != 400:
+                        raise
+                message = f"the API answers {path} with {error.status}"
+                raise errors.from_document({"message": message}, error.status) from error
+            except (aiohttp.ClientError, TimeoutError, OSError) as error:
+                raise errors.unavailable(f"the API at {self.server} cannot be reached: {_error_text(error)}") from error
+            async with socket:
+                yield socket
 
     async def _request(
         self,

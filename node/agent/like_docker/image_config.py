@@ -8,12 +8,12 @@ from typing import get_args
 import msgspec
 
 from kybern.api.helpers.pods import image_facts
-from kybern.api.helpers.pods.image_facts import ImageFacts, Protocol
+from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart, Protocol
 from kybern.api.helpers.pods.like_docker import MAX_SECONDS, HealthOptions
 from kybern.api.types.pods import ExecAction, Probe
 from kybern.struct import Frozen
 from node.agent.containers.config import absolute
-from node.agent.state.failures import ConfigError
+from node.agent.state.failures import MAX_MESSAGE, ConfigError
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES
 
 _NANOSECONDS = 10**9
@@ -33,12 +33,14 @@ class _HealthCheck(Frozen, rename="pascal"):
 
 
 class ImageConfig(Frozen, rename="pascal"):
-    """The fields of an image's configuration that a kubelet ignores."""
+    """The fields of an image's configuration that a kubelet ignores, or leaves to the runtime."""
 
     volumes: dict[str, msgspec.Raw] | None = None
     exposed_ports: dict[str, msgspec.Raw] | None = None
     healthcheck: _HealthCheck | None = None
     shell: tuple[str, ...] | None = None
+    entrypoint: tuple[str, ...] | None = None
+    cmd: tuple[str, ...] | None = None
 
 
 class _Document(Frozen):
@@ -75,6 +77,13 @@ def facts_of(config: ImageConfig) -> ImageFacts:
         raise ConfigError(f"the image's VOLUME {invalid[0]!r} must be a printable path below /")
     ports = sorted(set(_ports(config.exposed_ports or ())))[: image_facts.MAX_PORTS]
     return ImageFacts(tuple(volumes), tuple(ports), probe_of(config, HealthOptions()) is not None)
+
+
+def report_of(config: ImageConfig) -> str:
+    """The message for a container that asks for `inspectOnly`. Raises what `facts_of` does."""
+    facts, start = msgspec.to_builtins(facts_of(config)), ImageStart(config.entrypoint or (), config.cmd or ())
+    whole = msgspec.json.encode(facts | msgspec.to_builtins(start))
+    return (whole if len(whole) <= MAX_MESSAGE else msgspec.json.encode(facts)).decode()
 
 
 def _ports(exposed: Iterable[str]) -> Iterator[tuple[int, Protocol]]:

@@ -10,8 +10,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
-import msgspec
-
 from kybern import reasons
 from kybern.api.helpers.pods import image_facts, like_docker
 from kybern.api.helpers.pods.like_docker import ContainerRequest, PodRequest
@@ -98,8 +96,8 @@ class Preparer:
         """
         request = self._request().containers.get(spec.name, ContainerRequest())
         if request.inspect_only and (reader := self._reader()) is not None:
-            facts = image_config.facts_of(image_config.parse(await reader.image_config(image.id)))
-            raise ActionError(image_facts.REASON, msgspec.json.encode(facts).decode())
+            config = image_config.parse(await reader.image_config(image.id))
+            raise ActionError(image_facts.REASON, image_config.report_of(config))
 
     async def prepare(self, spec: ContainerSpec, image: Image, volumes: Mapping[str, Path]) -> Prepared:
         """Carry out a container's request. Without a request, nothing is read or changed.

@@ -24,7 +24,7 @@ from kybern.admin.compose.ownership import Document
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.pods import image_facts, like_docker
-from kybern.api.helpers.pods.image_facts import ImageFacts
+from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart
 from kybern.api.types import Node, Pod, decode
 from kybern.errors import UserError
 from kybern.formatting import several
@@ -122,6 +122,32 @@ class Inspector:
             if isinstance(facts := answers[service.reference], ImageFacts) and not self.older_nodes:
                 images[service.label] = InspectedImage(service.reference, facts)
         return images
+
+
+async def start_of(client: ProjectClient, workload: Document, container: Document) -> ImageStart | None:
+    """What a container's image runs; None if its node does not tell. Raises StatusError."""
+    service, name = _Service(container, workload), f"inspect-{container['name'][:45]}-{secrets.token_hex(4)}"
+    pod = _pod(name, client.project, service, {})
+    # An apply removes all pods that have the project's name here.
+    pod["metadata"]["labels"][LABEL] = ""
+    deadline = asyncio.get_running_loop().time() + _MIN_TIMEOUT
+    try:
+        stored = await client.apply(pod, force=False)
+        while (overdue := asyncio.get_running_loop().time() - deadline) < _PULL_TIMEOUT:
+            found = msgspec.convert(stored, Pod)
+            if (answer := _answer(found, service, overdue)) is not None:
+                waiting = found.status.container_statuses[0].state.waiting
+                is_told = isinstance(answer, ImageFacts) and waiting is not None
+                start = msgspec.json.decode(waiting.message, type=ImageStart) if waiting and is_told else ImageStart()
+                return start if start != ImageStart() else None
+            await asyncio.sleep(_POLL_INTERVAL)
+            stored = await client.find(("Pod", name)) or stored
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+    finally:
+        await client.delete(("Pod", name))
+    return None
 
 
 async def _ask_nodes(

@@ -131,4 +131,5 @@ async def delete_pod(client: ProjectClient, name: str, grace: int | None = None)
 
 def _still_runs(pod: Document, services: Collection[str]) -> bool:
     has_ended = pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
-    return pod["metadata"]["labels"].get(naming.SERVICE) in services and not has_ended
+    labels = pod["metadata"]["labels"]
+    return labels.get(naming.SERVICE) in services and naming.ONE_OFF not in labels and not has_ended

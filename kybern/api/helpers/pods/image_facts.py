@@ -26,3 +26,10 @@ class ImageFacts(Frozen, rename="camel", omit_defaults=True):
     volumes: Annotated[tuple[_Path, ...], Meta(max_length=MAX_VOLUMES)] = ()
     ports: Annotated[tuple[_Port, ...], Meta(max_length=MAX_PORTS)] = ()
     has_health_check: bool = False
+
+
+class ImageStart(Frozen, omit_defaults=True):
+    """An image's `ENTRYPOINT` and `CMD`. They stand beside the facts in the message, if there is room."""
+
+    entrypoint: tuple[str, ...] = ()
+    cmd: tuple[str, ...] = ()

@@ -1,0 +1,188 @@
+"""`kybern compose cp`. The image's `tar` reads and writes the files; for a service that does not run, in a new pod."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import posixpath
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import IO
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.apply import Output
+from kybern.admin.compose.applying import stopping
+from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of
+from kybern.admin.compose.mounted import Kind, locations_of
+from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.verbs import archives, running
+from kybern.admin.compose.verbs.containers import Container, containers, of_pod, replicas
+from kybern.admin.compose.verbs.executing import captured
+from kybern.client import remote_command
+from kybern.client.remote_command import Streams
+from kybern.errors import UserError
+from kybern.formatting import printable, several
+
+# Prints the kind of $0, and then the path that it leads to. With $1, a link counts as a file.
+_LOOK = (
+    'command -v tar >/dev/null || exit 127; if [ "$1" ] && [ -L "$0" ]; then echo file; exit; '
+    'elif [ -d "$0" ]; then echo folder; elif [ -e "$0" ]; then echo file; else echo absent; exit; fi; '
+    'readlink -f "$0"; :'
+)
+# The pod ends by itself a day after a copy that was killed.
+_IDLE = ("sh", "-c", "trap exit TERM; sleep 86400 & wait")
+_CHUNK_BYTES = 64 * 1024
+_MAX_COMPLAINT_BYTES = 2000
+
+
+@dataclass(frozen=True)
+class Transfer:
+    """One copy. `local` is `-` for an archive on a standard stream."""
+
+    service: str
+    remote: str
+    local: str
+    to_service: bool
+    index: int = 0
+    follow_link: bool = False
+    owners: bool = False
+
+    @classmethod
+    def of(cls, source: str, target: str) -> Transfer:
+        """From Docker's two arguments. Pure.
+
+        Raises:
+            UserError: unless exactly one of them is in a service.
+        """
+        (from_service, from_path), (to_service, to_path) = archives.split(source), archives.split(target)
+        if bool(from_service) == bool(to_service) or not (from_path and to_path):
+            raise UserError("one of the two paths must be SERVICE:PATH, and the other a path of this computer")
+        return cls(to_service, to_path, from_path, True) if to_service else cls(from_service, from_path, to_path, False)
+
+
+async def transfer(
+    client: ProjectClient,
+    asked: Transfer,
+    standard: IO[bytes],
+    prepare: Callable[[], Awaitable[Document]],
+    output: Output,
+) -> None:
+    """Copy to all of a service's containers, or from the first. `standard` is the stream for `-`.
+
+    `prepare` gives the workload of a service that the cluster does not have, such as a task that `run` has run.
+
+    Raises:
+        UserError: when the copy cannot be made, or is incomplete.
+        StatusError: the API refuses, or cannot be reached.
+    """
+    if asked.to_service and asked.local != "-" and archives.kind_of(asked.local, follow=asked.follow_link) == "absent":
+        raise UserError(f"{asked.local} does not exist")
+    async with contextlib.AsyncExitStack() as stack:
+        found = await containers(client)
+        if not (targets := replicas(found, asked.service, asked.index if replicas(found, asked.service) else 0)):
+            targets = [await stack.enter_async_context(_stand_in(client, asked, prepare, output))]
+        spool = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+        if not asked.to_service:
+            await _fetch(client, targets[0], asked, standard, spool, output)
+            return
+        if asked.local == "-":
+            await asyncio.to_thread(shutil.copyfileobj, standard, spool)
+        for target in targets:
+            await _send(client, target, asked, spool)
+            output.line(f"copied {asked.local} to {asked.service}:{asked.remote} in {target.name}")
+
+
+@contextlib.asynccontextmanager
+async def _stand_in(
+    client: ProjectClient, asked: Transfer, prepare: Callable[[], Awaitable[Document]], output: Output
+) -> AsyncIterator[Container]:
+    label = naming.label(asked.service)
+    present = (each for each in await client.labelled(*WORKLOADS) for c in containers_of(each) if c["name"] == label)
+    workload = next(present, None) or await prepare()
+    if asked.index > 1:
+        raise UserError(f"--index {asked.index} needs a running {asked.service}")
+    pod = running.pod_of(workload, running.Run(asked.service, entrypoint=_IDLE), {})
+    pod["spec"]["containers"][0].pop("lifecycle", None)
+    pod["spec"]["terminationGracePeriodSeconds"] = 1
+    places = locations_of({"spec": {"template": pod}})[label]
+    volumes = [path for path, place in places.items() if place.kind in (Kind.DATA, Kind.NODE)]
+    if not any(PurePosixPath(posixpath.normpath(asked.remote)).is_relative_to(path) for path in volumes):
+        raise UserError(
+            f"{asked.service} is not running, and {asked.remote} is in none of its volumes",
+            f"other files exist only while a container runs; its volumes are: {several(volumes) or 'none'}",
+        )
+    try:
+        (container,) = of_pod(await client.apply(pod, force=False))
+        await running.started(client, container.name, label, output.progress)
+        yield container
+    finally:
+        await stopping.delete_pod(client, pod["metadata"]["name"])
+
+
+async def _look(client: ProjectClient, target: Container, path: str, *, follow: bool) -> tuple[archives.Kind, str]:
+    """What a container has at a path, and the path that this leads to."""
+    code, said = await captured(client, target, ["sh", "-c", _LOOK, path, "" if follow else "1"])
+    kind, _, real = said.removesuffix("\n").partition("\n")
+    kinds: tuple[archives.Kind, ...] = ("folder", "file", "absent")
+    if code or (known := next((each for each in kinds if each == kind), None)) is None:
+        raise UserError(f"the image of {target.service} must have `sh` and `tar` for a copy")
+    return known, real or posixpath.normpath(path)
+
+
+async def _fetch(
+    client: ProjectClient, source: Container, asked: Transfer, standard: IO[bytes], spool: IO[bytes], output: Output
+) -> None:
+    kind, real = await _look(client, source, asked.remote, follow=asked.follow_link)
+    if kind == "absent":
+        raise UserError(f"{asked.service}:{asked.remote} does not exist")
+    folder, name = posixpath.split(real)
+    command = ["tar", "-c", "-f", "-", "-C", folder, "--", name or "."]
+    if asked.local == "-":
+        await _tar(client, source, command, standard.write)
+        standard.flush()
+        return
+    destination = archives.place_for(asked.remote, kind, asked.local)
+    await _tar(client, source, command, spool.write)
+    spool.seek(0)
+    for skipped in await asyncio.to_thread(archives.unpack, spool, destination, owners=asked.owners):
+        output.line(f"warning: {skipped} is no file, folder or link, so it was left out")
+    output.line(f"copied {asked.service}:{asked.remote} to {asked.local}")
+
+
+async def _send(client: ProjectClient, target: Container, asked: Transfer, spool: IO[bytes]) -> None:
+    kind, folder = await _look(client, target, asked.remote, follow=True)
+    if asked.local == "-" and kind != "folder":
+        raise UserError(f"an archive needs a folder, and {asked.service}:{asked.remote} is none")
+    if asked.local != "-":
+        own_kind = archives.kind_of(asked.local, follow=asked.follow_link)
+        remote = asked.remote if kind == "absent" else folder
+        destination = archives.destination_of(asked.local, own_kind, remote, kind)
+        # A folder that exists keeps its owner and mode.
+        folder, name = (folder, "") if kind == "folder" and destination == remote else posixpath.split(destination)
+        follow = asked.follow_link or own_kind == "folder"
+        spool.seek(0)
+        spool.truncate()
+        await asyncio.to_thread(archives.pack, Path(asked.local), name, spool, follow=follow, owners=asked.owners)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        spool.seek(0)
+        while data := spool.read(_CHUNK_BYTES):
+            yield data
+
+    await _tar(client, target, ["tar", "-x", "-f", "-", "-C", folder], lambda _: None, chunks())
+
+
+async def _tar(
+    client: ProjectClient,
+    target: Container,
+    command: Sequence[str],
+    stdout: Callable[[bytes], object],
+    stdin: AsyncIterator[bytes] | None = None,
+) -> None:
+    complaint = bytearray()
+    streams = Streams(stdout, lambda data: complaint.extend(data[: _MAX_COMPLAINT_BYTES - len(complaint)]), stdin)
+    if await remote_command.execute(client.api, client.namespace, target.name, target.service, command, streams):
+        raise UserError(f"the copy failed in {target.name}: {printable(complaint.decode(errors='replace').strip())}")

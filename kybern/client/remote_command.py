@@ -1,0 +1,93 @@
+"""The client's side of `pods/NAME/exec` and `pods/NAME/attach`, on a WebSocket."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterable, Callable, Sequence
+from dataclasses import dataclass
+
+import aiohttp
+
+from kybern.api import errors
+from kybern.client.rest import Api
+
+# The first version in which a client can end standard input.
+_PROTOCOL = "v5.channel.k8s.io"
+_STDIN = 0
+_STDOUT = 1
+_STDERR = 2
+_OUTCOME = 3
+_RESIZE = 4
+_CLOSE = 255
+
+
+@dataclass(frozen=True)
+class Streams:
+    """The streams of a process. It has a terminal if there are `sizes`, which yields columns and rows."""
+
+    stdout: Callable[[bytes], object]
+    stderr: Callable[[bytes], object]
+    stdin: AsyncIterable[bytes] | None = None
+    sizes: AsyncIterable[tuple[int, int]] | None = None
+
+
+async def execute(api: Api, namespace: str, pod: str, container: str, command: Sequence[str], streams: Streams) -> int:
+    """Run a command in a container, and return its exit code. Raises StatusError."""
+    query = [("container", container), *(("command", word) for word in command)]
+    return await _relay(api, f"/api/v1/namespaces/{namespace}/pods/{pod}/exec", query, streams)
+
+
+async def attach(api: Api, namespace: str, pod: str, container: str, streams: Streams) -> None:
+    """Join a container's main process until it ends. Raises StatusError."""
+    await _relay(api, f"/api/v1/namespaces/{namespace}/pods/{pod}/attach", [("container", container)], streams)
+
+
+async def _relay(api: Api, path: str, query: list[tuple[str, str]], streams: Streams) -> int:
+    wanted = {"stdin": streams.stdin is not None, "stdout": True, "stderr": True, "tty": streams.sizes is not None}
+    async with api.socket(path, [*query, *((key, "true") for key, on in wanted.items() if on)], _PROTOCOL) as socket:
+        senders = [asyncio.create_task(_send_sizes(socket, streams)), asyncio.create_task(_send_input(socket, streams))]
+        try:
+            async for message in socket:
+                if message.type is not aiohttp.WSMsgType.BINARY or len(message.data) < 2:
+                    continue
+                channel, data = message.data[0], message.data[1:]
+                if channel == _OUTCOME:
+                    return exit_code(data)
+                if channel in (_STDOUT, _STDERR):
+                    (streams.stdout if channel == _STDOUT else streams.stderr)(data)
+        finally:
+            for sender in senders:
+                sender.cancel()
+            await asyncio.gather(*senders, return_exceptions=True)
+    raise errors.unavailable("the connection to the container broke off, so the command's outcome is unknown")
+
+
+async def _send_input(socket: aiohttp.ClientWebSocketResponse, streams: Streams) -> None:
+    if streams.stdin is None:
+        return
+    async for data in streams.stdin:
+        await socket.send_bytes(bytes([_STDIN]) + data)
+    await socket.send_bytes(bytes([_CLOSE, _STDIN]))
+
+
+async def _send_sizes(socket: aiohttp.ClientWebSocketResponse, streams: Streams) -> None:
+    if streams.sizes is None:
+        return
+    async for width, height in streams.sizes:
+        await socket.send_bytes(bytes([_RESIZE]) + json.dumps({"Width": width, "Height": height}).encode())
+
+
+def exit_code(outcome: bytes) -> int:
+    """The exit code in the Status that ends a stream. Pure.
+
+    Raises:
+        StatusError: when the process could not be started or reached.
+    """
+    status = json.loads(outcome)
+    if status.get("status") == "Success":
+        return 0
+    for cause in status.get("details", {}).get("causes", ()):
+        if cause.get("reason") == "ExitCode":
+            return int(cause["message"])
+    raise errors.from_document(status, status.get("code") or 500)

@@ -116,6 +116,7 @@ nav:
           - reference/replication.md
           - reference/images.md
           - reference/compose.md
+          - reference/compose-commands.md
           - reference/compose-data.md
           - reference/compose-networks.md
           - reference/compose-differences.md

@@ -57,13 +57,22 @@ def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
         return finding
     if finding.reason == reasons.ROLLOUT_STUCK:
         return replace(
-            finding, next=Next("Return to the previous apply", apply_command(project, namespace, "--rollback"))
+            finding, next=Next("Return to the previous apply", rollback_command(project, namespace))
         )
     advice = _ADVICE.get(finding.reason, "Remove the cause")
     text = f"{advice} in the service {service} of the Compose file, and apply again"
-    return replace(finding, next=Next(text, apply_command(project, namespace, "--compose", "FILE")))
+    return replace(finding, next=Next(text, apply_command(project, namespace)))
 
 
-def apply_command(project: str, namespace: str, *options: str) -> str:
+def apply_command(project: str, namespace: str) -> str:
     """The command that applies a project."""
-    return command_line("kybern", "apply", "-p", argument(project), "-n", argument(namespace), *options)
+    return _command(project, namespace, "-f", "FILE", "up", "-d")
+
+
+def rollback_command(project: str, namespace: str) -> str:
+    """The command that returns a project to its previous apply."""
+    return _command(project, namespace, "up", "--rollback")
+
+
+def _command(project: str, namespace: str, *words: str) -> str:
+    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), *words)

@@ -264,7 +264,7 @@ SUITES = (
         "compare-compose",
         "generated Compose projects against Docker Compose",
         full="python -m tests.compare.compose",
-        smallest="python -m tests.compare.compose --count 1 --stories 1 --seed 21",
+        smallest="python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --seed 21",
         purposes=_LAB_WITH_TOOLS,
         programs=("micromamba",),
     ),

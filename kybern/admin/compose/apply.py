@@ -253,7 +253,7 @@ class Applier:
     async def _plan(
         self, converted: ConvertedProject, state: State, mounted: Mounted, unwanted: Collection[ObjectName] = ()
     ) -> tuple[Plan, list[Copy]]:
-        """`unwanted` are the objects that go without --prune if the project no longer has them."""
+        """`unwanted` are the objects that go without --remove-orphans if the project no longer has them."""
         options = self._options
         spared = [name_of(each.document) for each in converted.workloads if not self._is_started(each.document)]
         plan, (copies, notes) = await asyncio.gather(
@@ -463,4 +463,4 @@ class Applier:
     def _report_orphans(self, plan: Plan) -> None:
         if plan.orphans:
             names = ", ".join(map(format_name, plan.orphans))
-            self._output.line(f"No longer in the file, and still there: {names}. --prune removes them.")
+            self._output.line(f"No longer in the file, and still there: {names}. --remove-orphans removes them.")

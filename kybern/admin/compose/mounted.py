@@ -85,11 +85,11 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     external: tuple[str, ...] = ()
     # By claim, the volume of Docker whose copy has succeeded. It is empty for a folder, and if it was not recorded.
     copied: dict[str, str] = {}
-    # The claims that `kybern delete --volumes` has deleted, and that no apply has created since.
+    # The claims that `kybern compose down --volumes` has deleted, and that no apply has created since.
     deleted: tuple[str, ...] = ()
     # The claims in `volumes` whose names do not follow from the file alone.
     renamed: tuple[str, ...] = ()
-    # From a `kybern delete` until the next apply, the claims that the services had.
+    # From a `kybern compose down` until the next apply, the claims that the services had.
     last_used: tuple[str, ...] = ()
 
     @property

@@ -1,4 +1,4 @@
-"""Which objects of a namespace `kybern apply --compose` has created, and so may change or delete."""
+"""Which objects of a namespace `kybern compose up` has created, and so may change or delete."""
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ def _change(workload: Object, *words: str) -> str:
     """The command that changes a workload. `words` are kubectl's, whose change Compose and Helm would refuse later."""
     labels, namespace = workload.metadata.labels, workload.namespace
     if project := labels.get(LABEL_COMPOSE_PROJECT):
-        return compose.apply_command(project, namespace, "--compose", "FILE")
+        return compose.apply_command(project, namespace)
     # Pods lack Helm's annotation, but most charts give them these labels.
     labelled = labels.get("app.kubernetes.io/managed-by") == "Helm" and labels.get("app.kubernetes.io/instance")
     if release := workload.metadata.annotations.get(ANNOTATION_HELM_RELEASE) or labelled:

@@ -21,6 +21,7 @@ from tests.compare.compose.edits import EDITS, Story
 from tests.compare.compose.generator import features, generate
 from tests.compare.compose.match import Match
 from tests.compare.compose.player import STEPS
+from tests.compare.compose.sequences import LENGTH, Sequence
 from tests.compare.compose.sides import Side, two_sides
 from tests.compare.control_planes import ROOT
 
@@ -33,6 +34,7 @@ def parse() -> argparse.Namespace:
     add("--program", type=Path, help="Docker Compose (default: install it from conda-forge)")
     add("--count", type=int, default=200, help="projects (default: %(default)s)")
     add("--stories", type=int, default=20, help="projects whose data goes through edits (default: %(default)s)")
+    add("--sequences", type=int, default=20, help="random sequences of verbs and edits (default: %(default)s)")
     add("--seed", type=int, default=random.randrange(10**9), help="the first seed (default: a fresh one)")
     add("--feature", action="append", default=[], choices=list(features()), help="only these, in every service")
     add("--width", type=int, default=6, help="projects at once (default: %(default)s)")
@@ -72,6 +74,19 @@ def tell(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> St
     return story
 
 
+def type_verbs(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Sequence:
+    """Compare the verbs of a seed, and report them."""
+    sequence = Sequence(sides, seed, options.patience)
+    sequence.play()
+    if options.results:
+        options.results.mkdir(parents=True, exist_ok=True)
+        result = {"steps": sequence.steps, **asdict(sequence.verdict)}
+        (options.results / f"sequence-{seed}.json").write_text(json.dumps(result, indent=2))
+    lines = [*sequence.steps, *sequence.verdict.unexplained.values()] if sequence.verdict.unexplained else []
+    print("\n    ".join([f"sequence {seed}: {len(sequence.steps)} commands", *(line[:1000] for line in lines)]), flush=True)
+    return sequence
+
+
 def play(options: argparse.Namespace, sides: tuple[Side, Side], seed: int) -> Match:
     """Compare the project of a seed, and report it."""
     project, edited = (
@@ -95,7 +110,8 @@ def main() -> int:
         return 0
     try:
         program = (options.program or install_compose()).resolve()
-        missing = schema.uncovered(schema.schema_of(program), (generate(n).document for n in range(_COVERAGE_SEEDS)))
+        generated = (generate(n).document for n in range(_COVERAGE_SEEDS))
+        missing = schema.uncovered(schema.schema_of(program), generated) if options.count else []
         for gap in missing:
             print(f"{gap}, and schema.py does not say why")
         # Before the threads start, which would all decode the file at once.
@@ -103,10 +119,12 @@ def main() -> int:
         with two_sides(program, options.width) as sides, ThreadPoolExecutor(options.width) as pool:
             matches = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
             stories = list(pool.map(partial(tell, options, sides), range(options.seed, options.seed + options.stories)))
+            seeds = range(options.seed, options.seed + options.sequences)
+            sequences = list(pool.map(partial(type_verbs, options, sides), seeds))
     except (UserError, LabError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    verdicts = [*(match.verdict for match in matches), *(story.verdict for story in stories)]
+    verdicts = [each.verdict for played in (matches, stories, sequences) for each in played]
     subjects = Counter(subject for verdict in verdicts for subject in set(verdict.known.values()))
     for subject, count in subjects.most_common():
         print(f"known, in {count} projects: {subject}")
@@ -117,7 +135,9 @@ def main() -> int:
     print(f"{len(matches)} projects, of which {whole} were compared to their end: {differing} differ")
     astray = sum(bool(story.verdict.unexplained) for story in stories)
     print(f"{len(stories)} stories of {len(EDITS)} edits each: {astray} differ")
-    return 1 if differing or astray or missing else 0
+    apart = sum(bool(sequence.verdict.unexplained) for sequence in sequences)
+    print(f"{len(sequences)} sequences of {LENGTH} commands each: {apart} differ")
+    return 1 if differing or astray or apart or missing else 0
 
 
 if __name__ == "__main__":

@@ -187,7 +187,7 @@
 
 - subject: A renamed service
   compose: It starts beside the old one, on the same volume, unless you add `--remove-orphans`.
-  kybern: The apply [stops](compose-data.md#edits-that-affect-data) until you add `--rename` or `--prune`.
+  kybern: The apply [stops](compose-data.md#edits-that-affect-data) until you add `--rename` or `--remove-orphans`.
   line: '^rename-service\.project\.stops: true != false'
 
 - subject: Another volume in place of one with data

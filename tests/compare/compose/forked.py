@@ -16,10 +16,15 @@ _PRELOADED = (
     __name__,
     "kybern.admin.compose.apply",
     "kybern.admin.compose.exporting",
+    "kybern.admin.compose.verbs.transferring",
     "kybern.api.defaults",
     "kybern.api.validation",
     "kybern.cli.commands.compose",
+    "kybern.cli.commands.compose_run",
+    "kybern.cli.commands.compose_up",
+    "kybern.cli.commands.compose_view",
     "kybern.cli.tree",
+    "kybern.cli.util.compose_logs",
     "kybern.cli.util.compose_project",
     "kybern.cli.util.exit_codes",
     "multiprocessing.pool",
@@ -36,18 +41,20 @@ def pool(width: int) -> Pool:
     return context.Pool(width, maxtasksperchild=1)
 
 
-def kybern(arguments: Sequence[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, str]:
-    """Turn this process into the command. Returns the exit code and the output."""
+def kybern(arguments: Sequence[str], folder: Path, variables: Mapping[str, str]) -> tuple[int, str, str]:
+    """Turn this process into the command. Returns the exit code, the output and the errors."""
     # Linux shares the processors between sessions. On a busy machine, all commands in one session would get so little
     # time that their TLS handshakes time out.
     os.setsid()
     os.chdir(folder)
     os.environ.update(variables)
     sys.argv = ["kybern", *arguments]
-    with tempfile.TemporaryFile("w+") as output:
-        for stream in (sys.stdout, sys.stderr):
-            os.dup2(output.fileno(), stream.fileno())
+    with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        os.dup2(output.fileno(), sys.stdout.fileno())
+        os.dup2(errors.fileno(), sys.stderr.fileno())
         code = main()
         sys.stdout.flush()
         output.seek(0)
-        return code, output.read()
+        errors.seek(0)
+        return code, output.read(), errors.read()

@@ -44,13 +44,8 @@ from tests.lab.labs import PATIENT
 _KYBERN_HOST = "n1"
 _COMPOSE_HOST = "n2"
 _COMMAND_TIMEOUT = 600
-_KYBERN_COMMANDS = {
-    "up": ("apply", "--compose", "."),
-    "down": ("delete", "--compose", "."),
-    "remove": ("delete", "--compose", ".", "--volumes"),
-}
-_COMPOSE_COMMANDS = {
-    # An apply builds each time.
+_COMMANDS = {
+    # Kybern builds each time.
     "up": ("up", "--detach", "--build"),
     "down": ("down",),
     "remove": ("down", "--volumes", "--timeout", "0"),
@@ -96,8 +91,13 @@ class Side(ABC):
         threading.Thread(target=self._follow, daemon=True).start()
 
     @abstractmethod
+    def verb(self, folder: Path, *words: str) -> tuple[int, str, str]:
+        """Run `compose` with these words in a project's folder. Returns the exit code, the output and the errors."""
+
     def command(self, name: str, folder: Path, *options: str) -> tuple[int, str]:
-        """Run `up`, `down` or `remove` in a project's folder. Returns the exit code and the output."""
+        """Run `up`, `down` or `remove` in a project's folder. Returns the exit code, and all that it has printed."""
+        code, output, errors = self.verb(folder, *_COMMANDS[name], *options)
+        return code, output + errors
 
     @abstractmethod
     def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:
@@ -130,9 +130,9 @@ class ComposeSide(Side):
         super().__init__(lab, _COMPOSE_HOST, ("com.docker.compose.project", "com.docker.compose.service"))
         self._program = program
 
-    def command(self, name: str, folder: Path, *options: str) -> tuple[int, str]:
+    def verb(self, folder: Path, *words: str) -> tuple[int, str, str]:
         done = subprocess.run(
-            [self._program, *_COMPOSE_COMMANDS[name], *options],
+            [self._program, *words],
             cwd=folder,
             env=self._variables,
             stdin=subprocess.DEVNULL,
@@ -141,7 +141,7 @@ class ComposeSide(Side):
             timeout=_COMMAND_TIMEOUT,
             check=False,
         )
-        return done.returncode, done.stdout + done.stderr
+        return done.returncode, done.stdout, done.stderr
 
     def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:
         # The list includes the containers that wait for their restart.
@@ -164,8 +164,8 @@ class KybernSide(Side):
             str(lab.subnet.host("m1")), 6443, ssl_context=context, timeout=_COMMAND_TIMEOUT, maxsize=4, block=True
         )
 
-    def command(self, name: str, folder: Path, *options: str) -> tuple[int, str]:
-        arguments = ((*_KYBERN_COMMANDS[name], *options), folder, self._variables)
+    def verb(self, folder: Path, *words: str) -> tuple[int, str, str]:
+        arguments = (("compose", *words), folder, self._variables)
         return self._commands.apply_async(forked.kybern, arguments).get(_COMMAND_TIMEOUT)
 
     def is_at_rest(self, project: str, running: Set[str], ignored: Set[str]) -> bool:

@@ -221,7 +221,7 @@ def _successor(change: _Change, old: User, remaining: Sequence[User]) -> tuple[U
 
 
 def _successor_after_delete(change: _Change, claim: str, owner: str) -> tuple[User, str] | None:
-    """`kybern delete` removes the workloads that say who had a claim, so any other claim may be its successor."""
+    """`kybern compose down` removes the workloads that say who had a claim, so any other claim may be its successor."""
     converted, record = change.converted, change.mounted.record
     if change.mounted.services or owner != converted.project or claim in converted.volumes.values():
         return None
@@ -333,7 +333,7 @@ def _written_folders(workload: Document) -> Iterator[tuple[str, str]]:
 
 
 def _as_rename(old: str, new: str) -> str:
-    return f"If this is a rename, --rename {old}={new} stops {old} first, as --prune does"
+    return f"If this is a rename, --rename {old}={new} stops {old} first, as --remove-orphans does"
 
 
 def _foreign_folders(change: _Change) -> Iterator[Note]:

@@ -10,7 +10,7 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import following, saved_records, stopping
-from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, references
+from kybern.admin.compose.applying.objects import CLAIM, CRON_JOB, WORKLOADS, ObjectName, ProjectClient, format_name, references
 from kybern.admin.compose.applying.state import State, record_name, record_object
 from kybern.admin.compose.https_choices import choices_name
 from kybern.admin.compose.mounted import Mounted, Record
@@ -160,7 +160,7 @@ async def delete_project(
         report(line)
     if deletion.record is not None:
         await client.apply(record_object(client.project, deletion.record), force=True)
-    workloads = [name for name in deletion.doomed if name[0] in WORKLOADS]
+    workloads = [name for name in deletion.doomed if name[0] in (CRON_JOB, *WORKLOADS)]
     for pod in await client.all("Pod", f"{naming.PROJECT}={client.project},{naming.ONE_OFF}") if owned else ():
         await stopping.delete_pod(client, pod["metadata"]["name"], grace)
     await _delete_in_order(client, State(client.project, owned, {}), workloads, report, wait=wait, grace=grace)
@@ -190,6 +190,7 @@ async def delete_services(
         UserError: when the record is damaged.
     """
     mounted, services = state.mounted(), {name for _, name in names}
+    names = [*stopping.tasks_of(state, names), *names]
     used = {claim for kind, claim in references([state.owned[name] for name in names]) if kind == CLAIM}
     own = {claim for claim in used if (CLAIM, claim) in state.owned and role_of(state.owned[CLAIM, claim]) != COPY}
     facts = await gathering.gather_live(client.api, client.namespace)
@@ -233,7 +234,13 @@ async def _delete_in_order(
     wait: bool,
     grace: int | None,
 ) -> None:
-    groups = stopping.in_stop_order(names, stopping.dependencies(client, state))
+    # No task may start while its services end.
+    tasks = [name for name in names if name[0] == CRON_JOB]
+    workloads = [name for name in names if name not in tasks]
+    groups = stopping.in_stop_order(workloads, stopping.dependencies(client, state))
+    for name in tasks:
+        await client.delete(name)
+        report(f"{format_name(name)} removed")
     for group in groups:
         for name in group:
             await client.delete(name)

@@ -39,7 +39,7 @@ def ignored_requests(converted: ConvertedProject, nodes: Sequence[str]) -> Itera
 def unmounted_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:
     """For an apply that cannot inspect images: the claims of VOLUMEs that a service would start without.
 
-    `kybern delete --compose` keeps these claims, and removes the workloads that record where they are mounted.
+    `kybern compose down` keeps these claims, and removes the workloads that record where they are mounted.
     """
     workloads = [workload.document for workload in converted.workloads]
     unknown = {each["name"] for w in workloads for each in containers_of(w)} - inspected.recorded(workloads).keys()

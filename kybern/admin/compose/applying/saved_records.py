@@ -1,6 +1,6 @@
 """Keeps what a project's record says of copied data while the project has no namespace.
 
-`kybern delete --volumes` may delete the namespace. The next apply must still know which sources are out of date.
+`kybern compose down --volumes` may delete the namespace. The next apply must still know which sources are out of date.
 """
 
 from __future__ import annotations

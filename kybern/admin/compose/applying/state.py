@@ -34,7 +34,7 @@ class State:
     project: str
     owned: Mapping[ObjectName, Document]
     claims: Mapping[str, Document]
-    # What `kybern delete --volumes` has saved of the record when it deleted the namespace.
+    # What `kybern compose down --volumes` has saved of the record when it deleted the namespace.
     saved: Record | None = None
     # As `Mounted.of_neighbours`.
     of_neighbours: Mapping[str, str] = field(default_factory=dict)

@@ -23,7 +23,7 @@ from kybern.findings import Finding
 
 
 class ServiceStatus(msgspec.Struct, frozen=True):
-    """One service, as `kybern status --compose` shows it."""
+    """One service, as `kybern compose ps` shows it."""
 
     service: str
     workload: str

@@ -8,7 +8,7 @@ from typing import Any
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import RESOURCES, ObjectName, ProjectClient, containers_of, name_of
+from kybern.admin.compose.applying.objects import CRON_JOB, RESOURCES, ObjectName, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.rollout import POLL_INTERVAL
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.ownership import STOPPER, Document
@@ -18,7 +18,7 @@ from kybern.formatting import several
 
 # As an annotation, the number of replicas before the stop. As a DaemonSet's node selector, a label that no node has.
 STOPPED = "compose.kybern.io/stopped"
-_SUSPENDED = ("Job", "CronJob")
+_SUSPENDED = ("Job", CRON_JOB)
 # How long after its grace period a pod may still be there. Its node is not answering then.
 _MARGIN = 30.0
 
@@ -74,6 +74,13 @@ async def _switch(client: ProjectClient, workload: Document, *, stopped: bool, r
     if owners := [entry for entry in entries if entry["manager"] != STOPPER]:
         as_before = {"metadata": {"managedFields": owners}}
         await client.api.patch(RESOURCES[kind], name, as_before, client.namespace, manager=STOPPER)
+
+
+def tasks_of(state: State, names: Collection[ObjectName]) -> list[ObjectName]:
+    """The CronJobs of the services in these workloads. Pure."""
+    services = {container["name"] for name in names for container in containers_of(state.owned[name])}
+    tasks = (each for each in state.owned.values() if each["kind"] == CRON_JOB)
+    return [name_of(each) for each in tasks if each["metadata"]["labels"].get(naming.SERVICE) in services]
 
 
 def dependencies(client: ProjectClient, state: State) -> dict[str, dict[str, str]]:

@@ -87,7 +87,7 @@ def read(pod: PodBuilder) -> Build | None:
     if builder is None:
         pod.note("build", f"{why}: nodes must have {image}, or find it in a registry")
     else:
-        pod.note("build", f"{why}: it runs {pod.container['image']}, which `kybern apply --compose` builds and pushes")
+        pod.note("build", f"{why}: it runs {pod.container['image']}, which `kybern compose up` builds and pushes")
     return None
 
 

@@ -17,7 +17,7 @@ _CONSTRAINT = re.compile(r"\s*([\w./-]+)\s*(==|!=)\s*(.+?)\s*")
 _KEYS = {"node.hostname": LABEL_HOSTNAME, "node.platform.os": LABEL_OS, "node.platform.arch": LABEL_ARCH}
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 FIELD_NOTES: Mapping[str, str] = {
-    "rollback_config": "nothing goes back by itself; `kybern apply --compose . --rollback` does",
+    "rollback_config": "nothing goes back by itself; `kybern compose up --rollback` does",
     "endpoint_mode": Remark("it needs a network of the project"),
 }
 

@@ -70,7 +70,8 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
         if claim_templates:
             spec["volumeClaimTemplates"] = claim_templates
         return _object("apps/v1", "StatefulSet", pod, {**spec, **other_fields, "serviceName": pod.label})
-    if pod.writes_to_host:
+    if pod.writes_to_host or (count == 1 and "strategy" not in strategy and not _takes_connections(pod)):
+        # An overlap helps only a service that somebody connects to, and would let a scheduler run twice.
         strategy = {**strategy, "strategy": {"type": "Recreate"}}
     elif _is_one_per_node(pod):
         strategy = {**strategy, "strategy": _stopping_first(strategy.get("strategy"), count)}
@@ -103,6 +104,11 @@ def _anonymous_volumes(pod: PodBuilder, replicas: int, *, has_names: bool) -> li
         return anonymous.add_claims(pod, replicas)
     anonymous.keep_with_pod(pod)
     return []
+
+
+def _takes_connections(pod: PodBuilder) -> bool:
+    """Whether the file or the image names a port of it."""
+    return any(_with_exposed_ports(service).get("ports") for service in (pod, *pod.guests))
 
 
 def _is_one_per_node(pod: PodBuilder) -> bool:

@@ -119,6 +119,8 @@ class Lifecycle:
         if old := [n[1] for n in running if is_legacy(state.owned[n]) and not stopping.is_stopped(state.owned[n])]:
             problem = f"nothing was stopped: {several(old)} may have data that is only in the running container"
             raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
+        for task in stopping.tasks_of(state, names):
+            await stopping.stop(self._client, state.owned[task])
         have_stopped = True
         for group in stopping.in_stop_order(running, stopping.dependencies(self._client, state)):
             for name in group:
@@ -152,6 +154,9 @@ class Lifecycle:
                 replicas = stopping.replicas_before(workload) or (applied["spec"].get("replicas") if applied else 1)
                 await stopping.start(self._client, workload, replicas)
             self._output.line(f"{format_name(name)} started")
+        for task in (state.owned[name] for name in stopping.tasks_of(state, names)):
+            if stopping.is_stopped(task):
+                await stopping.start(self._client, task)
 
     def _as_applied(self, state: State, name: ObjectName) -> Document | None:
         revision = History(self._client, state).current

@@ -23,7 +23,7 @@ export function Applications({ summary, verdicts, use }) {
     <div class="list-bar"><h2>Applications <span class="count">${all.length || ""}</span></h2><span class="space"></span>
       <input type="search" id="filter" placeholder="Filter   ( / )" aria-label="Filter" value=${q} onInput=${(event) => refine({ q: event.currentTarget.value })} /></div>
     <${Answered} answer=${summary}>${({ unseen }) => html`
-      ${!rows.length && html`<${Empty}>${all.length ? "Nothing matches the filter." : unseen.length ? "Nothing that you may see runs here." : html`Nothing runs here yet. Start with <code>kybern apply --compose .</code>`}<//>`}
+      ${!rows.length && html`<${Empty}>${all.length ? "Nothing matches the filter." : unseen.length ? "Nothing that you may see runs here." : html`Nothing runs here yet. Start with <code>kybern compose up -d</code>`}<//>`}
       <div class="applications">${rows.slice(0, MAX_SHOWN).map((one) => html`
         <${ApplicationCard} key=${linkToApplication(one)} application=${one} health=${judgeApplication(one, verdicts)} use=${use} unseen=${unseen} />`)}</div>
       ${rows.length > MAX_SHOWN && html`<p class="note">The filter finds the other ${plural(rows.length - MAX_SHOWN, "application")}.</p>`}`}<//>

@@ -12,7 +12,7 @@ from kybern.explain.owners import edit, read_log, set_in
 from kybern.findings import Finding, Ref
 
 APP = Ref("Deployment", "app", "shop")
-APPLY = "kybern apply -p shop -n shop --compose FILE"
+APPLY = "kybern compose -p shop -n shop -f FILE up -d"
 
 
 @pytest.mark.parametrize(

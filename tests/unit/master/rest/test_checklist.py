@@ -182,7 +182,7 @@ def test_the_page_has_the_same_points_under_the_same_headings() -> None:
 @pytest.mark.parametrize(
     ("metadata", "command"),
     [
-        ({"labels": {LABEL_COMPOSE_PROJECT: "wiki"}}, "kybern apply -p wiki -n shop --compose FILE"),
+        ({"labels": {LABEL_COMPOSE_PROJECT: "wiki"}}, "kybern compose -p wiki -n shop -f FILE up -d"),
         ({"annotations": {ANNOTATION_HELM_RELEASE: "wiki"}}, "helm -n shop upgrade wiki CHART --values FILE"),
     ],
 )

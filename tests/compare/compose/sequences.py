@@ -1,0 +1,165 @@
+"""Types the same random verbs and edits on both sides, in two projects, and compares what a user sees.
+
+After each command it compares whether it has failed, the output of `run`, `exec` and `cp`, and how many containers
+each service of both projects has, with which edition, and which of them are new. Nothing waits for a health check or
+a grace period, so a command costs little more than the containers that it starts.
+"""
+
+from __future__ import annotations
+
+import random
+import shlex
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from kybern.document import Document
+from lab.host.processes import wait_for
+from tests.compare.compose.generator import Generated
+from tests.compare.compose.sides import Run, Side
+from tests.compare.compose.verdict import Verdict
+from tests.compare.diff import differences
+
+LENGTH = 8
+_SERVICES = ("db", "web", "tool")
+_IMAGE = "compare/plain:1"
+_IDLE = ["sh", "-c", "trap exit TERM; sleep 3600 & wait"]
+_POLL_INTERVAL = 0.25
+# Kybern reports its own steps on standard error, so only these verbs have an output that must be the same.
+_WITH_OUTPUT = ("run", "exec")
+_FETCHED = "fetched"
+
+
+@dataclass(frozen=True)
+class File:
+    """A project in which `web` needs `db`, and `tool` has a profile. Both projects may be on one network."""
+
+    name: str
+    network: str = ""
+    db: int = 0
+    web: int = 0
+    replicas: int = 1
+
+    def generated(self) -> Generated:
+        common: Document = {"image": _IMAGE, "entrypoint": ["env"], "command": _IDLE, "restart": "always"}
+        data = {"volumes": ["data:/rows"]}
+        web = {"depends_on": ["db"], "expose": [80], "deploy": {"replicas": self.replicas}}
+        services = {
+            "db": {**common, **data, "environment": {"EDITION": self.db}},
+            "web": {**common, **web, "environment": {"EDITION": self.web}},
+            "tool": {**common, **data, "profiles": ["tools"], "environment": {"EDITION": 0}},
+        }
+        document: Document = {"name": self.name, "services": services, "volumes": {"data": {}}}
+        if self.network:
+            document["networks"] = {"default": {"name": self.network, "external": True}}
+        return Generated(document, {"given": f"given to {self.name}\n"}, "", "")
+
+
+@dataclass(frozen=True)
+class Step:
+    """A command line without the program's name, and the project's file at that time."""
+
+    file: File
+    line: str
+
+
+def sequence(seed: int, length: int = LENGTH) -> Iterator[Step]:
+    """The steps of a seed. Every second seed has two projects, and every fourth puts them on one network."""
+    rng = random.Random(seed)
+    network = f"v{seed}-shared" if seed % 4 == 3 else ""
+    files = [File(f"v{seed}{letter}", network) for letter in "ab"[: 1 + seed % 2]]
+    begun = set()
+    for number in range(length):
+        file = files[which := rng.randrange(len(files))]
+        row = shlex.quote(f"echo {number}-$EDITION >>/rows/f; cat /rows/f; exit {rng.choice((0, 0, 3))}")
+        service, either = rng.choice(("db", "web")), rng.choice(("", "db", "web"))
+        ups = [f"up -d {either}", "up -d", f"up -d --no-deps {service}", "--profile tools up -d", "up -d tool"]
+        runs = [f"run --rm db sh -c {row}", f"run --rm tool sh -c {row}", "run --rm -e EDITION=x web printenv EDITION"]
+        if which not in begun:
+            begun.add(which)
+            yield Step(file, rng.choice(["up -d", "up -d", *runs]))
+            continue
+        if rng.random() < 0.25:
+            edit = rng.choice(({"db": number}, {"web": number}, {"replicas": 3 - file.replicas}))
+            files[which] = replace(file, **edit)
+            yield Step(files[which], rng.choice([*ups, f"restart {service}"]))
+            continue
+        groups = (
+            [*ups, f"up -d --force-recreate {service}", "up -d --no-recreate"],
+            runs,
+            [f"exec -T db sh -c {row}", "exec -T -u 7:8 -w /bin web sh -c 'id -u; id -g; pwd; echo $EDITION'"],
+            [f"stop {either}"],
+            [f"start {either}", f"restart {either}"],
+            ["cp given db:/rows/f", f"cp db:/rows/f {_FETCHED}"],
+            ["down", "down web", "--profile tools down -v"],
+        )
+        yield Step(file, rng.choice(rng.choice(groups)))
+
+
+@dataclass
+class Sequence:
+    """One sequence on Kybern and on Compose. `patience` is the longest wait for a side's containers, in seconds."""
+
+    sides: tuple[Side, Side]
+    seed: int
+    patience: float
+    verdict: Verdict = field(default_factory=Verdict)
+    # The command lines that were compared.
+    steps: list[str] = field(default_factory=list)
+
+    def play(self) -> None:
+        """Type the commands until the sides differ, and remove the projects."""
+        steps = list(sequence(self.seed))
+        projects, network = sorted({step.file.name for step in steps}), steps[0].file.network
+        if network:
+            self.sides[1].engine.create_network(network)
+        try:
+            for step in steps:
+                with ThreadPoolExecutor() as pool:
+                    ours, theirs = pool.map(partial(self._take, step, projects), self.sides)
+                said = ours.pop("said"), theirs.pop("said")
+                words = shlex.split(step.line.removeprefix("--profile tools "))
+                self.steps.append(f"{step.file.name[-1]}: {step.line}")
+                self.verdict = self.verdict.after(list(differences(ours, theirs, words[0])), step.file.generated())
+                if self.verdict.unexplained:
+                    self.verdict.unexplained["said"] = f"Kybern said {said[0]!r}, and Compose {said[1]!r}"
+                    return
+        finally:
+            for side in self.sides:
+                for folder in (folder for name in projects if (folder := side.folder_of(name)).exists()):
+                    side.verb(folder, "--profile", "tools", "down", "--volumes")
+            if network:
+                self.sides[1].engine.remove_network(network)
+
+    def _take(self, step: Step, projects: list[str], side: Side) -> Document:
+        folder, words = side.folder_of(step.file.name), shlex.split(step.line)
+        step.file.generated().write(folder)
+        (fetched := folder / _FETCHED).unlink(missing_ok=True)
+        began = {id(run) for name in projects for runs in _running(side, name).values() for run in runs}
+        code, output, errors = side.verb(folder, *words)
+        is_passed_on = words[0] in _WITH_OUTPUT
+        result = {"code": code if is_passed_on else min(code, 1), "output": output if is_passed_on else ""}
+        seen: Document = {"said": errors[-400:], "command": {**result, "file": fetched.exists() and fetched.read_text()}}
+        for name in projects:
+            is_quiet = wait_for(partial(_is_at_rest, side, name), self.patience, _POLL_INTERVAL)
+            seen["command"][f"rest-{name[-1]}"] = bool(is_quiet)
+            for service, runs in _running(side, name).items():
+                editions = sorted(_edition(side, run) for run in runs)
+                new = sum(id(run) not in began for run in runs)
+                seen[service if name == step.file.name else f"other-{service}"] = {"editions": editions, "new": new}
+        return seen
+
+
+def _running(side: Side, project: str) -> dict[str, list[Run]]:
+    return {name: [run for run in side.runs[project, name] if run.ended is None] for name in _SERVICES}
+
+
+def _is_at_rest(side: Side, project: str) -> bool:
+    containers = {run.container for runs in _running(side, project).values() for run in runs}
+    return side.is_at_rest(project, containers, set())
+
+
+def _edition(side: Side, run: Run) -> str:
+    variables: list[str] = side.engine.inspect_container(run.container)["Config"]["Env"]
+    return next(each for each in variables if each.startswith("EDITION="))

@@ -1,0 +1,124 @@
+"""The decisions of the verbs of `kybern compose`."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import tarfile
+
+import pytest
+
+from kybern.admin.compose.applying.stopping import in_stop_order
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.verbs import archives, executing, running
+from kybern.admin.compose.verbs.attached import Ending
+from kybern.admin.compose.verbs.containers import Container
+from kybern.api.helpers.pods.image_facts import ImageStart
+from kybern.errors import UserError
+
+
+def workload(tmp_path, service):
+    (tmp_path / "compose.yaml").write_text(f"name: p\nservices: {{web: {{image: a, {service}}}}}")
+    return convert(load(LoadOptions([tmp_path]))).workloads[0].document
+
+
+def test_a_service_stops_before_what_it_needs_through_another():
+    names = [("Deployment", "db"), ("Deployment", "proxy")]
+    assert in_stop_order(names, {"proxy": ["web"], "web": ["db"]}) == [names[1:], names[:1]]
+    assert in_stop_order(names, {"proxy": ["db"], "db": ["proxy"]}) == [names]
+
+
+@pytest.mark.parametrize(
+    ("service", "strategy"),
+    [
+        ("", "Recreate"),
+        ("expose: [80]", None),
+        ("deploy: {replicas: 2}", None),
+        ("deploy: {update_config: {order: start-first}}", "RollingUpdate"),
+    ],
+)
+def test_a_service_that_nobody_connects_to_never_runs_twice(tmp_path, service, strategy):
+    assert workload(tmp_path, service)["spec"].get("strategy", {}).get("type") == strategy
+
+
+@pytest.mark.parametrize(
+    ("service", "options", "words"),
+    [
+        ("", {}, "entry cmd"),
+        ("command: file", {}, "entry file"),
+        ("command: file", {"command": ["$(A)"]}, "entry $$(A)"),
+        ("entrypoint: own", {"command": ["typed"]}, "own typed"),
+        ("command: file", {"entrypoint": ["other"]}, "other"),
+        ("entrypoint: own", {"entrypoint": [], "command": ["typed"]}, "typed"),
+        ("environment: [a.b=c]", {}, "env a.b=$(a.b) entry cmd"),
+    ],
+)
+def test_a_run_has_the_words_that_docker_would_give_it(tmp_path, service, options, words):
+    pod = running.pod_of(workload(tmp_path, service), running.Run("web", **options), {})
+    container = running.gated(pod["spec"]["containers"][0], ImageStart(("entry",), ("cmd",)))
+    assert container is not None
+    assert container["command"] == [*running.GATE, *words.split()]
+
+
+def test_the_gate_takes_one_line_and_leaves_the_rest_to_the_command():
+    assert subprocess.run([*running.GATE, "cat"], input=b"\nrest", capture_output=True, check=True).stdout == b"rest"
+    assert subprocess.run([*running.GATE, "echo", "ran"], input=b"", capture_output=True, check=False).stdout == b""
+
+
+def test_an_exec_gets_its_folder_and_variables_as_they_were_typed():
+    asked = executing.Exec("web", ["sh", "-c", "pwd; echo $A"], workdir="/", environment={"A": "$(x) y"})
+    assert subprocess.check_output(executing.wrapped(asked), text=True) == "/\n$(x) y\n"
+
+
+def test_a_user_is_looked_up_in_the_container():
+    passwd, groups = "www:x:33:34::/home/www:/bin/sh", "staff:x:50:"
+    assert executing.account_of("33", passwd, groups) == executing.Account(33, 34, "www", "/home/www")
+    assert executing.account_of("7:staff", passwd, groups) == executing.Account(7, 50)
+    with pytest.raises(UserError, match="no user 'ww'"):
+        executing.account_of("ww", passwd, groups)
+
+
+@pytest.mark.parametrize(
+    ("source", "source_kind", "target", "target_kind", "result"),
+    [
+        ("/a/f", "file", "b", "folder", "b/f"),
+        ("/a/f", "file", "b", "absent", "b"),
+        ("/a/", "folder", "b", "folder", "b/a"),
+        ("/a/.", "folder", "b", "folder", "b"),
+        ("/a", "folder", "b/", "absent", "b"),
+    ],
+)
+def test_a_copy_goes_where_docker_puts_it(source, source_kind, target, target_kind, result):
+    assert archives.destination_of(source, source_kind, target, target_kind) == result
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [
+        [("top/../../beside", tarfile.REGTYPE, "")],
+        [("top/link", tarfile.SYMTYPE, ".."), ("top/link/beside", tarfile.REGTYPE, "")],
+        [("top/link", tarfile.SYMTYPE, ".."), ("top/hard", tarfile.LNKTYPE, "top/link/private")],
+    ],
+)
+def test_an_archive_of_a_container_stays_within_its_destination(tmp_path, entries):
+    (tmp_path / "private").touch()
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w") as writer:
+        for name, kind, link in [("top", tarfile.DIRTYPE, ""), *entries]:
+            member = tarfile.TarInfo(name)
+            member.type, member.linkname = kind, link
+            writer.addfile(member)
+    archive.seek(0)
+    with pytest.raises(UserError, match="outside"):
+        archives.unpack(archive, tmp_path / "copy", owners=False)
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["copy", "private"]
+
+
+def test_an_attached_up_ends_with_the_code_of_a_container_that_has_ended_since():
+    db = Container("db-0", "db", "p", "a", "running", restarts=1, exit_code=9, created_at="t")
+    tests = Container("tests-1", "tests", "p", "a", "restarting", exit_code=3, created_at="t")
+    ending = Ending(["db", "tests"], on_exit=True, before={("db-0", "db", "t"): 1})
+    assert ending.exit_code([db]) is None
+    assert ending.exit_code([db, tests]) == 3
+    assert Ending(["db", "tests"]).exit_code([db, tests]) is None

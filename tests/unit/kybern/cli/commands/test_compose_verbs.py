@@ -1,0 +1,75 @@
+"""How `kybern compose` reads Docker's command lines."""
+
+from __future__ import annotations
+
+import pytest
+
+from kybern.cli.arguments import normalize
+from kybern.cli.main import run
+
+FILE = """
+services:
+  web: {image: "a:${TAG:-1}", depends_on: [db], command: echo $$HOME, ports: ["80:80"], volumes: ["./in:/in:ro"]}
+  db: {image: b, env_file: db.env, volumes: ["data:/data"]}
+  tool: {image: c, profiles: [tools]}
+volumes: {data: }
+"""
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "in").mkdir()
+    (tmp_path / "compose.yaml").write_text(FILE)
+    (tmp_path / "db.env").write_text("TAG=2")
+    monkeypatch.chdir(tmp_path / "in")
+
+
+@pytest.mark.parametrize(
+    ("line", "printed"),
+    [
+        ("config --services", "db web"),
+        ("config --services tool", "tool"),
+        ("--profile tools --progress plain config --services=true", "db tool web"),
+        ("--env-file ../db.env config --images web", "b a:2"),
+    ],
+)
+def test_the_project_is_found_as_compose_finds_it(capsys, line, printed):
+    assert run(["compose", *line.split()]) == 0
+    assert capsys.readouterr().out.split() == printed.split()
+
+
+def test_the_printed_file_is_the_same_project(capsys):
+    assert run(["compose", "config", "-o", "../whole.yaml"]) == 0
+    assert run(["compose", "up", "-o", "yaml"]) == 0
+    manifests = capsys.readouterr().out
+    assert run(["compose", "-f", "../whole.yaml", "up", "-o", "yaml"]) == 0
+    assert capsys.readouterr().out == manifests
+
+
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("pause", "cannot send a signal"),
+        ("up --watch", "nothing watches them"),
+        ("run -p 80:80 web", "not to one-off pods"),
+        ("run --rm -v /tmp:/x web ls -v", "does not have this computer's files"),
+        ("--dry-run down", "works only with `up`"),
+        ("stop wbe", "did you mean web?"),
+        ("cp a b", "SERVICE:PATH"),
+    ],
+)
+def test_what_cannot_work_is_refused_with_the_reason(capsys, line, reason):
+    assert run(["compose", *line.split()]) == 1
+    assert reason in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("typed", "parsed"),
+    [
+        ("-n a compose logs -n 5", "compose -n a logs -n 5"),
+        ("compose up -d -n a web", "compose -n a up -d web"),
+        ("compose exec web grep -n x file", "compose exec web grep -n x file"),
+    ],
+)
+def test_only_a_namespace_is_moved_before_the_verb(typed, parsed):
+    assert normalize(typed.split()) == parsed.split()

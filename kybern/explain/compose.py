@@ -56,9 +56,7 @@ def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
     if not (service := workload_changed_by(finding.next, namespace).partition("/")[2]):
         return finding
     if finding.reason == reasons.ROLLOUT_STUCK:
-        return replace(
-            finding, next=Next("Return to the previous apply", rollback_command(project, namespace))
-        )
+        return replace(finding, next=Next("Return to the previous apply", rollback_command(project, namespace)))
     advice = _ADVICE.get(finding.reason, "Remove the cause")
     text = f"{advice} in the service {service} of the Compose file, and apply again"
     return replace(finding, next=Next(text, apply_command(project, namespace)))
@@ -66,13 +64,9 @@ def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
 
 def apply_command(project: str, namespace: str) -> str:
     """The command that applies a project."""
-    return _command(project, namespace, "-f", "FILE", "up", "-d")
+    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", "up", "-d")
 
 
 def rollback_command(project: str, namespace: str) -> str:
     """The command that returns a project to its previous apply."""
-    return _command(project, namespace, "up", "--rollback")
-
-
-def _command(project: str, namespace: str, *words: str) -> str:
-    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), *words)
+    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), "up", "--rollback")

@@ -83,7 +83,10 @@ def type_verbs(options: argparse.Namespace, sides: tuple[Side, Side], seed: int)
         result = {"steps": sequence.steps, **asdict(sequence.verdict)}
         (options.results / f"sequence-{seed}.json").write_text(json.dumps(result, indent=2))
     lines = [*sequence.steps, *sequence.verdict.unexplained.values()] if sequence.verdict.unexplained else []
-    print("\n    ".join([f"sequence {seed}: {len(sequence.steps)} commands", *(line[:1000] for line in lines)]), flush=True)
+    print(
+        "\n    ".join([f"sequence {seed}: {len(sequence.steps)} commands", *(line[:1000] for line in lines)]),
+        flush=True,
+    )
     return sequence
 
 

@@ -81,8 +81,8 @@ def sequence(seed: int, length: int = LENGTH) -> Iterator[Step]:
             yield Step(file, rng.choice(["up -d", "up -d", *runs]))
             continue
         if rng.random() < 0.25:
-            edit = rng.choice(({"db": number}, {"web": number}, {"replicas": 3 - file.replicas}))
-            files[which] = replace(file, **edit)
+            edits = replace(file, db=number), replace(file, web=number), replace(file, replicas=3 - file.replicas)
+            files[which] = rng.choice(edits)
             yield Step(files[which], rng.choice([*ups, f"restart {service}"]))
             continue
         groups = (
@@ -140,7 +140,10 @@ class Sequence:
         code, output, errors = side.verb(folder, *words)
         is_passed_on = words[0] in _WITH_OUTPUT
         result = {"code": code if is_passed_on else min(code, 1), "output": output if is_passed_on else ""}
-        seen: Document = {"said": errors[-400:], "command": {**result, "file": fetched.exists() and fetched.read_text()}}
+        seen: Document = {
+            "said": errors[-400:],
+            "command": {**result, "file": fetched.exists() and fetched.read_text()},
+        }
         for name in projects:
             is_quiet = wait_for(partial(_is_at_rest, side, name), self.patience, _POLL_INTERVAL)
             seen["command"][f"rest-{name[-1]}"] = bool(is_quiet)

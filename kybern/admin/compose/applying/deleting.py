@@ -10,7 +10,15 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import following, saved_records, stopping
-from kybern.admin.compose.applying.objects import CLAIM, CRON_JOB, WORKLOADS, ObjectName, ProjectClient, format_name, references
+from kybern.admin.compose.applying.objects import (
+    CLAIM,
+    CRON_JOB,
+    WORKLOADS,
+    ObjectName,
+    ProjectClient,
+    format_name,
+    references,
+)
 from kybern.admin.compose.applying.state import State, record_name, record_object
 from kybern.admin.compose.https_choices import choices_name
 from kybern.admin.compose.mounted import Mounted, Record

@@ -135,7 +135,11 @@ def _about_host(ingress: Ingress, others: _Others, blocks: Weight) -> Iterator[N
     host = ingress.spec.rules[0].host
     holders = (others.holder(ServicePort(number)) for number in DEFAULT_PORTS.values())
     if not any(map(proxy_ports, others.nodes)) and (holder := next(filter(None, holders), None)):
-        remedy = "--remove-orphans removes it" if holder.namespace == ingress.namespace else "put its project behind --https too"
+        remedy = (
+            "--remove-orphans removes it"
+            if holder.namespace == ingress.namespace
+            else "put its project behind --https too"
+        )
         yield Note(
             "",
             "https",

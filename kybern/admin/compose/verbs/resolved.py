@@ -25,10 +25,14 @@ def document_of(project: Project, names: Sequence[str]) -> Document:
         service = services[name] = {key: value for key, value in project.services[name].items() if key != "env_file"}
         if variables := variables_of(project, name):
             service["environment"] = dict(variables)
+        # The loader keys these by their targets.
+        service |= {key: list(service[key].values()) for key in ("volumes", "configs", "secrets") if service.get(key)}
         if ports := service.get("ports"):
             service["ports"] = [_port(port) for port in ports]
     parts = {part: value for part in ("networks", "volumes", "configs", "secrets") if (value := getattr(project, part))}
-    document: Document = _escaped({"name": project.name, "services": services, **parts})
+    # Docker's volumes are found by the name as Compose spells it, which may have underscores.
+    written = project.variables.get("COMPOSE_PROJECT_NAME", project.name)
+    document: Document = _escaped({"name": written, "services": services, **parts})
     return document
 
 

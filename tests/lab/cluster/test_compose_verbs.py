@@ -1,0 +1,46 @@
+"""`kybern compose run`, `exec` and `cp` on real containers."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from lab.environment import environment
+from tests.lab.cluster.clusters import Cluster
+
+FILE = """
+name: verbs
+services:
+  db: {image: "kybern/busybox:1", user: "1000", command: sleep 900, stop_grace_period: 1s, volumes: ["data:/data"]}
+  web: {image: "kybern/busybox:1", command: sleep 900, stop_grace_period: 1s, environment: {PASSWORD: secret}}
+volumes: {data: }
+"""
+
+
+def test_commands_get_their_streams_users_and_volumes(cluster: Cluster, tmp_path: Path) -> None:
+    (tmp_path / "compose.yaml").write_text(FILE)
+    docker = f"unix://{cluster.lab.run_folder / cluster.lab.file.nodes[0] / 'docker.sock'}"
+    variables = {**os.environ, **environment(cluster.lab), "DOCKER_HOST": docker}
+
+    def compose(*words: str, given: bytes = b"", code: int = 0) -> bytes:
+        command = [str(Path(sys.executable).parent / "kybern"), "compose", *words]
+        done = subprocess.run(command, input=given, cwd=tmp_path, env=variables, capture_output=True, check=False)
+        assert done.returncode == code, done.stderr
+        return done.stdout
+
+    dump = bytes(range(256)) * 4096
+    try:
+        assert compose("run", "--rm", "db", "sh", "-c", "tee /data/f; echo >&2; exit 7", given=dump, code=7) == dump
+        compose("up", "--wait")
+        assert compose("exec", "-u", "7:8", "web", "sh", "-c", "id -u; id -g; echo $PASSWORD") == b"7\n8\nsecret\n"
+        assert compose("exec", "-u", "root", "db", "sh", "-c", "id -u; ls /data; exit 4", code=4) == b"0\nf\n"
+        cluster.kubectl("label", "namespace", "verbs", "pod-security.kubernetes.io/enforce=restricted")
+        assert compose("exec", "-u", "root", "db", "id", code=1) == b""
+        cluster.kubectl("label", "namespace", "verbs", "pod-security.kubernetes.io/enforce-")
+        compose("stop", "db")
+        compose("cp", "db:/data", "fetched")
+        assert (tmp_path / "fetched" / "f").read_bytes() == dump
+    finally:
+        compose("down", "--volumes")

@@ -64,7 +64,9 @@ def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
 
 def apply_command(project: str, namespace: str) -> str:
     """The command that applies a project."""
-    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", "up", "-d")
+    return command_line(
+        "kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", "up", "-d"
+    )
 
 
 def rollback_command(project: str, namespace: str) -> str:

@@ -21,6 +21,7 @@ from kybern.admin.compose.applying import (
     following,
     keeping,
     older_versions,
+    orphans,
     pinning,
     renames,
     saved_records,
@@ -264,6 +265,8 @@ class Applier:
         for document in (each.document for each in converted.workloads):
             if self._recreated & keeping.services_of(document) and self._is_started(document):
                 plan.recreate(document, state.owned.get(name_of(document)))
+        if options.like_up:
+            plan.orphans = orphans.of_removed_services(plan.orphans, converted, state)
         plan.outdated += [name for name in plan.orphans if options.prune or name in unwanted]
         plan.orphans = [name for name in plan.orphans if name not in plan.outdated]
         # What keeps a source from being read also hides whether this computer has it.

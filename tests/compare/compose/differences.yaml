@@ -185,6 +185,12 @@
   line: 'scratch\.options: "(.*) size=65536k" != "\1"'
   service: 'mem_limit|"memory": "64M"'
 
+- subject: A volume of two projects
+  compose: Both mount it.
+  kybern: Both must be in [one namespace](compose-data.md#volumes-that-projects-share); otherwise the apply stops.
+  line: '^up\.command\.code: 1 != 0'
+  project: '"volumes": \{"\w+": \{[^{}]*"external": true'
+
 - subject: A renamed service
   compose: It starts beside the old one, on the same volume, unless you add `--remove-orphans`.
   kybern: The apply [stops](compose-data.md#edits-that-affect-data) until you add `--rename` or `--remove-orphans`.

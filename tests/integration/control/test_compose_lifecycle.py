@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.project import LoadOptions, load
@@ -76,3 +77,12 @@ async def test_down_of_a_service_takes_its_dependents_and_only_their_own_volumes
     names = [("StatefulSet", "db"), ("Deployment", "web"), ("StatefulSet", "other")]
     names += [("PersistentVolumeClaim", "own"), ("PersistentVolumeClaim", "both")]
     assert [name for kind, name in names if shop.has(RESOURCES[kind], name)] == ["other", "both"]
+
+
+async def test_what_was_prepared_for_a_run_is_no_orphan(shop: Shop) -> None:
+    web = "  web: {image: b, environment: {PASSWORD: secret}}"
+    await shop.apply("", web, ApplyOptions(services=["web"], idle=["web"], like_up=True))
+    await shop.apply("", web.replace("{image", "{profiles: [x], image"), ApplyOptions(prune=True, like_up=True))
+    assert "removed" not in shop.said
+    await shop.apply("", "", ApplyOptions(prune=True, like_up=True))
+    assert "secret/web-environment removed" in shop.said

@@ -21,7 +21,8 @@ def document_of(project: Project, names: Sequence[str]) -> Document:
     """
     convert(project)
     services = {}
-    for name in sorted(with_dependencies(project, names) if names else project.services):
+    chosen = with_dependencies(project, names or project.services)
+    for name in (name for name in project.services if name in chosen):
         service = services[name] = {key: value for key, value in project.services[name].items() if key != "env_file"}
         if variables := variables_of(project, name):
             service["environment"] = dict(variables)

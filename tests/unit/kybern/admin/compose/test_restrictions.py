@@ -89,7 +89,7 @@ def test_writers_of_host_folders_and_nfs_never_overlap(tmp_path: Path) -> None:
     text = """
     services:
       host: {image: a, volumes: ['/srv/a_b:/a', '/srv/a-b:/b'], deploy: {update_config: {order: start-first}}}
-      reader: {image: a, volumes: ['/srv/a_b:/a:ro']}
+      reader: {image: a, expose: [80], volumes: ['/srv/a_b:/a:ro']}
       nfs: {image: a, volumes: ['share:/data']}
       once: {image: a, restart: on-failure, volumes: ['/srv/a_b:/a']}
     volumes: {share: {driver_opts: {type: nfs, o: addr=192.0.2.1, device: ':/x'}}}

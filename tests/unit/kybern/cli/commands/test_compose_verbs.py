@@ -27,10 +27,10 @@ def project(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("line", "printed"),
     [
-        ("config --services", "db web"),
+        ("config --services", "web db"),
         ("config --services tool", "tool"),
-        ("--profile tools --progress plain config --services=true", "db tool web"),
-        ("--env-file ../db.env config --images web", "b a:2"),
+        ("--profile tools --progress plain config --services=true", "web db tool"),
+        ("--env-file ../db.env config --images web", "a:2 b"),
     ],
 )
 def test_the_project_is_found_as_compose_finds_it(capsys, line, printed):

@@ -30,6 +30,7 @@ nav:
       - concepts.md
       - Alternatives: choosing.md
       - From Docker Compose: compose.md
+      - Updating a Compose project: compose-updates.md
       - From k3s: from-k3s.md
       - differences.md
       - production.md

@@ -60,6 +60,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         # Legacy (0.2.0): the restic that it used, for the upgrade tests.
         "restic": "restic",
         "pg_ctlcluster": "postgresql",
+        "docker-registry": "docker-registry",
         "prometheus": "prometheus",
         "wg": "wireguard-tools",
         "wireguard-go": "wireguard-go",

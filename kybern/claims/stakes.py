@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from kybern.api.helpers.backups.volume_backups import kept_backups
 from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.volume_binding import claim_key
 from kybern.backups import retention
@@ -136,7 +137,7 @@ def of_shorter_trash(facts: Facts, ttl: float, now: datetime) -> Iterator[Stake]
 
 def of_shorter_retention(facts: Facts, before: Mapping[str, int], after: Mapping[str, int]) -> Iterator[Stake]:
     """The backups that expire under a new retention policy, and would not under the present one."""
-    uids = [claim.uid for claim in facts.claims]
+    uids = kept_backups(facts.claims)
     expired, anyway = ({each.id for each in retention.expired(facts.backups, keep, uids)} for keep in (after, before))
     for found in locate_all(facts):
         backups = [copy for copy in found.copies if copy.place is Place.BACKUP]

@@ -102,8 +102,7 @@ class PushedImage(Frozen, omit_defaults=True):
     @property
     def digest(self) -> str:
         """The digest of its manifest, or of all of them if it has several."""
-        digests = sorted(variant.digest for variant in self.variants)
-        return digests[0] if len(digests) == 1 else digest_of("".join(digests).encode())
+        return image_digest(self.variants)
 
 
 class BlobList(Frozen):
@@ -159,6 +158,12 @@ class ImageList(Frozen):
 def digest_of(data: bytes) -> str:
     """The digest of some content."""
     return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+def image_digest(variants: Iterable[Variant]) -> str:
+    """The digest that an image with these variants has in the cluster."""
+    digests = sorted(variant.digest for variant in variants)
+    return digests[0] if len(digests) == 1 else digest_of("".join(digests).encode())
 
 
 def is_digest(text: str) -> bool:

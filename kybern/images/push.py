@@ -62,12 +62,38 @@ async def push_from_docker(api: Api, image: str, *, name: str = "", progress: Pr
     """Push an image of the Docker that the `docker` command talks to, as `name` or under its own."""
     name = _tagged(name or image)
     progress(f"reading {image} from Docker")
+    async with saved_from_docker(image) as saved:
+        return await saved.push(api, name, progress)
+
+
+@dataclass(frozen=True, slots=True)
+class Saved:
+    """An image that Docker has written to a file."""
+
+    archive: Archive
+    variants: list[Variant]
+
+    async def push(self, api: Api, name: str, progress: Progress = _silent) -> Pushed:
+        """Push it under a name with a tag."""
+        return await _Push(api, self.archive, _tagged(name), self.variants, progress).run()
+
+
+async def give_name(api: Api, variants: list[Variant], name: str) -> PushResponse:
+    """Give an image a further name. That has not happened if the answer says that blobs are `missing`."""
+    body = msgspec.json.encode(PushRequest(variants))
+    answer = await api.ask("PUT", manifests.IMAGES_PATH, {"name": _tagged(name)}, body, seconds=_COMMIT_TIMEOUT)
+    return msgspec.json.decode(answer, type=PushResponse)
+
+
+@contextlib.asynccontextmanager
+async def saved_from_docker(image: str) -> AsyncIterator[Saved]:
+    """Read an image of the Docker that the `docker` command talks to."""
     # The file has no name, so nothing stays behind however this process ends.
     with tempfile.TemporaryFile() as file:
         await _docker_save(image, file)
         archive = await asyncio.to_thread(Archive, file, f"the output of `docker save {image}`")
         images = await asyncio.to_thread(archive.images)
-        return await _Push(api, archive, name, images[0].variants, progress).run()
+        yield Saved(archive, images[0].variants)
 
 
 async def push_archive(
@@ -216,14 +242,10 @@ class _Push:
                 await self._api.upload(manifests.BLOB_PATH, query, self._read(blob, title))
                 self._sent.append(blob)
             self._progress(f"{self._name}: storing")
-            body = msgspec.json.encode(PushRequest(self._variants))
-            answer = await self._api.ask(
-                "PUT", manifests.IMAGES_PATH, {"name": self._name}, body, seconds=_COMMIT_TIMEOUT
-            )
+            response = await give_name(self._api, self._variants, self._name)
         finally:
             touching.cancel()
             await asyncio.gather(touching, return_exceptions=True)
-        response = msgspec.json.decode(answer, type=PushResponse)
         if response.missing:
             raise errors.unavailable(f"the nodes have lost {response.missing[0].digest} during the push")
         return response

@@ -10,6 +10,7 @@ import hashlib
 from contextlib import suppress
 
 from kybern.images import references
+from kybern.images.manifests import is_digest
 from kybern.images.references import INTERNAL_DOMAIN, Reference
 from node.runtime.interface import Image
 
@@ -25,6 +26,13 @@ def pushed_name(reference: Reference) -> str:
 def relayed_name(reference: Reference) -> str:
     """The name of an image of a registry: its own, unless that has a digest."""
     return _internal("digest", reference) if reference.digest else str(reference)
+
+
+def relayed_digests(reference: Reference, image: Image) -> list[str]:
+    """The names `REPOSITORY@DIGEST` in a reference's repository that an image's `relayed_name`s stand for."""
+    digests = (tag.rpartition(":")[2].replace("-", ":", 1) for tag in image.tags)
+    exact = (Reference(reference.domain, reference.path, digest=digest) for digest in digests if is_digest(digest))
+    return [str(each) for each in exact if relayed_name(each) in image.tags]
 
 
 def id_if_renamed(image: Image) -> str:

@@ -87,9 +87,16 @@ class RegistrySource:
             pair = f"{login.get('username', '')}:{login.get('password', '')}"
             self._basic = f"Basic {base64.b64encode(pair.encode()).decode()}"
         self._authorization = ""
+        self._own: tuple[str, bytes] | None = None
 
     async def manifest(self, digest: str) -> tuple[str, bytes]:
-        """Checked against its digest, if that is known."""
+        """Checked against its digest, if that is known. The image's own is fetched once, because its tag may move."""
+        if digest:
+            return await self._manifest(digest)
+        self._own = self._own or await self._manifest("")
+        return self._own
+
+    async def _manifest(self, digest: str) -> tuple[str, bytes]:
         digest = digest or self._image.digest
         async with self._get(f"manifests/{digest or self._image.tag}") as response:
             body = await _document(response)

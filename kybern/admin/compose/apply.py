@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -17,20 +18,26 @@ from kybern.admin.compose.applying import (
     claim_changes,
     container_data,
     copying,
+    data_backups,
+    docker_images,
     exposure,
     following,
     keeping,
     older_versions,
     orphans,
     pinning,
+    registry_images,
     renames,
     saved_records,
     sharing,
     stopping,
+    way_back,
 )
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
+from kybern.admin.compose.applying.docker_images import LocalImage
+from kybern.admin.compose.applying.draft import Draft, Scope
 from kybern.admin.compose.applying.history import History, Revision
 from kybern.admin.compose.applying.inspection import Inspector
 from kybern.admin.compose.applying.objects import (
@@ -47,23 +54,28 @@ from kybern.admin.compose.applying.objects import (
     references,
 )
 from kybern.admin.compose.applying.planning import Action, Plan, make_plan
+from kybern.admin.compose.applying.registry_images import Pins
 from kybern.admin.compose.applying.renames import Renames
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
 from kybern.admin.compose.applying.state import State, being_deleted, read_state, record_object
+from kybern.admin.compose.applying.way_back import Backup, WayBack
+from kybern.admin.compose.building import Uploads
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
+from kybern.admin.compose.definitions import fields_of
 from kybern.admin.compose.https.routes import is_restricted
-from kybern.admin.compose.mounted import COPY_PREFIX, Mounted, Record
-from kybern.admin.compose.notes import Note, Weight, require_no_blockers
+from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Mounted, Record
+from kybern.admin.compose.notes import BlockedError, Note, Weight, require_no_blockers
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.claims import gathering
 from kybern.claims.whereabouts import Facts
 from kybern.client.interface import Propagation
 from kybern.errors import UserError
-from kybern.formatting import size
+from kybern.formatting import several, size
 
 # A container without a health check is ready as soon as it runs, even if it crashes a moment later.
 _STEADY_SECONDS = 5.0
@@ -105,6 +117,12 @@ class ApplyOptions:
     pull: str = ""
     # Whether the command is `kybern compose up`. `kybern apply --compose` keeps the effects that it was released with.
     like_up: bool = False
+    # Whether claims are backed up before their services get other images.
+    backup: bool = True
+    # Whether the apply waits, and goes back if it fails.
+    atomic: bool = False
+    # Whether a rollback takes the data back too.
+    restore: bool = False
 
 
 class Output(Protocol):
@@ -133,67 +151,88 @@ class Applier:
         self._output = output
         self._rollout = Rollout(client, options.timeout, output.progress)
         self._inspector = Inspector(client, options.timeout, output.progress)
-        # The DNS labels of the services that the apply covers (None for all), and of those that it must recreate.
-        self._chosen: frozenset[str] | None = None
-        self._recreated: frozenset[str] = frozenset()
-        self._idle = frozenset(map(naming.label, options.idle))
+        self._scope = Scope()
 
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
         """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
         client, options = self._client, self._options
-        state, _ = await asyncio.gather(self._settled_state(project, settings), self._inspector.read_nodes())
-        state = await saved_records.recalled(client, state)
-        settings = renames.on_top_of(settings, state, project, options.renames)
-        if options.pull:
-            services = {name: {**each, "pull_policy": options.pull} for name, each in project.services.items()}
-            project = replace(project, services=services)
-        unpinned = convert(project, settings, namespace)
-        self._chosen = keeping.chosen_services(
-            project, unpinned, options.services, with_dependencies=options.with_dependencies
-        )
-        if options.recreate is Recreate.ALWAYS:
-            self._recreated = keeping.chosen_services(project, unpinned, options.services, with_dependencies=False)
-        digests = await pinning.last_digests(client, unpinned, state.workloads)
-        converted = self._protect(pinning.pinned(unpinned, digests), state)
-        plan, copies = await self._plan(converted, state, settings.mounted)
+        draft, history = await self._draft(project, settings, namespace, with_dependencies=options.with_dependencies)
+        state, mounted = draft.state, draft.settings.mounted
+        converted = self._result(draft)
+        plan, copies = await self._plan(converted, state, mounted)
         updates, notes = await following.plan_updates(client, converted, state, with_data=options.with_data)
         self._output.notes([*plan.notes, *notes])
         if options.dry_run:
+            if self._backup is not Backup.SKIPPED:
+                for claim, why in way_back.claims_to_back_up(draft, converted).items():
+                    self._output.line(f"volume {claim} would {f'not be backed up: {why}' if why else 'be backed up'}")
             self._describe(converted, plan, copies, updates)
             return converted
-        await asyncio.to_thread(building.build_images, converted.builds, self._output.line)
-        digests |= await building.push_images(client.api, converted.builds, self._output.line)
-        await self._create_namespace(converted, plan)
-        images = await self._inspector.inspect(pinning.pinned(unpinned, digests), settings.images)
-        if images != settings.images:
-            unpinned = convert(project, replace(settings, images=images), namespace)
-        final = self._protect(pinning.pinned(unpinned, digests), state)
-        if (final.manifests(), final.notes) != (converted.manifests(), converted.notes) or self._inspector.is_unable:
-            shown, converted = plan.notes, final
-            plan, copies = await self._plan(converted, state, settings.mounted)
-            self._output.notes([note for note in plan.notes if note not in shown])
-        active = (self._chosen or converted.services) - self._idle
-        history, revision = History(client, state), Revision.of(keeping.limited(converted, state, active))
-        await self._copy(converted, state, settings.mounted, copies, updates)
-        if not await history.begin(revision):
+        built = await asyncio.to_thread(building.build_images, converted.builds, self._output.line)
+        async with self._tentatively(converted, plan) as uploads:
+            await self._find_images(draft, built, copies, uploads)
+            final = self._result(draft)
+            is_other = (final.manifests(), final.notes) != (converted.manifests(), converted.notes)
+            if is_other or self._inspector.is_unable:
+                shown, converted = plan.notes, final
+                plan, copies = await self._plan(converted, state, mounted)
+                self._output.notes([note for note in plan.notes if note not in shown])
+            left = keeping.limited(converted, state, (self._scope.chosen or converted.services) - self._scope.idle)
+            images = draft.pins.to_record(draft.converted, converted)
+            revision = Revision.of(replace(left, record=msgspec.structs.replace(left.record, images=images)))
+            amends = history.has_succeeded and not plan.changes_services(only_workloads=bool(self._scope.idle))
+            is_new = not amends and not history.is_current(revision)
+            back = WayBack(client, history, options.timeout, self._output.line)
+            await back.prepare(draft, converted, self._backup, is_new=is_new)
+            await uploads.name_all()
+        mounted = _with_images(mounted, images, left, rules=RULES if draft.converts_anew(left) else 0)
+        await self._copy(converted, state, mounted, copies, updates)
+        if not await history.begin(revision, draft.stamps(left), amends=amends):
             self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
+        watched = _going_back_by_themselves(project) if options.like_up else set()
+        waits = options.wait or options.atomic or not watched.isdisjoint(plan.changed_workloads)
         try:
-            await self._change(converted, state, plan, {copy.claim for copy in copies}, history.previous)
+            await self._change(converted, state, plan, {copy.claim for copy in copies}, history.previous, wait=waits)
         except RolloutError as error:
-            if history.previous not in (None, revision):
+            if not history.has_succeeded and history.previous is not None and history.current != history.previous:
+                error.hint += f"; {await self._after_failure(history, history.previous, watched, error)}"
+            elif history.previous not in (None, history.current):
                 error.hint += "; --rollback returns to the previous apply"
             raise
         await self._finish(history, revision, state, Revision.of(converted).needs)
         return converted
 
+    async def pull(self, project: Project, settings: ConvertOptions, namespace: str = "") -> None:
+        """Have nodes pull the services' images, and record them for the next apply. No service changes."""
+        draft, _ = await self._draft(project, settings, namespace, with_dependencies=False)
+        for document in draft.converted.shared:
+            is_absent = document["kind"] == "Namespace" and not draft.state.owned and not draft.state.claims
+            if is_absent and await self._client.find(name_of(document)) is None:
+                await self._client.apply(document, force=False)
+        before = {service: draft.pins.exact(service, image) for service, image in draft.pins.named.items()}
+        tags = await self._pull(draft, ("IfNotPresent", "Always"))
+        record = msgspec.structs.replace(draft.settings.mounted.record, images=draft.pins.recorded)
+        if record != draft.state.record:
+            await self._client.apply(record_object(project.name, record), force=True)
+        for service, tag in tags.items():
+            pin = draft.pins.recorded[tag]
+            self._output.line(f"{service}: {pin} {'is up to date' if before.get(service) == pin else 'pulled'}")
+            if draft.pins.named.get(service) == tag and before[service] != pin:
+                self._output.line(
+                    f"warning: {service} names no digest yet, so a restart before `up` may run the new image"
+                )
+
     async def roll_back(self) -> None:
-        """Return to the last apply that succeeded before the current one. The data in volumes stays as it is."""
-        client = self._client
+        """Return to the last apply that succeeded before the current one, and with `restore` to its data."""
+        client, options = self._client, self._options
         # The plan must not use this inspector, because its further checks are about new services.
-        nodes = Inspector(client, self._options.timeout, self._output.progress)
+        nodes = Inspector(client, options.timeout, self._output.progress)
         state, _ = await asyncio.gather(read_state(client), nodes.read_nodes())
+        state.require_known_rules()
         history = History(client, state)
-        if (revision := history.previous) is None:
+        # A rollback without the data, or an interrupted one, has got there already.
+        stays = options.restore and history.backups(of_current=True).phase in ("returned", "restored")
+        if (revision := history.current if stays else history.previous) is None:
             raise UserError(
                 f"nothing was changed: the namespace {client.namespace} has no earlier apply of {client.project}"
             )
@@ -201,20 +240,53 @@ class Applier:
         converted = replace(converted, notes=await self._lost_parts(revision, state))
         # A rollback inspects no image, so it cannot tell whether a container's data would be lost.
         weight = Weight.DATA if nodes.weight_of_failure is Weight.DATA else Weight.BLOCKS
-        converted = container_data.protect(converted, state, force=self._options.force, uninspected=weight)
+        converted = container_data.protect(converted, state, force=options.force, uninspected=weight)
         current = history.current
         added = set(map(name_of, current.as_project(client.project, client.namespace).manifests() if current else ()))
         plan, _ = await self._plan(converted, state, state.mounted(), unwanted=added)
         about_data = [note for note in plan.notes if note.weight is Weight.DATA and note not in converted.notes]
         self._output.notes([*converted.notes, *about_data, *await pinning.moved_tags(client, converted)])
-        if self._options.dry_run:
+        if options.restore:
+            back = WayBack(client, history, options.timeout, self._output.line)
+            if await back.restore(state, revision, of_current=stays, dry_run=options.dry_run):
+                state = await read_state(client)
+                plan, _ = await self._plan(converted, state, state.mounted(), unwanted=added)
+        elif (noted := history.backups(of_current=False)).claims and noted.phase != "restored":
+            names = several(sorted(noted.claims))
+            self._output.line(f"The data in {names} stays as it is. --rollback --with-data takes it back too.")
+        if options.dry_run:
             self._describe(converted, plan, (), ())
             return
-        await self._copy(converted, state, state.mounted(), (), ())
-        await self._change(converted, state, plan, set(), history.before(revision))
+        await self._copy(converted, state, _with_images(state.mounted(), way_back.pins_of(revision), converted), (), ())
+        await self._change(converted, state, plan, set(), history.before(revision), wait=options.wait)
         # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
-        await history.begin(revision)
+        if not stays:
+            await history.go_back()
         await self._finish(history, revision, state)
+
+    async def _after_failure(self, history: History, previous: Revision, watched: set[str], error: RolloutError) -> str:
+        """Go back if the user has asked for that, and no data is at stake. Returns what to tell the user."""
+        state = await read_state(self._client)
+        newer = way_back.other_images(state.workloads, previous)
+        noted = history.backups(of_current=False)
+        touched = await data_backups.touched_claims(self._client, state, newer)
+        touched.update(noted.claims if noted.phase == "used" else ())
+        if touched:
+            problem = (
+                f"a new image may have changed the data in {several(sorted(touched))}, so nothing goes back by itself"
+            )
+            if touched.isdisjoint(noted.claims):
+                return f"{problem}. --rollback returns to the previous apply, and leaves the data as it is"
+            return f"{problem}. --rollback --with-data returns to the previous apply with its data"
+        if not self._options.atomic and error.service not in watched:
+            return "--rollback returns to the previous apply"
+        self._output.line(f"{error}: going back to the previous apply")
+        options = ApplyOptions(force=self._options.force, timeout=self._options.timeout, wait=True)
+        try:
+            await Applier(self._client, options, self._output).roll_back()
+        except (UserError, StatusError) as failure:
+            return f"going back has failed too ({failure}), and --rollback tries it again"
+        return "the project is back at the previous apply"
 
     # --- before anything changes
 
@@ -236,34 +308,117 @@ class Applier:
             await VolumeRequests(client.api, client.namespace, lambda _: None).settle(claim, self._options.timeout)
         return await read_state(client)
 
-    def _protect(self, converted: ConvertedProject, state: State) -> ConvertedProject:
-        weight = self._inspector.weight_of_failure
-        chosen = self._chosen or converted.services
-        if self._options.recreate is Recreate.NEVER:
-            converted = keeping.existing(converted, state)
-        converted = keeping.limited(converted, state, chosen)
-        force, recreated = self._options.force, self._recreated
-        return container_data.protect(converted, state, force=force, uninspected=weight, recreated=recreated)
+    async def _draft(
+        self, project: Project, settings: ConvertOptions, namespace: str, *, with_dependencies: bool
+    ) -> tuple[Draft, History]:
+        client, options = self._client, self._options
+        state, _ = await asyncio.gather(self._settled_state(project, settings), self._inspector.read_nodes())
+        state = await saved_records.recalled(client, state)
+        state.require_known_rules()
+        history = History(client, state)
+        state = replace(state, applied=history.applied)
+        settings = renames.on_top_of(settings, state, project, options.renames)
+        converted = convert(project, settings, namespace)
+        choose = partial(keeping.chosen_services, project, converted, options.services)
+        self._scope = Scope(
+            choose(with_dependencies=with_dependencies),
+            frozenset(map(naming.label, options.idle)),
+            choose(with_dependencies=False) if options.recreate is Recreate.ALWAYS else frozenset(),
+            options.recreate is Recreate.NEVER,
+        )
+        digests, running = await asyncio.gather(
+            pinning.last_digests(client, converted, state.workloads),
+            registry_images.running_pins(client, state.workloads),
+        )
+        pins = Pins(dict(state.record.images), registry_images.images_of(state.workloads), running, options.like_up)
+        return Draft(
+            project, settings, namespace, converted, state, self._scope, history.stamped, pins, digests
+        ), history
 
-    def _is_chosen(self, workload: Document) -> bool:
-        return self._chosen is None or not self._chosen.isdisjoint(keeping.services_of(workload))
+    def _result(self, draft: Draft) -> ConvertedProject:
+        return draft.result(force=self._options.force, uninspected=self._inspector.weight_of_failure)
 
-    def _is_started(self, workload: Document) -> bool:
-        return self._is_chosen(workload) and self._idle.isdisjoint(keeping.services_of(workload))
+    @property
+    def _backup(self) -> Backup:
+        if not self._options.backup:
+            return Backup.SKIPPED
+        return Backup.REQUIRED if self._options.like_up or self._options.atomic else Backup.TRIED
+
+    @asynccontextmanager
+    async def _tentatively(self, converted: ConvertedProject, plan: Plan) -> AsyncIterator[Uploads]:
+        """Provide what an inspection needs, a namespace and images, and take that back if the apply is refused."""
+        namespaces = (each for each in converted.shared if each["kind"] == "Namespace")
+        new = [each for each in namespaces if plan.steps[name_of(each)].action is Action.CREATE]
+        for document in new:
+            await self._client.apply(document, force=False)
+        uploads = Uploads(self._client.api, self._output.line)
+        try:
+            yield uploads
+        except BlockedError:
+            for document in new:
+                await self._client.delete(name_of(document))
+            raise
+        finally:
+            await uploads.close()
+
+    async def _find_images(
+        self, draft: Draft, built: Mapping[str, str], copies: Sequence[Copy], uploads: Uploads
+    ) -> None:
+        """Learn which image each service is to run, and what that declares."""
+        options, pins = self._options, draft.pins
+        present = {image.partition("@")[2] for image in pins.named.values()}
+        for name, source in built.items():
+            draft.digests[name] = await uploads.add(source, name, present)
+        if options.pull == "always" or (options.like_up and not options.pull):
+            await self._pull(draft, ("IfNotPresent", "Always") if options.pull else ("Always",))
+        if (claims := [copy.claim for copy in copies if copy.is_data]) and building.has_docker():
+            known = {*pins.recorded, *(image.partition("@")[0] for image in pins.named.values())}
+            tags = {s: tag for s, tag in registry_images.tags_of(draft.converted).items() if tag not in known}
+            for image in await asyncio.to_thread(docker_images.of_copied_data, draft.converted, tags, claims):
+                await self._keep_local_image(draft, image, uploads)
+        draft.learn(await self._inspector.inspect(*draft.to_inspect("Never" if options.pull == "never" else "")))
+
+    async def _keep_local_image(self, draft: Draft, image: LocalImage, uploads: Uploads) -> None:
+        """Pin the image that has written a service's data. If no registry has it, the cluster gets it from Docker."""
+        name = f"localhost/{self._client.namespace}/{image.service}:moved"
+        try:
+            draft.pins.recorded[image.tag] = image.pin or f"{name}@{await uploads.add(image.id, name)}"
+        except StatusError as error:
+            if error.reason != Reason.FORBIDDEN:
+                raise
+            self._output.line(f"warning: {image.service} may get another {image.tag} than Docker has: {error.message}")
+        else:
+            self._output.line(f"{image.service} keeps the {image.tag} that Docker has, until `kybern compose pull`")
+
+    async def _pull(self, draft: Draft, policies: Collection[str]) -> dict[str, str]:
+        """Ask the registries what the chosen services' tags stand for. Returns those tags, by service."""
+        converted = pinning.pinned(draft.converted, draft.digests)
+        tags = {
+            s: tag for s, tag in registry_images.tags_of(converted, policies).items() if s in (self._scope.chosen or ())
+        }
+        answers = await self._inspector.inspect(registry_images.only(converted, tags, "Always"), {}) if tags else {}
+        for service, tag in tags.items():
+            if service in answers and (digest := answers[service].facts.digest):
+                draft.pins.recorded[tag] = f"{tag}@{digest}"
+            elif "IfNotPresent" in policies:
+                why = self._inspector.obstacle or "a node's Kybern or its runtime does not report it"
+                hint = "name the new version in `image:`"
+                raise UserError(f"nothing was changed: the digest of {tag} is not known: {why}", hint)
+        return tags
 
     async def _plan(
         self, converted: ConvertedProject, state: State, mounted: Mounted, unwanted: Collection[ObjectName] = ()
     ) -> tuple[Plan, list[Copy]]:
         """`unwanted` are the objects that go without --remove-orphans if the project no longer has them."""
         options = self._options
-        spared = [name_of(each.document) for each in converted.workloads if not self._is_started(each.document)]
+        spared = [name_of(each.document) for each in converted.workloads if not self._scope.starts(each.document)]
         plan, (copies, notes) = await asyncio.gather(
             make_plan(self._client, converted, state, force=options.force, renamed=mounted.renamed, spared=spared),
             asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),
         )
-        plan.outdated = [name for name in plan.outdated if name[0] not in WORKLOADS or name[1] not in self._idle]
+        plan.outdated = [name for name in plan.outdated if name[0] not in WORKLOADS or name[1] not in self._scope.idle]
         for document in (each.document for each in converted.workloads):
-            if self._recreated & keeping.services_of(document) and self._is_started(document):
+            if self._scope.recreated & keeping.services_of(document) and self._scope.starts(document):
                 plan.recreate(document, state.owned.get(name_of(document)))
         if options.like_up:
             plan.orphans = orphans.of_removed_services(plan.orphans, converted, state)
@@ -335,11 +490,6 @@ class Applier:
 
     # --- the changes
 
-    async def _create_namespace(self, converted: ConvertedProject, plan: Plan) -> None:
-        for document in converted.shared:
-            if document["kind"] == "Namespace" and plan.steps[name_of(document)].action is Action.CREATE:
-                await self._client.apply(document, force=False)
-
     async def _finish(
         self, history: History, revision: Revision, state: State, needs: Sequence[ObjectName] = ()
     ) -> None:
@@ -374,7 +524,14 @@ class Applier:
             await self._client.apply(record_object(converted.project, final), force=True)
 
     async def _change(
-        self, converted: ConvertedProject, state: State, plan: Plan, filled: set[str], previous: Revision | None
+        self,
+        converted: ConvertedProject,
+        state: State,
+        plan: Plan,
+        filled: set[str],
+        previous: Revision | None,
+        *,
+        wait: bool,
     ) -> None:
         for kind, name in plan.unlabelled:
             label = {"metadata": {"labels": {ROLE: COPY}}}
@@ -395,11 +552,11 @@ class Applier:
         await self._apply_workloads(converted, state, plan, previous)
         await self._remove([name for name in plan.outdated if name[0] != POLICY and name not in first])
         self._report_orphans(plan)
-        if self._options.wait:
+        if wait:
             await self._wait_until_up(converted, state, plan)
 
     async def _wait_until_up(self, converted: ConvertedProject, state: State, plan: Plan) -> None:
-        names = [name_of(each.document) for each in converted.workloads if self._is_started(each.document)]
+        names = [name_of(each.document) for each in converted.workloads if self._scope.starts(each.document)]
         is_quiet = all(plan.steps[name].action is Action.KEEP and not pending(state.owned[name]) for name in names)
         await self._rollout.wait(names, steady_for=0 if is_quiet else _STEADY_SECONDS)
         self._output.line(f"{converted.project} is up")
@@ -410,18 +567,20 @@ class Applier:
         documents = [workload.document for workload in converted.workloads]
         by_service = {each["name"]: name_of(document) for document in documents for each in containers_of(document)}
         previous_images = self._images_of(previous)
-        for workload in (each for each in converted.workloads if self._is_chosen(each.document)):
+        for workload in (each for each in converted.workloads if self._scope.covers(each.document)):
             name = name_of(workload.document)
+            chosen = self._scope.chosen or by_service
+            after = {service: needed for service, needed in workload.after.items() if service in chosen}
             # Applying a service counts as starting it, so `service_started` needs no wait.
             for condition in (HEALTHY, COMPLETED):
-                awaited = [by_service[service] for service, needed in workload.after.items() if needed == condition]
+                awaited = [by_service[service] for service, needed in after.items() if needed == condition]
                 try:
                     await self._rollout.wait(awaited, to_complete=condition == COMPLETED)
                 except RolloutError as error:
                     raise RolloutError(
-                        f"{error}, so the apply stops before {name[1]}", error.finding, error.hint
+                        f"{error}, so the apply stops before {name[1]}", error.finding, error.hint, error.service
                     ) from None
-            if not self._is_started(workload.document):
+            if not self._scope.starts(workload.document):
                 continue
             present = state.owned.get(name)
             await self._apply(pinning.keeping_images(workload.document, present, previous_images), plan)
@@ -467,3 +626,18 @@ class Applier:
         if plan.orphans:
             names = ", ".join(map(format_name, plan.orphans))
             self._output.line(f"No longer in the file, and still there: {names}. --remove-orphans removes them.")
+
+
+def _with_images(mounted: Mounted, images: dict[str, str], applied: ConvertedProject, rules: int = 0) -> Mounted:
+    """The project's storage, with a record of the images and the rules of an apply."""
+    record = mounted.record
+    last = record.last_images | way_back.versions_of(workload.document for workload in applied.workloads)
+    last = {service: image for service, image in last.items() if service in applied.services}
+    changed = msgspec.structs.replace(record, images=images, last_images=last, rules=max(record.rules, rules))
+    return replace(mounted, record=changed)
+
+
+def _going_back_by_themselves(project: Project) -> set[str]:
+    """The DNS labels of the services with `failure_action: rollback`."""
+    settings = {name: fields_of(project, name).section("deploy").section("update_config") for name in project.services}
+    return {naming.label(name) for name, update in settings.items() if update.text("failure_action") == "rollback"}

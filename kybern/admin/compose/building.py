@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+import tempfile
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
 
 from kybern.admin.compose.service.build import Build
+from kybern.api.errors import StatusError
 from kybern.client.rest import Api
 from kybern.errors import UserError
-from kybern.images.push import push_from_docker
+from kybern.images import push
+from kybern.images.manifests import Variant, image_digest
 
 _HINT = "--no-build runs what `image:` names, or what was pushed last"
 
@@ -21,39 +27,87 @@ def has_docker() -> bool:
     return shutil.which("docker") is not None
 
 
-def build_images(builds: Sequence[Build], report: Callable[[str], object]) -> None:
-    """Build each image. Docker's output goes to standard error as it comes.
+def build_images(builds: Sequence[Build], report: Callable[[str], object]) -> dict[str, str]:
+    """Build each image, and return by its name what Docker knows the result as. Docker's output goes to standard error.
 
     Raises:
         UserError: when a build fails.
     """
+    results = {}
+    # A builder of buildx other than the engine's own keeps the result to itself, unless it is told to load it.
+    load = ["--load"] if builds and not _is_legacy_builder() else []
     for build in builds:
         report(f"building {build.service}")
         # Attestations hold the time, so an unchanged image would get a new digest.
         environment = {**os.environ, **build.environment, "BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
-        command = ["docker", "build", *build.arguments]
-        try:
-            done = subprocess.run(
-                command, input=build.dockerfile.encode(), stdout=sys.__stderr__, env=environment, check=False
-            )
-        except OSError as error:
-            raise UserError(f"nothing was changed: building {build.service} needs docker: {error}", _HINT) from error
-        if done.returncode:
-            raise UserError(f"nothing was changed: the build of {build.service} failed", _HINT)
+        with tempfile.TemporaryDirectory() as folder:
+            id_file, (*options, context) = Path(folder, "id"), build.arguments
+            command = ["docker", "build", *options, *load, f"--iidfile={id_file}", context]
+            try:
+                done = subprocess.run(
+                    command, input=build.dockerfile.encode(), stdout=sys.__stderr__, env=environment, check=False
+                )
+            except OSError as error:
+                problem = f"nothing was changed: building {build.service} needs docker: {error}"
+                raise UserError(problem, _HINT) from error
+            if done.returncode:
+                raise UserError(f"nothing was changed: the build of {build.service} failed", _HINT)
+            made = id_file.read_text().strip() if id_file.exists() else ""
+        # Another build may move the tag. But containerd's store may know the image by another id than the builder.
+        results[build.image] = made if made and _ask("image", "inspect", made) else build.image
+    return results
 
 
-async def push_images(api: Api, builds: Sequence[Build], report: Callable[[str], object]) -> dict[str, str]:
-    """Push what was built. Returns the digest of each image by its name.
+def _is_legacy_builder() -> bool:
+    """Whether `docker build` is the command from before buildx, which refuses `--load`."""
+    text = _ask("build", "--help")
+    return "--force-rm" in text and "--load" not in text
 
-    Raises:
-        UserError: when Docker does not have an image.
-        StatusError: the API refuses, or cannot be reached.
+
+def _ask(*arguments: str) -> str:
+    """What a `docker` command prints; empty if it fails."""
+    command = ["docker", *arguments]
+    try:
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    except OSError:
+        return ""
+    return "" if done.returncode else done.stdout.decode(errors="replace")
+
+
+class Uploads:
+    """Images that nodes can fetch by their digests, while their names still stand for the earlier images.
+
+    A pod may name such a tag, so it moves only once the apply is known to go ahead. Methods raise UserError when
+    Docker does not have an image, and StatusError when the API refuses.
     """
-    digests = {}
-    for build in builds:
-        pushed = await push_from_docker(api, build.image)
-        digests[build.image] = pushed.digest
-        report(f"image/{build.image} pushed")
-        for warning in pushed.warnings:
-            report(warning)
-    return digests
+
+    def __init__(self, api: Api, report: Callable[[str], object]) -> None:
+        self._api = api
+        self._report = report
+        self._images: dict[str, tuple[str, list[Variant]]] = {}
+        self._temporary: list[str] = []
+
+    async def add(self, source: str, name: str, present: Collection[str] = ()) -> str:
+        """Upload an image of Docker that is to get a name, unless its digest is `present`. Returns the digest."""
+        async with push.saved_from_docker(source) as saved:
+            self._images[name] = source, saved.variants
+            if (digest := image_digest(saved.variants)) not in present:
+                self._temporary.append(f"{name.rpartition(':')[0]}:pending-{secrets.token_hex(4)}")
+                await saved.push(self._api, self._temporary[-1])
+        return digest
+
+    async def name_all(self) -> None:
+        """Give the images their names."""
+        for name, (source, variants) in self._images.items():
+            named = await push.give_name(self._api, variants, name)
+            pushed = await push.push_from_docker(self._api, source, name=name) if named.missing else named
+            self._report(f"image/{name} pushed")
+            for warning in pushed.warnings:
+                self._report(warning)
+        await self.close()
+
+    async def close(self) -> None:
+        """Remove the temporary names. One that stays expires like any image that nothing runs."""
+        while self._temporary:
+            with suppress(StatusError):
+                await push.remove_image(self._api, self._temporary.pop())

@@ -1,4 +1,4 @@
-"""What a service's definition tells a reverse proxy: labels, variables and ports. Reads the files that it names."""
+"""What a service's definition says, apart from any conversion: labels, variables and ports. Reads its files."""
 
 from __future__ import annotations
 
@@ -34,6 +34,23 @@ def variables_of(project: Project, service: str) -> dict[str, str]:
             known = {k: v for part in (values, own, project.variables) for k, v in part.items() if v is not None}
             values |= env_file(path, known, raw=entry.text("format") == "raw")
     return {name: project.variables.get(name, "") if text is None else text for name, text in (values | own).items()}
+
+
+def as_given(project: Project, service: str) -> Document:
+    """The service's definition, without what differs between two checkouts: the paths of files, and how it is built."""
+    fields = fields_of(project, service)
+    with_paths = ("build", "develop", "env_file", "label_file", "extends")
+    given = {key: value for key, value in project.services[service].items() if key not in with_paths}
+    mounts = given.get("volumes") or {}
+    given["volumes"] = {at: {**m, "source": ""} if m.get("type") == "bind" else m for at, m in mounts.items()}
+    named: Document = {
+        "networks": {name: project.networks.get(name) for name in fields.named("networks") or ("default",)}
+    }
+    named["volumes"] = [project.volumes.get(str(mount.get("source"))) for mount in given["volumes"].values()]
+    for key, definitions in (("configs", project.configs), ("secrets", project.secrets)):
+        sources = (definitions.get(entry["source"]) or {} for entry in (given.get(key) or {}).values())
+        named[key] = [{**definition, "file": ""} for definition in sources]
+    return given | {"environment": variables_of(project, service), "read": [labels_of(project, service), named]}
 
 
 def network_owner(project: Project, service: str) -> str:

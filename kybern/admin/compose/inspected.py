@@ -9,16 +9,20 @@ from typing import Any
 import msgspec
 
 from kybern.api.helpers.pods.image_facts import ImageFacts
-from kybern.struct import Frozen
+from kybern.struct import Frozen, replace
 
 ANNOTATION = "compose.kybern.io/inspected-images"
 
 
 class InspectedImage(Frozen):
-    """The facts about an image. `reference` ends with the digest if the image was built."""
+    """The facts about an image. `reference` ends with the digest if the image was built or is pinned."""
 
     reference: str
     facts: ImageFacts
+
+    def without_digest(self) -> InspectedImage:
+        """What a workload records. The tag may stand for another digest by the time that this is read."""
+        return InspectedImage(self.reference, replace(self.facts, digest=""))
 
 
 def recorded(objects: Iterable[Mapping[str, Any]]) -> dict[str, InspectedImage]:

@@ -19,6 +19,8 @@ COPY_PREFIX = "files-"
 FOLLOW = "follow"
 # In the place of a node's name: whichever node a pod runs on.
 EVERY_NODE = "*"
+# The number of the rules of conversion. Raise it in each release that makes other pods of the same file.
+RULES = 1
 
 
 class Kind(StrEnum):
@@ -91,6 +93,12 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     renamed: tuple[str, ...] = ()
     # From a `kybern compose down` until the next apply, the claims that the services had.
     last_used: tuple[str, ...] = ()
+    # The newest rules that have converted one of the services. Legacy (0.3.0): its rules have the number 0.
+    rules: int = 0
+    # By the name that the file gives an image of a registry, the exact image that it stands for until the next pull.
+    images: dict[str, str] = {}
+    # By service, the image that it was last given. This outlasts the workload.
+    last_images: dict[str, str] = {}
 
     @property
     def claims(self) -> set[str]:
@@ -113,6 +121,9 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
             self.copied | newer.copied,
             tuple(sorted({*self.deleted, *newer.deleted})),
             tuple(sorted((volumes.keys() - newer.volumes.keys()) & {*self.renamed} | {*newer.renamed})),
+            rules=max(self.rules, newer.rules),
+            images=self.images,
+            last_images=self.last_images,
         )
 
 

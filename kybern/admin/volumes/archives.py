@@ -7,6 +7,8 @@ import contextlib
 import gzip
 import io
 import lzma
+import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -97,15 +99,25 @@ def _decompressed(file: io.BufferedReader) -> io.BufferedIOBase:
     return bz2.BZ2File(file) if head.startswith(b"BZh") and not _is_tar(head) else file
 
 
+def _pack_command() -> list[str]:
+    """GNU tar if this computer has it, or else bsdtar, which is the `tar` of macOS. Raises FileNotFoundError."""
+    program = shutil.which("gtar") or "tar"
+    if b"bsdtar" in subprocess.run([program, "--version"], capture_output=True, check=False).stdout:
+        # It finds holes by itself. The attributes and ACLs of macOS mean nothing to Linux.
+        return [program, "--create", "--format=pax", "--numeric-owner", "--no-acls", "--no-xattrs", "--file=-"]
+    return [program, *PACK[1:], "--record-size=256K"]
+
+
 @contextlib.contextmanager
 def _packed(path: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]:
-    """GNU tar's output. Unlike Python's tarfile it keeps holes and attributes, and notices files that change."""
+    """The output of tar. Unlike Python's tarfile it keeps holes and attributes, and notices files that change."""
     directory, members = (path, ["."]) if path.is_dir() else (path.parent, ["--dereference", f"./{path.name}"])
     with tempfile.TemporaryFile() as said:
         try:
-            tar = subprocess.Popen(
-                [*PACK, "--record-size=256K", *members], cwd=directory, stdout=subprocess.PIPE, stderr=said
-            )
+            # Without this variable, the tar of macOS adds a file `._NAME` for each file's attributes.
+            environment = {**os.environ, "COPYFILE_DISABLE": "1"}
+            command = [*_pack_command(), *members]
+            tar = subprocess.Popen(command, cwd=directory, env=environment, stdout=subprocess.PIPE, stderr=said)
         except FileNotFoundError:
             raise UserError("importing a directory needs the program tar", "install it, or name a tar file") from None
         # Leaving this closes the pipe, which ends a tar that has more to write.

@@ -12,6 +12,7 @@ from kybern.admin.host.paths import CONFIG_DIR
 from kybern.cli.util import compose_applying
 from kybern.cli.util.compose_applying import (
     AllNotesOption,
+    AtomicOption,
     Choices,
     CopyAgainOption,
     FoldersOnOption,
@@ -19,6 +20,7 @@ from kybern.cli.util.compose_applying import (
     HttpsOption,
     LeaveBehindOption,
     MountOption,
+    NoBackupOption,
     NoBuildOption,
     NoDataOption,
     OutputOption,
@@ -29,6 +31,7 @@ from kybern.cli.util.compose_applying import (
     SkipMountOption,
     StrictOption,
     VolumeSizeOption,
+    WithDataOption,
 )
 from kybern.cli.util.compose_selection import (
     EnvFileOption,
@@ -74,6 +77,9 @@ def apply(
     wait: WaitOption = False,
     timeout: Annotated[float, typer.Option("--timeout", min=0, help="Seconds that each wait may take.")] = 300.0,
     rollback: RollbackOption = False,
+    with_data: WithDataOption = False,
+    atomic: AtomicOption = False,
+    no_backup: NoBackupOption = False,
     all_notes: AllNotesOption = False,
     mount: MountOption = None,
     https: HttpsOption = None,
@@ -101,6 +107,9 @@ def apply(
         pairs = renames.parse_flags(rename or ())
     consent = Consent(leave_behind or (), share or (), copy_again or ())
     options = ApplyOptions(prune, force_conflicts, timeout, strict, dry_run or diff, wait, not no_data, pairs, consent)
+    options = compose_applying.with_way_back(
+        options, rollback=rollback, with_data=with_data, atomic=atomic, no_backup=no_backup
+    )
     choices = Choices(mount or (), skip_mount or (), folders_on, https or (), route_labels, volume_size, no_build)
     selection = Selection(
         compose or (), project_name, profile or (), env_file or (), None, namespace, context, kubeconfig, folder

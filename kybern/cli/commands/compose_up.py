@@ -10,6 +10,7 @@ import typer
 
 from kybern.cli.util.compose_applying import (
     AllNotesOption,
+    AtomicOption,
     Choices,
     CopyAgainOption,
     FoldersOnOption,
@@ -18,6 +19,7 @@ from kybern.cli.util.compose_applying import (
     LeaveBehindOption,
     MountOption,
     NeedlessOption,
+    NoBackupOption,
     NoBuildOption,
     NoDataOption,
     NoDepsOption,
@@ -31,9 +33,11 @@ from kybern.cli.util.compose_applying import (
     SkipMountOption,
     StrictOption,
     VolumeSizeOption,
+    WithDataOption,
     apply_project,
     print_manifests,
     roll_back,
+    with_way_back,
 )
 from kybern.cli.util.compose_selection import (
     GraceOption,
@@ -71,6 +75,9 @@ def up(
         list[str] | None, typer.Option(metavar="SERVICE=NUMBER", help="Takes the place of the file's replicas.")
     ] = None,
     rollback: RollbackOption = False,
+    with_data: WithDataOption = False,
+    atomic: AtomicOption = False,
+    no_backup: NoBackupOption = False,
     strict: StrictOption = False,
     force_conflicts: ForceOption = False,
     rename: RenameOption = None,
@@ -123,7 +130,7 @@ def up(
     from kybern.admin.compose.verbs import attached, selecting  # noqa: PLC0415
     from kybern.cli.util import compose_logs, compose_project  # noqa: PLC0415
 
-    is_detached = detach or wait
+    is_detached = detach or wait or atomic
     _exclusive("--no-recreate", no_recreate, "--force-recreate", force_recreate or recreate_deps)
     _exclusive("-d or --wait", is_detached, "--attach", bool(attach) or attach_dependencies)
     _exclusive("-d or --wait", is_detached, "--abort-on-container-exit", on_exit or on_failure or bool(exit_code_from))
@@ -149,6 +156,7 @@ def up(
         pull="" if pull == "policy" else pull,
         like_up=True,
     )
+    options = with_way_back(options, rollback=rollback, with_data=with_data, atomic=atomic, no_backup=no_backup)
     choices = Choices(mount or (), skip_mount or (), folders_on, https or (), route_labels, volume_size, no_build)
     if rollback:
         roll_back(selection, options, choices, output, all_notes=all_notes)
@@ -166,7 +174,7 @@ def up(
     if recreate_deps:
         # A service is replaced with its dependencies, also if it has not changed itself.
         options = replace(options, services=started if names else (), recreate=Recreate.ALWAYS)
-    stays = not (detach or wait or no_start or options.dry_run)
+    stays = not (is_detached or no_start or options.dry_run)
     ending = attached.Ending(started, on_exit or bool(exit_code_from), on_failure, exit_code_from)
     if stays:
         ending = selection.act(project.name, lambda client, _: ending.from_now(client))

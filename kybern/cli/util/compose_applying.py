@@ -59,6 +59,20 @@ CopyAgainOption = Annotated[
 RollbackOption = Annotated[
     bool, typer.Option("--rollback", help="Return to the previous apply, with its images and files.")
 ]
+WithDataOption = Annotated[
+    bool,
+    typer.Option(
+        "--with-data",
+        help="With --rollback: also restore the backups from before the update. What was written since is given up.",
+    ),
+]
+AtomicOption = Annotated[
+    bool,
+    typer.Option("--atomic", help="Wait, and go back if the update fails, unless a new image has run on a volume."),
+]
+NoBackupOption = Annotated[
+    bool, typer.Option("--no-backup", help="Do not back volumes up before their services get other images.")
+]
 AllNotesOption = Annotated[bool, typer.Option("--all-notes", help="Show the notes that exceed one screen too.")]
 MountOption = Annotated[
     list[str] | None,
@@ -155,6 +169,17 @@ def apply_project(
         lambda client, output: Applier(client, options, output).apply(project, settings, selection.namespace),
         all_notes=all_notes,
     )
+
+
+def with_way_back(
+    options: ApplyOptions, *, rollback: bool, with_data: bool, atomic: bool, no_backup: bool
+) -> ApplyOptions:
+    """The options, with those for updates and their undoing. Raises UserError."""
+    if with_data and not rollback:
+        raise UserError("--with-data is an option of --rollback")
+    if rollback and (atomic or no_backup):
+        raise UserError("--rollback cannot be combined with --atomic or --no-backup")
+    return replace(options, restore=with_data, atomic=atomic, backup=not no_backup)
 
 
 def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, output: str, *, all_notes: bool) -> None:

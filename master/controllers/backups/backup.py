@@ -152,9 +152,9 @@ class Backups:
         opened = await (opener.open_other(destination, secret or {}) if destination else opener.open())
         return VolumeRepository(opened, opened.repository(namespace), self.ask)
 
-    def uids_in(self, namespace: str) -> set[str]:
-        """Return the UIDs of a namespace's claims."""
-        return {claim.uid for claim in self.caches.claims_in(namespace)}
+    def uids_in(self, namespace: str) -> dict[str, str]:
+        """Return the UIDs of a namespace's claims, each with the id of its backup that does not expire."""
+        return volume_backups.kept_backups(self.caches.claims_in(namespace))
 
     def directory(self, claim: Item) -> Directory:
         """Return the node, path and identity of a claim's directory. Fail unless its volume is of a built-in class."""

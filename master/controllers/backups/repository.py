@@ -19,7 +19,7 @@ from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import backup_state, volume_backups
 from kybern.api.helpers.backups.backup_state import Tended
-from kybern.api.helpers.backups.volume_backups import PASSWORD_SECRET, Backup
+from kybern.api.helpers.backups.volume_backups import NO_DESTINATION, PASSWORD_SECRET, Backup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.resources import Resource
 from kybern.api.types import ConfigMap, Object, Secret, decode
@@ -71,9 +71,7 @@ class Destinations:
         """Open the destination that the cluster's settings name."""
         settings = self.settings.current.volume_backup
         if not settings.destination:
-            raise BackupError(
-                "backups have no destination; set one with `kybern config set volume_backup.destination=...`"
-            )
+            raise BackupError(f"{NO_DESTINATION}; set one with `kybern config set volume_backup.destination=...`")
         state = await self.state()
         password = await self._password(state, settings.destination)
         secret = None if is_directory(settings.destination) else await self._secret(settings.credentials_secret)
@@ -383,11 +381,11 @@ class OwnDestination(Destination):
         return new.backups[0], updated
 
     async def tidy(
-        self, repository: Repository, listing: Listing, settings: VolumeBackup, claims: Collection[str] = ()
+        self, repository: Repository, listing: Listing, settings: VolumeBackup, claims: Mapping[str, str] | None = None
     ) -> Listing:
         """Remove expired backups and leftover snapshots, and return the remaining listing.
 
-        `claims` are the UIDs of this cluster's claims.
+        `claims` is as for `retention.expired`.
         """
         # A damaged repository is left alone: its old backups may be the only good backups, and restic frees nothing
         # while data is missing.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 from collections.abc import Awaitable, Callable
 from itertools import zip_longest
@@ -19,6 +20,7 @@ from kybern.api.types.base import decode
 from kybern.client.grpc import GrpcClient
 from kybern.findings import REGISTRY, Finding, Next, Ref
 from kybern.formatting import sentence
+from kybern.images.manifests import digest_of
 from kybern.pb.v1 import images_pb2 as pb
 from kybern.pb.v1 import images_pb2_grpc
 from kybern.rpc.agents import AgentAddress
@@ -174,7 +176,13 @@ class ClusterImages:
         from node.images import registry  # noqa: PLC0415 - loaded at the first use
 
         async with registry.connect(endpoint.url, endpoint.ca, login, reference) as source:
-            return await relay.pull(self._runtime, source, relayed_name(reference))
+            image = await relay.pull(self._runtime, source, relayed_name(reference))
+            if reference.digest:
+                return image
+            # The runtime cannot note the registry's digest, so the image gets a second name that says it.
+            exact = Reference(reference.domain, reference.path, digest=digest_of((await source.manifest(""))[1]))
+            await relay.pull(self._runtime, source, relayed_name(exact))
+            return dataclasses.replace(image, digests=(str(exact),))
 
     async def _endpoints_of(self, registry: str) -> pb.RegistryEndpointsResponse:
         """Without masters, the last answer holds."""

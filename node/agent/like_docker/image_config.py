@@ -11,7 +11,7 @@ from kybern.api.helpers.pods import image_facts
 from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart, Protocol
 from kybern.api.helpers.pods.like_docker import MAX_SECONDS, HealthOptions
 from kybern.api.types.pods import ExecAction, Probe
-from kybern.struct import Frozen
+from kybern.struct import Frozen, replace
 from node.agent.containers.config import absolute
 from node.agent.state.failures import MAX_MESSAGE, ConfigError
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES
@@ -79,9 +79,10 @@ def facts_of(config: ImageConfig) -> ImageFacts:
     return ImageFacts(tuple(volumes), tuple(ports), probe_of(config, HealthOptions()) is not None)
 
 
-def report_of(config: ImageConfig) -> str:
+def report_of(config: ImageConfig, digest: str = "") -> str:
     """The message for a container that asks for `inspectOnly`. Raises what `facts_of` does."""
-    facts, start = msgspec.to_builtins(facts_of(config)), ImageStart(config.entrypoint or (), config.cmd or ())
+    facts = msgspec.to_builtins(replace(facts_of(config), digest=digest))
+    start = ImageStart(config.entrypoint or (), config.cmd or ())
     whole = msgspec.json.encode(facts | msgspec.to_builtins(start))
     return (whole if len(whole) <= MAX_MESSAGE else msgspec.json.encode(facts)).decode()
 

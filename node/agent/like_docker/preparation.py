@@ -23,6 +23,7 @@ from node.agent.like_docker import grants, image_config, users
 from node.agent.prober import image_check
 from node.agent.state.failures import ActionError, ConfigError
 from node.agent.state.model import is_live
+from node.agent.status.images import own_digest
 from node.agent.views import replaced
 from node.runtime.interface import ContainerConfig, Device, Image, ImageFiles, ImageReader, ProcessLimits
 from node.volumes import filling
@@ -97,7 +98,7 @@ class Preparer:
         request = self._request().containers.get(spec.name, ContainerRequest())
         if request.inspect_only and (reader := self._reader()) is not None:
             config = image_config.parse(await reader.image_config(image.id))
-            raise ActionError(image_facts.REASON, image_config.report_of(config))
+            raise ActionError(image_facts.REASON, image_config.report_of(config, own_digest(spec.image, image)))
 
     async def prepare(self, spec: ContainerSpec, image: Image, volumes: Mapping[str, Path]) -> Prepared:
         """Carry out a container's request. Without a request, nothing is read or changed.

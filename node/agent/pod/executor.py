@@ -54,7 +54,7 @@ from node.agent.state.model import (
     newest,
 )
 from node.agent.staticpods.file_source import is_static
-from node.agent.status.images import repository_digest
+from node.agent.status.images import digests_of, repository_digest
 from node.images.names import id_if_renamed
 from node.runtime.interface import Container, ContainerConfig, ContainerRuntimeError, Image, LogOptions, Sandbox
 from node.volumes import drill
@@ -304,7 +304,7 @@ class ActionExecutor:
         labels = {
             **config.labels,
             **omissions.labels_of(omitted),
-            IMAGE_REF_LABEL: repository_digest(spec.image, image.digests),
+            IMAGE_REF_LABEL: repository_digest(spec.image, digests_of(spec.image, image)),
             ROUND_LABEL: str(action.round),
         }
         return replace(config, image_id=id_if_renamed(image), target=self._target(spec), labels=labels)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from kybern.images.manifests import is_digest
 from kybern.images.references import INTERNAL_DOMAIN
-from node.images.names import is_relayed
+from node.images.names import is_relayed, relayed_digests
 from node.runtime.interface import Image
 from node.runtime.references import is_id, parse
 
@@ -26,6 +27,19 @@ def repository_digest(reference: str, digests: Sequence[str]) -> str:
     digests = _public(digests)
     own = [digest for digest in digests if named is not None and digest.startswith(f"{named.repository}@")]
     return min(own or digests, default="")
+
+
+def digests_of(reference: str, image: Image) -> list[str]:
+    """An image's names `REPOSITORY@DIGEST`, with those that only the agent has noted for a reference's repository."""
+    return [*image.digests, *(() if is_id(reference) else relayed_digests(parse(reference), image))]
+
+
+def own_digest(reference: str, image: Image) -> str:
+    """The SHA-256 digest that an image has in the repository of its tag. Empty if it has not come from there."""
+    if is_id(reference) or (named := parse(reference)).digest:
+        return ""
+    repository, _, digest = repository_digest(reference, digests_of(reference, image)).partition("@")
+    return digest if repository == named.repository and is_digest(digest) else ""
 
 
 def node_images(images: Iterable[Image]) -> list[dict[str, Any]]:

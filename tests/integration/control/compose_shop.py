@@ -34,6 +34,7 @@ class Shop:
     world: ServedWorld
     client: ProjectClient
     folder: Path
+    kubeconfig: Path
     said: str = ""
 
     def line(self, text: str) -> None:
@@ -80,4 +81,4 @@ async def open_shop(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         serve(world.server.handlers, world.server.authenticator, folder) as served,
         ObjectsClient(read_access([served.kubeconfig()])) as client,
     ):
-        yield Shop(world, ProjectClient(client, "shop", "shop"), folder)
+        yield Shop(world, ProjectClient(client, "shop", "shop"), folder, served.kubeconfig())

@@ -3,6 +3,7 @@
 import pytest
 
 from kybern.admin.compose.applying.pinning import keeping_images
+from kybern.admin.compose.building import Uploads
 from kybern.api.resources import DEPLOYMENTS
 from kybern.images import push as client
 from kybern.images.manifests import UNUSED_TIMEOUT
@@ -62,3 +63,22 @@ async def test_removing_an_image_that_is_in_use_warns(world):
     (warning,) = await client.remove_image(world.api, f"app@{digest}")
     assert "in use by deployment/by-digest in default" in warning
     assert await world.copies() == {}
+
+
+@pytest.mark.parametrize("goes_ahead", [False, True])
+async def test_an_upload_of_a_compose_project_moves_its_tag_only_if_the_apply_goes_ahead(
+    world, monkeypatch, goes_ahead
+):
+    async def docker_save(_image, file):
+        file.write(saved("", TWO))
+        file.seek(0)
+
+    monkeypatch.setattr(client, "_docker_save", docker_save)
+    old = (await world.push(saved("app:1", ONE))).digest
+    uploads = Uploads(world.api, print)
+    new = await uploads.add("built", "app:1")
+    assert (await world.images.pushed.catalog.find(parse(f"app:1@{new}"))).digest == new
+    await (uploads.name_all() if goes_ahead else uploads.close())
+    assert {each.name: each.digest for each in await client.list_images(world.api)} == {
+        "app:1": new if goes_ahead else old
+    }

@@ -48,13 +48,17 @@ def protect(
     force: bool = False,
     uninspected: Weight | None = None,
     recreated: Collection[str] = (),
+    unchanged: Collection[str] = (),
 ) -> ConvertedProject:
     """The project with those services as they run, and with notes. `force` lets a changed service lose such data.
 
     If images cannot be inspected, `uninspected` is the weight of the note about replacing their containers.
-    The `recreated` services count as changed.
+    The `recreated` services count as changed, and the `unchanged` ones are known not to be.
     """
-    services = [replace(s, is_unchanged=False) if s.name in recreated else s for s in _services(converted, state)]
+    services = [
+        replace(each, is_unchanged=each.name not in recreated and (each.is_unchanged or each.name in unchanged))
+        for each in _services(converted, state)
+    ]
     unmountable = {
         naming.label(n.service) for n in converted.notes if _is_about_a_mount(n) and n.weight is Weight.BLOCKS
     }
@@ -127,7 +131,8 @@ def _services(converted: ConvertedProject, state: State) -> Iterator[_Service]:
             if (present := running.get(container["name"])) is not None:
                 left_out = _claims_left_out(desired, container, present) if _runs(present) else ()
                 claims = {path: claim for path, claim in left_out if claim not in state.filled}
-                is_unchanged = is_same(present, state.owned, desired, objects)
+                has_replicas = present["spec"].get("replicas") == desired.document["spec"].get("replicas")
+                is_unchanged = has_replicas and is_same(present, state.owned, desired, objects)
                 yield _Service(container["name"], present, desired, is_unchanged, claims)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import stat
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +15,7 @@ from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, containe
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.mounted import Record
+from kybern.admin.compose.mounted import Record, locations_of
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import field_manager
 from kybern.admin.compose.service import anonymous
@@ -36,6 +37,7 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formatting import several
 
+_FIRST_SUBORDINATE_UID = 100_000
 _NO_DATA = "--no-data starts without it"
 _CONTINUE = "no service was changed; the next apply goes on with the volumes that are still missing"
 
@@ -104,12 +106,14 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
         except OSError as error:
             problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
             notes.append(_blocker(f"{problem}. {local_files.SUDO_ADVICE}"))
+    notes += (note for copy in copies for note in _foreign_owner(converted, copy))
     unnamed = {claim for claim in new if claim.startswith(anonymous.PREFIX) and with_data}
     has_folders = any(copy.is_data for copy in copies)
     if (has_folders or volumes or unnamed) and has_docker():
         try:
             copies += _from_docker(volumes | _anonymous_volumes(converted.project, unnamed))
             notes += map(_blocker, _in_use(copies))
+            notes += _starting_empty(volumes, copies)
         except DockerError as error:
             if has_folders and not error.is_stopped:
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
@@ -119,6 +123,42 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
         problem = f"the volume {claim} waits for an import, and this apply copies nothing into it"
         notes.append(_blocker(f"{problem}. Fill it with `kybern volume import`, or delete the claim"))
     return copies, notes
+
+
+def _starting_empty(volumes: Mapping[str, DockerVolume], copies: Sequence[Copy]) -> list[Note]:
+    """Another user or context may have the engine with the data, so the note names the one that was asked."""
+    if not (absent := sorted(volumes.keys() - {copy.claim for copy in copies})):
+        return []
+    names = ", ".join(f"{claim} ({volumes[claim].name})" for claim in absent)
+    return [
+        Note("", "volumes", f"these start empty, because {local_docker.engine_name()} lacks them: {names}", Weight.DATA)
+    ]
+
+
+def _foreign_owner(converted: ConvertedProject, copy: Copy) -> Iterator[Note]:
+    """Rootless Docker and Docker Desktop show containers other owners than the files have on this computer."""
+    if not isinstance(copy.origin, Path) or not copy.is_data:
+        return
+    status = copy.origin.stat()
+    for document in (workload.document for workload in converted.workloads):
+        for container in containers_of(document):
+            context, places = container.get("securityContext", {}), locations_of(document)[container["name"]]
+            paths = {path for path, place in places.items() if place.claim == copy.claim}
+            writes = any(m["mountPath"] in paths and not m.get("readOnly") for m in container.get("volumeMounts", ()))
+            # Without `user:`, the image chooses. Then only an owner that rootless Docker has mapped stands out.
+            user = context.get("runAsUser")
+            is_foreign = status.st_uid >= _FIRST_SUBORDINATE_UID if user is None else user not in (0, status.st_uid)
+            is_open = status.st_mode & stat.S_IWOTH or (
+                status.st_mode & stat.S_IWGRP and status.st_gid == context.get("runAsGroup")
+            )
+            if writes and is_foreign and not is_open:
+                text = (
+                    f"{copy.source} belongs to the user {status.st_uid}, and its copy keeps that owner, so the service "
+                    "may not be able to write to it. If Docker shows other owners, let it read the files: "
+                    f"`docker cp CONTAINER:{min(paths)}/. - | kybern volume import {copy.claim} - "
+                    f"-n {converted.namespace} --overwrite`"
+                )
+                yield Note(container["name"], "volumes", text, Weight.DATA)
 
 
 def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import base64
 import zlib
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import Literal, TypeVar
 
 import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, KINDS, ObjectName, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.applying.unchanged import Stamp
 from kybern.admin.compose.converting import ConvertedProject, Workload
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.ownership import COPY, RECORD, ROLE, role_of
@@ -19,7 +22,22 @@ from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.api.syntax import names
 from kybern.document import Document
 
+T = TypeVar("T")
+
 _MAX_UNPACKED_BYTES = 64 << 20
+# The stamps and backups of a revision share its Secret.
+_RESERVED_BYTES = 50_000
+
+
+class Backups(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The backups that were made when a revision was about to be left."""
+
+    # Their ids, by claim.
+    claims: dict[str, str] = {}
+    # `used`: a one-off command may have run a newer image on the claims since.
+    # `returned`: a rollback has come back to the revision without them.
+    # `restored`: the claims have got them back, and no newer image has run since.
+    phase: Literal["", "used", "returned", "restored"] = ""
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -55,7 +73,7 @@ class History:
 
     def __init__(self, client: ProjectClient, state: State) -> None:
         self._client = client
-        # Each has the keys `revision`, and `succeeded` once its apply has.
+        # Each has the keys `revision`, and `succeeded` once its apply has. `stamps` and `backups` are optional.
         self._current = self._read(state, "current")
         self._previous = self._read(state, "previous")
 
@@ -78,20 +96,79 @@ class History:
         """What `previous` is once a revision has been recorded."""
         return self.current if "succeeded" in self._current and self.current != _as_stored(revision) else self.previous
 
-    async def begin(self, revision: Revision) -> bool:
-        """Record an apply, unless it repeats the last one. Returns False if it is too large to be kept."""
-        packed = zlib.compress(msgspec.json.encode(revision))
-        fits = len(packed) <= MAX_CONTENT_BYTES
-        if self.current != _as_stored(revision):
-            if "succeeded" in self._current:
-                self._previous = await self._write("previous", self._current)
-            self._current = await self._write("current", {"revision": packed if fits else b""})
-        return fits
+    @property
+    def base(self) -> Revision | None:
+        """The last apply that has succeeded. The next one that changes something makes it the previous one."""
+        return self.current if self.has_succeeded else self.previous
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Whether the last apply has."""
+        return "succeeded" in self._current
+
+    @property
+    def stamped(self) -> dict[str, tuple[Stamp, Document]]:
+        """By name, the stamps and manifests of the last apply's workloads."""
+        stamps, revision = _decoded(self._current.get("stamps"), dict[str, Stamp], {}), self.current
+        workloads = revision.as_project(self._client.project, self._client.namespace).workloads if revision else ()
+        documents = {name_of(each.document)[1]: each.document for each in workloads}
+        return {name: (stamp, documents[name]) for name, stamp in stamps.items() if name in documents}
+
+    @property
+    def applied(self) -> dict[ObjectName, Document]:
+        """As `State.applied`."""
+        revision = self.current if self.has_succeeded else None
+        documents = revision.as_project(self._client.project, self._client.namespace).manifests() if revision else ()
+        return {name_of(document): document for document in documents}
+
+    def is_current(self, revision: Revision) -> bool:
+        """Whether the last apply has sent the same."""
+        return self.current == _as_stored(revision)
+
+    def backups(self, *, of_current: bool) -> Backups:
+        """Those of the current or of the previous revision."""
+        return _decoded((self._current if of_current else self._previous).get("backups"), Backups, Backups())
+
+    async def note(self, backups: Backups, *, of_current: bool, revision: Revision | None = None) -> None:
+        """Store the backups of the current or of the previous revision, and a more exact `revision` in its place."""
+        old = self._current if of_current else self._previous
+        new = {key: value for key, value in old.items() if key != "backups"}
+        new |= {"backups": msgspec.json.encode(backups)} if backups.claims else {}
+        new |= {"revision": _pack(revision)} if revision not in (None, _unpack(old.get("revision", b""))) else {}
+        if old and new != old:
+            await self._write(new, current=of_current)
+
+    async def begin(self, revision: Revision, stamps: Mapping[str, Stamp], *, amends: bool = False) -> bool:
+        """Record an apply. Returns False if it is too large to be kept.
+
+        One that repeats or `amends` the last one takes its place, so that the previous one stays.
+        """
+        data = {"revision": _pack(revision), "stamps": msgspec.json.encode(stamps, order="deterministic")}
+        if self.is_current(revision):
+            data = {**self._current, "stamps": data["stamps"]}
+        elif amends:
+            data = self._current | data
+        elif self.has_succeeded:
+            await self._write(self._current, current=False)
+        if data != self._current:
+            await self._write(data, current=True)
+        return bool(data["revision"])
+
+    async def go_back(self) -> None:
+        """Make the previous revision the current one. If that one has succeeded, a further rollback returns to it."""
+        left, backups = self._current, self.backups(of_current=False)
+        if self.current == self.previous:
+            return
+        noted = msgspec.json.encode(Backups(backups.claims, "restored" if backups.phase == "restored" else "returned"))
+        await self._write(self._previous | ({"backups": noted} if backups.claims else {}), current=True)
+        if "succeeded" in left:
+            await self._write(left, current=False)
+            await self.note(Backups(self.backups(of_current=False).claims), of_current=False)
 
     async def succeed(self) -> None:
         """Mark the current apply as one that is worth returning to."""
         if "succeeded" not in self._current:
-            self._current = await self._write("current", {**self._current, "succeeded": b"true"})
+            await self._write({**self._current, "succeeded": b"true"}, current=True)
 
     def _name(self, which: str) -> ObjectName:
         return "Secret", f"compose.{self._client.project}.{which}"
@@ -100,11 +177,23 @@ class History:
         data = state.owned.get(self._name(which), {}).get("data", {})
         return {key: base64.b64decode(value) for key, value in data.items()}
 
-    async def _write(self, which: str, data: dict[str, bytes]) -> dict[str, bytes]:
-        document = content_object(*self._name(which), data)
+    async def _write(self, data: dict[str, bytes], *, current: bool) -> None:
+        document = content_object(*self._name("current" if current else "previous"), data)
         document["metadata"]["labels"] = {naming.PROJECT: self._client.project, ROLE: RECORD}
         await self._client.apply(document, force=True)
-        return data
+        self._current, self._previous = (data, self._previous) if current else (self._current, data)
+
+
+def _decoded(text: bytes | None, kind: type[T], otherwise: T) -> T:
+    try:
+        return msgspec.json.decode(text, type=kind) if text else otherwise
+    except msgspec.MsgspecError:
+        return otherwise
+
+
+def _pack(revision: Revision | None) -> bytes:
+    packed = zlib.compress(msgspec.json.encode(revision))
+    return packed if len(packed) <= MAX_CONTENT_BYTES - _RESERVED_BYTES else b""
 
 
 def _as_stored(revision: Revision) -> Revision:

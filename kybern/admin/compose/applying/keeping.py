@@ -24,7 +24,7 @@ from kybern.admin.compose.ownership import Document, field_manager
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.errors import UserError
 
-_OUTSIDE_OF_PODS = ("replicas", "minReadySeconds", "progressDeadlineSeconds", "backoffLimit")
+_OUTSIDE_OF_PODS = {"replicas", "minReadySeconds", "progressDeadlineSeconds", "backoffLimit"}
 
 
 def services_of(workload: Document) -> set[str]:
@@ -60,22 +60,17 @@ def limited(converted: ConvertedProject, state: State, chosen: Collection[str]) 
     kept: dict[ObjectName, Document | None] = {}
     for document in others:
         present = running.get(document["metadata"]["name"])
-        kept[name_of(document)] = as_applied(present, state.project) if present is not None else None
+        kept[name_of(document)] = last_applied(state, present) if present is not None else None
     result = keeping(converted, state, kept)
     left = {service for document in others for service in services_of(document)}
     shared = [document for document in result.shared if service_of(document) not in left]
     shared += [
-        as_applied(document, state.project)
+        last_applied(state, document)
         for document in state.owned.values()
         if service_of(document) in left and document not in state.workloads
     ]
-    workloads = [
-        replace(each, after={service: need for service, need in each.after.items() if service in chosen})
-        if services_of(each.document) & {*chosen}
-        # Its CronJobs are among the shared objects, as the cluster has them.
-        else replace(each, tasks=())
-        for each in result.workloads
-    ]
+    # The CronJobs of the others are among the shared objects, as the cluster has them.
+    workloads = [replace(each, tasks=()) if services_of(each.document) & left else each for each in result.workloads]
     images = {
         c["image"].partition("@")[0] for each in workloads for c in containers_of(each.document) if c["name"] in chosen
     }
@@ -95,20 +90,23 @@ def existing(converted: ConvertedProject, state: State) -> ConvertedProject:
     """The project in which each workload that exists keeps its pods. It still gets the file's number of replicas."""
     present = {workload["metadata"]["name"]: workload for workload in state.workloads}
     kept = {
-        name_of(each.document): with_pods_of(as_applied(present[name], state.project), each.document)
+        name_of(each.document): with_pods_of(last_applied(state, present[name]), each.document)
         for each in converted.workloads
         if (name := each.document["metadata"]["name"]) in present
     }
     return keeping(converted, state, kept)
 
 
+def has_pods_of(one: Document, other: Document) -> bool:
+    """Whether two workloads differ at most in what `with_pods_of` takes from the new one."""
+    return bool(one["kind"] == other["kind"] and with_pods_of(one, other)["spec"] == other["spec"])
+
+
 def with_pods_of(old: Document, new: Document) -> Document:
     """The old workload, with those settings of the new one that replace no pod."""
-    keys = _OUTSIDE_OF_PODS if old["kind"] == new["kind"] else ("replicas",) * ("replicas" in new["spec"])
+    keys = _OUTSIDE_OF_PODS if old["kind"] == new["kind"] else {"replicas"} & old["spec"].keys() & new["spec"].keys()
     spec = {key: value for key, value in old["spec"].items() if key not in keys}
-    if old["kind"] == new["kind"] or old["kind"] in ("Deployment", "StatefulSet"):
-        spec |= {key: value for key, value in new["spec"].items() if key in keys}
-    return {**old, "spec": spec}
+    return {**old, "spec": spec | {key: value for key, value in new["spec"].items() if key in keys}}
 
 
 def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName, Document | None]) -> ConvertedProject:
@@ -134,7 +132,7 @@ def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName,
         shared.pop(name, None)
     for name in sorted(needed - set(references(renewed)) - converted.external):
         if name in state.owned and name[0] != CLAIM:
-            shared[name] = as_applied(state.owned[name], state.project)
+            shared[name] = last_applied(state, state.owned[name])
     return replace(converted, shared=list(shared.values()), workloads=workloads)
 
 
@@ -147,18 +145,20 @@ def _template_claims(workloads: Collection[Document], among: Collection[ObjectNa
     return {name for name in among if name[0] == CLAIM and name[1].startswith(prefixes)}
 
 
+def last_applied(state: State, stored: Document) -> dict[str, Any]:
+    """An object's manifest from the history, which also has the fields that others have taken, or else `as_applied`."""
+    return dict(state.applied.get(name_of(stored)) or as_applied(stored, state.project))
+
+
 def as_applied(stored: Document, project: str) -> dict[str, Any]:
     """The manifest that the project has last applied for an object. To apply it again changes nothing."""
     resource, metadata = RESOURCES[stored["kind"]], stored["metadata"]
-    fields = {(entry["manager"], entry["operation"]): entry.get("fieldsV1") for entry in metadata["managedFields"]}
-    document: dict[str, Any] = _owned(stored, fields.get((field_manager(project), "Apply")) or {})
+    own = [entry for entry in metadata["managedFields"] if entry["manager"] == field_manager(project)]
+    fields: Document = next((entry.get("fieldsV1", {}) for entry in own if entry.get("operation") == "Apply"), {})
+    document: dict[str, Any] = _owned(stored, fields)
     document.pop("status", None)
-    document["metadata"] = {
-        **document.get("metadata", {}),
-        "name": metadata["name"],
-        "namespace": metadata["namespace"],
-    }
-    document["metadata"].pop("managedFields", None)
+    given = {key: value for key, value in document.get("metadata", {}).items() if key in ("labels", "annotations")}
+    document["metadata"] = {**given, "name": metadata["name"], "namespace": metadata["namespace"]}
     return document | {"apiVersion": f"{resource.group}/{resource.version}".removeprefix("/"), "kind": stored["kind"]}
 
 

@@ -49,12 +49,12 @@ async def last_digests(client: ProjectClient, new: ConvertedProject, present: Se
     pushed = await pushed_images(client) if unbuilt else None
     kept = {name: digest for name, digest in running.items() if name not in unbuilt}
     # The apply of a user who may not list images must not restart the pods.
-    return kept | _annotated_digests(present) | _digests_of(unbuilt, pushed or ())
+    return kept | annotated_digests(present) | _digests_of(unbuilt, pushed or ())
 
 
 async def moved_tags(client: ProjectClient, earlier: ConvertedProject) -> list[Note]:
     """A note for each image that the user has pushed again since an earlier apply. Raises StatusError."""
-    before = _annotated_digests(workload.document for workload in earlier.workloads)
+    before = annotated_digests(workload.document for workload in earlier.workloads)
     now = _digests_of(before, await pushed_images(client) or ()) if before else {}
     return [
         Note("", "image", f"{name} does not go back, because it was pushed again. Push the earlier image, and apply")
@@ -73,7 +73,8 @@ def _digests_of(images: Iterable[str], pushed: Iterable[ListedImage]) -> dict[st
     return digests
 
 
-def _annotated_digests(workloads: Iterable[Document]) -> dict[str, str]:
+def annotated_digests(workloads: Iterable[Document]) -> dict[str, str]:
+    """By name, the digests of the images that the user has pushed."""
     return {
         container["image"]: digest
         for workload in workloads

@@ -83,6 +83,18 @@ class Plan:
     awaited: Sequence[ObjectName] = ()
     notes: list[Note] = field(default_factory=list)
 
+    @property
+    def changed_workloads(self) -> set[str]:
+        """The names of the workloads that the apply creates or changes."""
+        return {
+            name for (kind, name), step in self.steps.items() if kind in WORKLOADS and step.action is not Action.KEEP
+        }
+
+    def changes_services(self, *, only_workloads: bool) -> bool:
+        """Whether the apply changes anything that a rollback would undo, or else any workload."""
+        others = self.outdated or any(step.action not in (Action.KEEP, Action.BORROW) for step in self.steps.values())
+        return bool(self.changed_workloads or (others and not only_workloads))
+
     def recreate(self, workload: Document, present: Document | None) -> None:
         """Give a workload new pods, unless it gets them anyway."""
         step = self.steps.get(name_of(workload))

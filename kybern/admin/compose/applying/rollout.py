@@ -35,8 +35,9 @@ _PATIENCE: Mapping[str, float] = {
 class RolloutError(UserError):
     """A service has not reached the state that the apply waits for. `finding` is the cause, if that is known."""
 
-    def __init__(self, message: str, finding: Finding | None, hint: str) -> None:
+    def __init__(self, message: str, finding: Finding | None, hint: str, service: str = "") -> None:
         super().__init__(message, hint)
+        self.service = service
         self.finding = finding
 
 
@@ -127,7 +128,7 @@ class Rollout:
     async def _error(self, name: ObjectName, problem: str) -> RolloutError:
         explanation = await explain(self._client, name)
         hint = f"`kybern why {format_name(name)} -n {self._client.namespace}` says more"
-        return RolloutError(f"{name[1]} {problem}", explanation.finding if explanation else None, hint)
+        return RolloutError(f"{name[1]} {problem}", explanation.finding if explanation else None, hint, name[1])
 
     async def wait_until_gone(self, name: ObjectName) -> None:
         """Return when a deleted object no longer exists."""

@@ -30,7 +30,10 @@ def is_legacy(workload: Document) -> bool:
 
 
 def is_same(present: Document, stored: Objects, desired: Workload, objects: Objects) -> bool:
-    """Whether two workloads differ only in what an older apply has left out. Each comes with its project's objects."""
+    """Whether two workloads differ only in what an older apply has left out. Each comes with its project's objects.
+
+    Their numbers of replicas do not count, and neither does a digest that only one of them gives a registry's tag.
+    """
     # Few applies come here, and these modules take long to import.
     from kybern.api.codec.pruning import prune  # noqa: PLC0415
     from kybern.api.defaults import apply_defaults  # noqa: PLC0415
@@ -39,6 +42,11 @@ def is_same(present: Document, stored: Objects, desired: Workload, objects: Obje
     new = copy.deepcopy(dict(desired.document))
     prune(load(RESOURCES[new["kind"]]), new)
     apply_defaults(RESOURCES[new["kind"]], new)
+    images = {container["name"]: container["image"] for container in containers_of(present)}
+    for container in containers_of(new):
+        running = images.get(container["name"], "")
+        if not running.startswith("localhost/") and _tag_or_pin(running, container["image"]):
+            container["image"] = running
     if is_legacy(present):
         digests = {_annotations(present).get(_IMAGE_DIGEST, ""), containers_of(new)[0]["image"].partition("@")[2]}
         if len(digests - {""}) > 1:
@@ -48,6 +56,15 @@ def is_same(present: Document, stored: Objects, desired: Workload, objects: Obje
     if mounted != {path: source for path, source in asked.items() if path not in left_out}:
         return False
     return _settings(present, stored, legacy=is_legacy(present)) == _settings(new, objects, legacy=is_legacy(present))
+
+
+def _tag_or_pin(one: str, other: str) -> bool:
+    return one.startswith(f"{other}@") or other.startswith(f"{one}@")
+
+
+def user_annotations(metadata: Document) -> dict[str, str]:
+    """The annotations that stand for labels in the file."""
+    return {k: text for k, text in metadata.get("annotations", {}).items() if not k.startswith(_NOT_FROM_THE_FILE)}
 
 
 def _annotations(workload: Document) -> dict[str, str]:
@@ -76,14 +93,15 @@ def _mounts(workload: Document, objects: Objects) -> dict[str, object]:
     for mount, volume in _volume_mounts(workload):
         name = next(references(volume), None)
         if name in objects and name is not None and name[0] != CLAIM:
-            sources[mount["mountPath"]] = sorted(_contents(objects[name]).values())
+            sources[mount["mountPath"]] = sorted(contents(objects[name]).values())
         else:
             source = volume.get("hostPath", {}).get("path") or {**volume, "name": ""}
             sources[mount["mountPath"]] = (source, {**mount, "name": ""})
     return sources
 
 
-def _contents(document: Document) -> dict[str, bytes]:
+def contents(document: Document) -> dict[str, bytes]:
+    """The files of a ConfigMap or a Secret."""
     decode = base64.b64decode if document["kind"] == "Secret" else str.encode
     binary = {key: base64.b64decode(text) for key, text in document.get("binaryData", {}).items()}
     return binary | {key: decode(text) for key, text in document.get("data", {}).items()}
@@ -100,12 +118,12 @@ def _settings(workload: Document, objects: Objects, *, legacy: bool) -> object:
         container["ports"] = [port for port in container.get("ports", ()) if port.get("hostPort")]
         container["env"] = {entry["name"]: _value(entry, objects) for entry in container.get("env", ())}
     networks = {key for key in template["metadata"].get("labels", {}) if key.startswith((naming.NETWORK, naming.ALIAS))}
-    labels = {key: text for key, text in _annotations(workload).items() if not key.startswith(_NOT_FROM_THE_FILE)}
+    labels = user_annotations(template["metadata"])
     if legacy:
         _drop_dockers_defaults(pod)
     request = like_docker.of_annotations({} if legacy else _annotations(workload))
     request = replace(request, containers={name: replace(each, fill=()) for name, each in request.containers.items()})
-    return workload["spec"].get("replicas"), networks, labels, pod, request
+    return networks, labels, pod, request
 
 
 def _drop_dockers_defaults(pod: dict[str, Any]) -> None:
@@ -126,5 +144,5 @@ def _value(variable: Document, objects: Objects) -> object:
     """A variable's value. Versions differ in which variables they keep in a Secret."""
     reference = variable.get("valueFrom", {}).get("secretKeyRef")
     if reference is not None and (secret := objects.get(("Secret", reference["name"]))) is not None:
-        return _contents(secret).get(reference["key"])
+        return contents(secret).get(reference["key"])
     return variable.get("valueFrom") or variable.get("value", "").replace("$$", "$").encode()

@@ -11,7 +11,7 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name
-from kybern.admin.compose.mounted import Mounted, Record, locations_of
+from kybern.admin.compose.mounted import RULES, Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.api.errors import Reason, StatusError
@@ -23,8 +23,10 @@ _KEY = "mounts.json"
 # Legacy (0.3.0): it knows no renames, and would start a service on a new claim. So a record that has one goes under
 # another key. Under the usual key, that release finds a value that it refuses, and quotes it in its error.
 _KEY_WITH_RENAMES = "renamed-mounts.json"
-_ADVICE = "a volume was renamed, so DO NOT DELETE this ConfigMap, but upgrade kybern on this computer"
-_REFUSAL = {"entries": [{"paths": [], "location": {"kind": _ADVICE}}]}
+# Nor does it know that there are other rules of conversion, and would convert the services back.
+_KEY_WITH_RULES = "record.json"
+_ADVICE = "so DO NOT DELETE this ConfigMap, but upgrade kybern on this computer"
+_REASONS = {_KEY_WITH_RULES: "a newer kybern has applied the project", _KEY_WITH_RENAMES: "a volume was renamed"}
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,8 @@ class State:
     saved: Record | None = None
     # As `Mounted.of_neighbours`.
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
+    # The manifests of the last apply, if that has succeeded.
+    applied: Mapping[ObjectName, Document] = field(default_factory=dict)
 
     @property
     def workloads(self) -> list[Document]:
@@ -80,6 +84,12 @@ class State:
     def record(self) -> Record:
         """What the project's ConfigMap says. Raises UserError when that is damaged."""
         return record_in(self.owned.get(record_name(self.project)))
+
+    def require_known_rules(self) -> None:
+        """Raise UserError if a later release has converted the project. This one would convert it back."""
+        if (rules := self.record.rules) > RULES:
+            problem = f"a newer kybern has applied {self.project}, by the rules {rules}, and this one knows {RULES}"
+            raise UserError(f"nothing was changed: {problem}", "upgrade kybern on this computer")
 
 
 async def read_state(client: ProjectClient) -> State:
@@ -134,7 +144,7 @@ def record_in(stored: Document | None) -> Record:
         return Record()
     data = stored.get("data", {})
     try:
-        return msgspec.json.decode(data.get(_KEY_WITH_RENAMES) or data.get(_KEY, ""), type=Record)
+        return msgspec.json.decode(next((data[key] for key in (*_REASONS, _KEY) if key in data), ""), type=Record)
     except msgspec.MsgspecError as error:
         name = format_name(("ConfigMap", stored["metadata"]["name"]))
         hint = "delete it, and apply with the options for mounts that the first apply had"
@@ -144,7 +154,10 @@ def record_in(stored: Document | None) -> Record:
 def record_object(project: str, record: Record) -> Document:
     """The ConfigMap for a record."""
     text = msgspec.json.format(msgspec.json.encode(record))
-    data = {_KEY: msgspec.json.encode(_REFUSAL), _KEY_WITH_RENAMES: text} if record.renamed else {_KEY: text}
+    data = {_KEY: text}
+    if key := _KEY_WITH_RULES if record.rules else _KEY_WITH_RENAMES if record.renamed else "":
+        refusal = {"entries": [{"paths": [], "location": {"kind": f"{_REASONS[key]}, {_ADVICE}"}}]}
+        data = {_KEY: msgspec.json.encode(refusal), key: text}
     document = content_object(*record_name(project), data)
     document["metadata"]["labels"] = {naming.PROJECT: project, ROLE: RECORD}
     return document

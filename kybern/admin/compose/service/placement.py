@@ -17,7 +17,7 @@ _CONSTRAINT = re.compile(r"\s*([\w./-]+)\s*(==|!=)\s*(.+?)\s*")
 _KEYS = {"node.hostname": LABEL_HOSTNAME, "node.platform.os": LABEL_OS, "node.platform.arch": LABEL_ARCH}
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 FIELD_NOTES: Mapping[str, str] = {
-    "rollback_config": "nothing goes back by itself; `kybern compose up --rollback` does",
+    "rollback_config": "a rollback replaces pods as an update does",
     "endpoint_mode": Remark("it needs a network of the project"),
 }
 
@@ -88,8 +88,12 @@ def strategy(pod: PodBuilder, deploy: Fields, replicas: int) -> Document:
     parallel, order = update.whole("parallelism"), update.text("order")
     delay = update.duration("delay")
     for key in ("monitor", "max_failure_ratio", "failure_action"):
-        if update.take(key) is not None:
+        if (value := update.take(key)) is not None and (key, value) != ("failure_action", "rollback"):
             pod.note(f"deploy.update_config.{key}", "a rollout stops by itself while new pods do not become ready")
+        elif value is not None:
+            pod.remark(
+                f"deploy.update_config.{key}", "`kybern compose up` goes back, unless a new image has run on a volume"
+            )
     pod.building.notes.leftovers(pod.service, update, {}, "deploy.update_config.")
     if order not in (None, "start-first", "stop-first"):
         raise ComposeError(f"{update.path}.order must be start-first or stop-first, not {order!r}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import subprocess
 import tempfile
@@ -21,7 +22,8 @@ _TIMEOUT = 60.0
 _EMPTY_ARCHIVE = bytes(1024)
 _UNITS = ("B", "kB", "MB", "GB", "TB")
 _FORMAT = (
-    '{"name":{{json .Name}},"running":{{.State.Running}},"labels":{{json .Config.Labels}},"mounts":{{json .Mounts}}}'
+    '{"name":{{json .Name}},"running":{{.State.Running}},"labels":{{json .Config.Labels}},"mounts":{{json .Mounts}},'
+    '"image":{{json .Config.Image}},"image_id":{{json .Image}}}'
 )
 # Docker Desktop's virtual machine has this computer's folders here.
 _DESKTOP_PREFIX = "/host_mnt"
@@ -52,6 +54,9 @@ class Container(msgspec.Struct, frozen=True):
     running: bool
     labels: dict[str, str] | None
     mounts: list[Mount] | None
+    # The name that it was created with, which may stand for another image by now.
+    image: str = ""
+    image_id: str = ""
 
     def service_in(self, project: str) -> str:
         """The container's service, if Compose has made it for this project."""
@@ -89,6 +94,19 @@ def writers(source: Path | DockerVolume, among: Sequence[Container]) -> list[str
 
     running = (container for container in among if container.running)
     return [c.name.lstrip("/") for c in running if any(m.writable and reaches(m) for m in c.mounts or ())]
+
+
+def repository_digests(image: str) -> list[str]:
+    """The names `REPOSITORY@DIGEST` by which registries know an image. Raises DockerError."""
+    return _docker("image", "inspect", "--format={{range .RepoDigests}}{{println .}}{{end}}", "--", image).split()
+
+
+def engine_name() -> str:
+    """Where the engine is that the `docker` command talks to, for people."""
+    with contextlib.suppress(DockerError):
+        if address := _docker("context", "inspect", "--format={{.Endpoints.docker.Host}}").strip():
+            return f"Docker at {os.environ.get('DOCKER_HOST') or address}"
+    return "Docker"
 
 
 def volume_names() -> set[str]:

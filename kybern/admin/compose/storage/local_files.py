@@ -22,8 +22,10 @@ MAX_TREE_ENTRIES = 50_000
 _PLACEHOLDERS = (".git", ".keep", ".empty", ".placeholder", "readme")
 _LITTER = ("__pycache__", ".DS_Store")
 _STATE_ENDINGS = (".db", ".sqlite", ".sqlite3", ".log", "acme.json")
-# Plain sudo changes `~`, and drops the variables that the file may use.
-SUDO_ADVICE = "Run this apply with `sudo -E`"
+# Plain sudo changes `~`, the cluster and the engine. sudo-rs keeps only the variables that it is given by name.
+SUDO_ADVICE = (
+    "Run this with `sudo --preserve-env=HOME,KUBECONFIG,DOCKER_HOST`, and add the variables that the file uses"
+)
 _SQLITE_HEADER = b"SQLite format 3\0"
 
 

@@ -28,6 +28,11 @@ KEEP_PASSWORD = (
 LAST_BACKUP = "backup.kybern.io/last-backup"
 SCHEDULE = "backup.kybern.io/schedule"
 UNFINISHED = "backup.kybern.io/unfinished"
+# The id of the one backup of the claim that does not expire.
+KEPT_BACKUP = "backup.kybern.io/keep"
+
+# How the error of a backup begins when the cluster has nowhere to put it.
+NO_DESTINATION = "backups have no destination"
 
 # A backup that has begun more often without an outcome is a finding. One change of the leader is none.
 MAX_STARTS = 2
@@ -149,6 +154,11 @@ def unfinished_backup(annotations: Mapping[str, str], request: str) -> Unfinishe
     if unfinished is None or unfinished.request != request or (last is not None and last.attempted > unfinished.since):
         return None
     return unfinished
+
+
+def kept_backups(claims: Iterable[Object]) -> dict[str, str]:
+    """By the UID of each claim, the id of its backup that does not expire; empty if it has none."""
+    return {claim.uid: claim.metadata.annotations.get(KEPT_BACKUP, "") for claim in claims}
 
 
 def is_going(claim: Object) -> bool:

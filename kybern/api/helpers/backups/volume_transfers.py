@@ -13,7 +13,15 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from kybern import reasons
-from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, UNFINISHED, Backup, Record, decode, encode
+from kybern.api.helpers.backups.volume_backups import (
+    KEPT_BACKUP,
+    LAST_BACKUP,
+    UNFINISHED,
+    Backup,
+    Record,
+    decode,
+    encode,
+)
 
 # PUT with `namespace`, `claim`, `request`, `offset` and `last` takes a piece of the archive of an import.
 # With `entry` instead of the last two, the import takes that entry of its node's trash by renaming it.
@@ -53,7 +61,7 @@ _Name = Annotated[str, msgspec.Meta(max_length=253)]
 # These belong to one claim and its volume, not to a claim that is made in its image.
 _NOT_KEPT = (
     REQUEST, RESULT, PROVISIONAL, LAST_BACKUP, UNFINISHED, "kybern.io/volume-hold", "pv.kubernetes.io/",
-    "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner",
+    KEPT_BACKUP, "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner",
 )  # fmt: skip
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 

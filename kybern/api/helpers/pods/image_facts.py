@@ -14,6 +14,7 @@ REASON = "ImageInspected"
 MAX_VOLUMES = 32
 MAX_VOLUMES_LENGTH = 2000
 MAX_PORTS = 100
+MAX_DIGEST_LENGTH = 71
 
 Protocol = Literal["TCP", "UDP", "SCTP"]
 _Port = tuple[Annotated[int, Meta(ge=1, le=65535)], Protocol]
@@ -26,6 +27,8 @@ class ImageFacts(Frozen, rename="camel", omit_defaults=True):
     volumes: Annotated[tuple[_Path, ...], Meta(max_length=MAX_VOLUMES)] = ()
     ports: Annotated[tuple[_Port, ...], Meta(max_length=MAX_PORTS)] = ()
     has_health_check: bool = False
+    # The digest by which its registry knows it. Legacy (0.3.0): its agents report none.
+    digest: Annotated[str, Meta(max_length=MAX_DIGEST_LENGTH)] = ""
 
 
 class ImageStart(Frozen, omit_defaults=True):

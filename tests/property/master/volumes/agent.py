@@ -190,7 +190,9 @@ class Agent(Around):
         databases = {claim_of(pod, volume): f"{pod.namespace}:{paths[volume.name]}" for volume in pod.spec.volumes}
         uses = sorted((use.claim_uid, Path(use.path)) for use in self._uses() if use.pod == pod.uid)
         mounts = [Mount(databases[path.name.split("_")[2]], claim_uid, path) for claim_uid, path in uses]
-        self._machine.containers[pod.uid] = container = Container(str(pod.key), mounts, epoch)
+        self._machine.containers[pod.uid] = container = Container(
+            str(pod.key), mounts, epoch, pod.spec.containers[0].image
+        )
         self._rig.commit(self._machine, container)
 
     async def _read(self, plural, name, namespace):

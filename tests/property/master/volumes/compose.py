@@ -114,16 +114,18 @@ class Shop(Tenants):
 
     async def roll_back(self):
         """Most often an edit is regretted at once."""
+        with_data = False
         if self._rng.random() < 0.7:
-            await self._rng.choice([self.rename_service, self.rename_volume, self.spell_out_name, self.change_image])()
+            edit = self._rng.choice([self.rename_service, self.rename_volume, self.spell_out_name, self.change_image])
+            with_data = edit == self.change_image
+            await edit()
             await asyncio.sleep(self._rng.choice([0, 3]))
 
         async def command(api):
-            await Applier(
-                ProjectClient(api, PROJECT, PROJECT), ApplyOptions(), TerminalOutput(all_notes=True)
-            ).roll_back()
+            await Applier(ProjectClient(api, PROJECT, PROJECT), options, TerminalOutput(all_notes=True)).roll_back()
 
-        outcome = await self.terminal.run("apply --compose --rollback", command)
+        options = ApplyOptions(restore=with_data)
+        outcome = await self.terminal.run(f"compose up --rollback {with_data=}", command)
         self._history.effects["compose: rolled back"] += outcome.has_succeeded
 
     async def take_down(self):

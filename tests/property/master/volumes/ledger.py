@@ -49,6 +49,7 @@ class Container:
     mounts: list[Mount]
     # The epoch of the store in which it started.
     epoch: int
+    image: str = ""
     is_paused: bool = False
     # The rows of each of its commits, one for each mount.
     commits: list[set[str]] = field(default_factory=list)

@@ -100,3 +100,16 @@ def test_a_missing_docker_and_a_failed_build_stop_the_apply(tmp_path: Path, monk
     with pytest.raises(UserError, match="nothing was changed: the build of web failed"):
         build_images(builds, print)
     assert (tmp_path / "docker.given").read_text() == "FROM x --file=-\n"
+
+
+@pytest.mark.parametrize(("usage", "loads"), [("--load", True), ("--force-rm", False)])
+def test_a_build_loads_its_result_and_returns_its_id(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, usage: str, *, loads: bool
+) -> None:
+    builds = converted(tmp_path, "services: {web: {build: {dockerfile_inline: FROM x}}}", BUILD).builds
+    monkeypatch.setenv("PATH", str(tmp_path))
+    script = 'for word; do case $word in --iidfile=*) echo made >"${word#*=}"; echo "$*" >"$0.given";; esac; done'
+    (tmp_path / "docker").write_text(f"#!/bin/sh\n{script}; echo {usage}\n")
+    (tmp_path / "docker").chmod(0o755)
+    assert build_images(builds, print) == {"localhost/shop/web:latest": "made"}
+    assert ("--load" in (tmp_path / "docker.given").read_text()) is loads

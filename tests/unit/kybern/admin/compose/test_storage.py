@@ -283,7 +283,7 @@ def test_sudo_does_not_turn_the_users_data_into_an_empty_volume(
     monkeypatch.setattr(os.path, "expanduser", {"~": f"{tmp_path}/root", "~ann": f"{tmp_path}/ann"}.get)
     text = f"services: {{s0: {{image: a, volumes: ['{tmp_path}/root/data:/a']}}}}"
     assert not blockers(converted(tmp_path, text).notes)
-    assert "sudo -E" in blockers(converted(tmp_path, text, environment={"SUDO_USER": "ann"}).notes)
+    assert "sudo --preserve-env=HOME" in blockers(converted(tmp_path, text, environment={"SUDO_USER": "ann"}).notes)
 
 
 def test_a_missing_folder_may_end_in_d(tmp_path: Path) -> None:

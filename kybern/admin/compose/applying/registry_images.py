@@ -1,0 +1,151 @@
+"""Pins the images of registries to their digests, so that a tag means one image until the project pulls it again.
+
+The project's record takes the place of Docker's store of images: it says which image each tag stands for.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+import msgspec
+
+from kybern.admin.compose import inspected, naming
+from kybern.admin.compose.applying import pinning
+from kybern.admin.compose.applying.objects import ProjectClient, containers_of
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.inspected import InspectedImage
+from kybern.admin.compose.ownership import Document
+from kybern.api.errors import Reason, StatusError
+from kybern.api.types import Pod
+from kybern.images import references
+
+
+def images_of(workloads: Iterable[Document]) -> dict[str, str]:
+    """By service, the image as its workload names it. Pure."""
+    return {each["name"]: each["image"] for workload in workloads for each in containers_of(workload)}
+
+
+def tags_of(converted: ConvertedProject, policies: Collection[str] = ("IfNotPresent", "Always")) -> dict[str, str]:
+    """By service, the tags that come from a registry under one of these pull policies. Pure."""
+    return {
+        container["name"]: container["image"]
+        for document in (workload.document for workload in converted.workloads)
+        for container in containers_of(document)
+        if container.get("imagePullPolicy") in policies
+        and "@" not in container["image"]
+        and container["name"] not in pinning.built_images([document], converted.namespace)
+        and container["image"] not in pinning.annotated_digests([document])
+    }
+
+
+def pin_of(tag: str, known_as: Iterable[str]) -> str:
+    """`TAG@DIGEST`, if one of an image's names is a digest in the tag's repository; otherwise empty. Pure."""
+    for name in known_as:
+        with suppress(ValueError):
+            if (parsed := references.parse(name)).digest and parsed.repository == references.parse(tag).repository:
+                return f"{tag}@{parsed.digest}"
+    return ""
+
+
+async def running_pins(client: ProjectClient, workloads: Sequence[Document]) -> dict[str, str]:
+    """By service, the pin of the image that its pods run, if its workload names only a tag. Raises StatusError."""
+    tags = {service: image for service, image in images_of(workloads).items() if "@" not in image}
+    try:
+        pods = [msgspec.convert(each, Pod) for each in await client.labelled("Pod")] if tags else []
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return {}
+    pins: dict[str, str] = {}
+    for pod in sorted((pod for pod in pods if naming.SERVICE in pod.metadata.labels), key=lambda pod: pod.ready):
+        named = {container.name: container.image for container in pod.spec.containers}
+        for status in pod.status.container_statuses:
+            if (tag := tags.get(status.name)) and tag == named.get(status.name):
+                pins |= {status.name: pin} if (pin := pin_of(tag, [status.image_id])) else {}
+    return pins
+
+
+@dataclass
+class Pins:
+    """What an apply knows about the images behind tags. Pure."""
+
+    # By tag, the images that the project has pulled or pinned.
+    recorded: dict[str, str]
+    # By service, the image that its workload names, and the pin of what its pods run if that is only a tag.
+    named: Mapping[str, str]
+    running: Mapping[str, str]
+    # Whether `pull_policy: always` is pinned too. If it is not, each new pod pulls the tag.
+    with_always: bool
+    # By tag, what the inspections of this apply have found.
+    found: dict[str, str] = field(default_factory=dict)
+
+    def wanted(self, converted: ConvertedProject, unchanged: Collection[str] = ()) -> dict[str, str]:
+        """By service, the image to run. A service that is `unchanged` gets no first pin, which would replace it."""
+        floating = () if self.with_always else tags_of(converted, ("Always",))
+        pins: dict[str, str] = {}
+        for service, tag in tags_of(converted).items():
+            named = self.named.get(service, "")
+            if named == tag and service in unchanged:
+                continue
+            pin = self.recorded.get(tag) or (named if named.startswith(f"{tag}@") else "")
+            if not pin and service not in floating:
+                pin = (self.running.get(service) if named == tag else "") or self.found.get(tag, "")
+            pins |= {service: pin} if pin else {}
+        return pins
+
+    def moved(self, converted: ConvertedProject, before: Mapping[str, str]) -> set[str]:
+        """The services whose tags stand for another image than they had. `before` has their images by service."""
+        return {
+            service
+            for service, tag in tags_of(converted).items()
+            if tag in self.recorded and self.recorded[tag] != self.exact(service, before.get(service, ""))
+        }
+
+    def exact(self, service: str, image: str) -> str:
+        """A service's image, with the digest that its pods run if it is only a tag."""
+        return self.running.get(service, image) if image == self.named.get(service) else image
+
+    def carried_over(self, images: Mapping[str, InspectedImage], pins: Mapping[str, str]) -> dict[str, InspectedImage]:
+        """The facts about images, where those about a tag count for the pin that stands for the same image."""
+        result = dict(images)
+        for service, pin in pins.items():
+            known, tag = images.get(service), pin.partition("@")[0]
+            if known is not None and known.reference == tag and pin in (self.running.get(service), self.found.get(tag)):
+                result[service] = InspectedImage(pin, known.facts)
+        return result
+
+    def to_record(self, unpinned: ConvertedProject, applied: ConvertedProject) -> dict[str, str]:
+        """What the record is to say. A tag that a service still runs without a pin gets none from another service."""
+        tags, images = tags_of(unpinned), images_of(each.document for each in applied.workloads)
+        pins = {tag: images[name] for name, tag in tags.items() if images.get(name, "").startswith(f"{tag}@")}
+        named = {*tags.values(), *(image.partition("@")[0] for image in images.values())}
+        pins = {tag: pin for tag, pin in pins.items() if tag not in images.values()}
+        return pins | {tag: pin for tag, pin in self.recorded.items() if tag in named}
+
+
+def pinned(
+    converted: ConvertedProject, pins: Mapping[str, str], known: Mapping[str, InspectedImage]
+) -> ConvertedProject:
+    """The project in which these services run these images. `known` has the facts that its workloads record. Pure."""
+    workloads = copy.deepcopy(converted.workloads)
+    for document in (workload.document for workload in workloads):
+        containers = containers_of(document)
+        for container in containers:
+            container["image"] = pins.get(container["name"], container["image"])
+        if inspected.ANNOTATION in (annotations := document["metadata"].get("annotations", {})):
+            annotations |= inspected.annotations_of(known, [container["name"] for container in containers])
+    return replace(converted, workloads=workloads)
+
+
+def only(converted: ConvertedProject, services: Collection[str], policy: str = "") -> ConvertedProject:
+    """What to inspect for the images of these services alone, if need be with another pull policy. Pure."""
+    workloads = copy.deepcopy(converted.workloads)
+    for pod in (workload.document["spec"]["template"]["spec"] for workload in workloads):
+        pod["initContainers"] = [each for each in pod.get("initContainers", ()) if each["name"] in services]
+        pod["containers"] = [each for each in pod["containers"] if each["name"] in services]
+        for container in pod["containers"]:
+            container["imagePullPolicy"] = policy or container["imagePullPolicy"]
+    return replace(converted, workloads=workloads)

@@ -1,0 +1,162 @@
+"""Prepares the way back from an update: the exact images that it replaces, and backups of the data that they had."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from enum import StrEnum
+
+import msgspec
+
+from kybern.admin.compose import inspected
+from kybern.admin.compose.applying import data_backups, keeping, pinning, registry_images, stopping
+from kybern.admin.compose.applying.data_backups import BackupFailedError, Report
+from kybern.admin.compose.applying.draft import Draft
+from kybern.admin.compose.applying.history import Backups, History, Revision
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.applying.registry_images import Pins
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.ownership import Document
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_backups import NO_DESTINATION
+from kybern.errors import UserError
+from kybern.formatting import several
+
+
+class Backup(StrEnum):
+    """Whether an update needs its backups. None does if the cluster has no destination for them."""
+
+    REQUIRED = "required"
+    TRIED = "tried"
+    SKIPPED = "skipped"
+
+
+def versions_of(workloads: Iterable[Document]) -> dict[str, str]:
+    """By service, its image, with the digest of one that the user has pushed. Pure."""
+    workloads = list(workloads)
+    pushed = pinning.annotated_digests(workloads)
+    images = registry_images.images_of(workloads)
+    return {service: f"{image}@{pushed[image]}" if image in pushed else image for service, image in images.items()}
+
+
+def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
+    """The services that get another image than they have, or last had. Pure."""
+    gone = {name: image for name, image in draft.state.record.last_images.items() if name not in draft.scope.idle}
+    before, exact = gone | versions_of(draft.state.workloads), draft.pins.exact
+    after = versions_of(each.document for each in converted.workloads if draft.scope.covers(each.document))
+    return {name for name, image in after.items() if name in before and exact(name, before[name]) != exact(name, image)}
+
+
+def other_images(workloads: Iterable[Document], revision: Revision) -> set[str]:
+    """The services of these workloads whose images are not those of a revision. Pure."""
+    earlier = versions_of(workload.document for workload in revision.workloads)
+    return {service for service, image in versions_of(workloads).items() if earlier.get(service) != image}
+
+
+def claims_to_back_up(draft: Draft, converted: ConvertedProject) -> dict[str, str]:
+    """The claims that an update puts at risk, each with the reason why it is not backed up, if there is one. Pure."""
+    claims = data_backups.within_reach(converted, updated_services(draft, converted), draft.state)
+    return {claim: data_backups.why_left_out(draft.state.claims[claim], converted) for claim in sorted(claims)}
+
+
+class WayBack:
+    """Notes in the history what a rollback needs. Methods raise StatusError."""
+
+    def __init__(self, client: ProjectClient, history: History, timeout: float, report: Report) -> None:
+        self._client = client
+        self._history = history
+        self._timeout = timeout
+        self._report = report
+
+    async def prepare(self, draft: Draft, converted: ConvertedProject, backup: Backup, *, is_new: bool) -> None:
+        """Call before an apply changes anything. It `is_new` unless it repeats or amends the last one.
+
+        Raises:
+            BackupFailedError: when a required backup fails.
+        """
+        history, updated = self._history, updated_services(draft, converted)
+        base, of_current = history.base, history.has_succeeded
+        noted = history.backups(of_current=of_current)
+        # Once a newer image may have run, a new backup would not have the data of the base.
+        has_run = not of_current and base is not None and bool(other_images(draft.state.workloads, base))
+        kept = noted.claims if has_run or noted.phase == "used" else {}
+        made = {} if backup is Backup.SKIPPED else await self._back_up(draft, converted, kept, backup)
+        await data_backups.spare(self._client, made)
+        if updated or is_new:
+            is_used = bool(updated & draft.scope.idle) or noted.phase == "used"
+            exact = _exactly(base, self._client, draft.pins, updated) if base is not None else None
+            await history.note(Backups(kept | made, "used" if is_used else ""), of_current=of_current, revision=exact)
+        if (earlier := history.backups(of_current=False)).phase == "restored":
+            await history.note(Backups(earlier.claims), of_current=False)
+
+    async def restore(self, state: State, revision: Revision, *, of_current: bool, dry_run: bool) -> bool:
+        """Give the claims the data that a revision had. Returns whether workloads were stopped for that.
+
+        Raises:
+            UserError: when it has no backups, or a step fails.
+        """
+        client, noted = self._client, self._history.backups(of_current=of_current)
+        if not noted.claims:
+            raise UserError(
+                "nothing was changed, because no backup was made when the last apply replaced the one before it",
+                f"--rollback alone leaves the data as it is. See `kybern backup volume list -n {client.namespace}`",
+            )
+        newer = other_images(state.workloads, revision)
+        workloads = [
+            w for w in state.workloads if newer & keeping.services_of(w) or data_backups.mounts(w, noted.claims)
+        ]
+        is_quiet = all(
+            stopping.is_stopped(w) or stopping.has_ended(w) for w in workloads if newer & keeping.services_of(w)
+        )
+        # The earlier images may have written since, and a repeated command must not give that up.
+        if noted.phase == "restored" and is_quiet:
+            self._report(f"The data in {several(sorted(noted.claims))} has been restored already, and stays as it is.")
+            return False
+        backups = await data_backups.find(client, noted.claims, self._report)
+        if dry_run:
+            return False
+        await data_backups.stop(client, state, workloads, self._report)
+        await data_backups.restore(client, backups, self._timeout, self._report)
+        await self._history.note(Backups(noted.claims, "restored"), of_current=of_current)
+        return True
+
+    async def _back_up(
+        self, draft: Draft, converted: ConvertedProject, done: Collection[str], backup: Backup
+    ) -> dict[str, str]:
+        claims = {claim: why for claim, why in claims_to_back_up(draft, converted).items() if claim not in done}
+        updated, state = updated_services(draft, converted), draft.state
+        own = {c for each in converted.workloads for c in data_backups.written_claims(each.document, updated, state)}
+        for claim in (claim for claim, why in claims.items() if why and claim in own):
+            self._report(f"warning: the volume {claim} is not backed up before the update: {claims[claim]}")
+        wanted = [claim for claim, why in claims.items() if not why]
+        try:
+            return await data_backups.back_up(self._client, wanted, self._timeout, self._report)
+        except BackupFailedError as error:
+            if backup is Backup.REQUIRED and not error.is_impossible:
+                raise
+            cause = error.cause
+        except StatusError as error:
+            if backup is Backup.REQUIRED:
+                raise BackupFailedError(several(wanted), error.message) from error
+            cause = error.message
+        # Most updates of a service without volumes leave the data of the others alone.
+        if own or not cause.startswith(NO_DESTINATION):
+            self._report(f"warning: the data in {several(wanted)} cannot go back to before this update: {cause}")
+        return {}
+
+
+def _exactly(revision: Revision, client: ProjectClient, pins: Pins, updated: Collection[str]) -> Revision:
+    """The revision with digests for the tags that are about to be replaced. A tag may have moved on the nodes too."""
+    documents = [workload.document for workload in revision.workloads]
+    images = registry_images.images_of(documents)
+    exact = {service: pins.exact(service, image) for service, image in images.items() if service in updated}
+    known = pins.carried_over(inspected.recorded(documents), exact)
+    project = ConvertedProject(client.project, client.namespace, [], revision.workloads, ())
+    return msgspec.structs.replace(revision, workloads=list(registry_images.pinned(project, exact, known).workloads))
+
+
+def pins_of(revision: Revision) -> dict[str, str]:
+    """What the record says about tags after a rollback to a revision, so that the next apply does not undo it. Pure."""
+    images = registry_images.images_of(workload.document for workload in revision.workloads).values()
+    pins = {image.partition("@")[0]: image for image in images if "@" in image and not image.startswith("localhost/")}
+    return {tag: pin for tag, pin in revision.record.images.items() if tag not in images} | pins

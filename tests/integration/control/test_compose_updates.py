@@ -1,0 +1,183 @@
+"""A tag means one image until it is pulled, an unchanged service stays, and a failed update goes back."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from kybern.admin.compose import building, inspected
+from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
+from kybern.admin.compose.applying import rollout
+from kybern.admin.compose.applying.state import read_state, record_object
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service import workload
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage import local_docker
+from kybern.api import resources
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.errors import UserError
+from tests.integration.control.compose_shop import Shop, open_shop
+
+ONE, TWO = (f"sha256:{digit * 64}" for digit in "12")
+UP = ApplyOptions(like_up=True)
+
+
+@pytest.fixture
+async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
+    monkeypatch.setattr("kybern.admin.compose.apply._STEADY_SECONDS", 0)
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        opened.world.agents.start = opened.world.agents.stop = 0
+        yield opened
+
+
+def tag_means(shop: Shop, digest: str) -> None:
+    shop.world.agents.inspection["message"] = json.dumps({"digest": digest})
+
+
+def image(shop: Shop) -> str:
+    stored = shop.read(resources.DEPLOYMENTS, "db") or shop.read(STATEFUL_SETS, "db")
+    return str(stored["spec"]["template"]["spec"]["containers"][0]["image"])
+
+
+async def pull(shop: Shop) -> None:
+    project = load(LoadOptions([shop.folder / "compose.yaml"], name="shop"))
+    await Applier(shop.client, UP, shop).pull(project, ConvertOptions())
+
+
+async def test_a_tag_is_pinned_until_it_is_pulled_and_a_rollback_stays(shop: Shop) -> None:
+    tag_means(shop, ONE)
+    await shop.apply("")
+    tag_means(shop, TWO)
+    await shop.apply("command: new")
+    await pull(shop)
+    assert image(shop) == f"a@{ONE}"
+    await shop.apply("command: new")
+    assert image(shop) == f"a@{TWO}"
+    await shop.roll_back()
+    await shop.apply("command: new")
+    assert (image(shop), "deployment/db unchanged" in shop.said) == (f"a@{ONE}", True)
+
+
+async def test_only_up_pins_a_service_that_always_pulls(shop: Shop) -> None:
+    tag_means(shop, ONE)
+    await shop.apply("pull_policy: always")
+    assert image(shop) == "a"
+    tag_means(shop, TWO)
+    await shop.apply("pull_policy: always", options=UP)
+    assert image(shop) == f"a@{TWO}"
+
+
+async def test_a_service_without_a_pin_goes_back_to_the_image_that_it_ran(shop: Shop) -> None:
+    await shop.apply("", options=ApplyOptions(wait=True))
+    (pod,) = await shop.client.labelled("Pod")
+    statuses = [{**pod["status"]["containerStatuses"][0], "imageID": f"docker.io/library/a@{ONE}"}]
+    patch = {"status": {"containerStatuses": statuses}}
+    await shop.world.client.patch(resources.PODS, pod["metadata"]["name"], patch, "shop", subresource="status")
+    tag_means(shop, ONE)
+    await pull(shop)
+    await shop.apply("profiles: []")
+    assert image(shop) == "a"
+    tag_means(shop, TWO)
+    await pull(shop)
+    await shop.apply("")
+    await shop.roll_back()
+    assert image(shop) == f"a@{ONE}"
+
+
+async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    service, web = "volumes: ['./conf:/conf:ro'], env_file: db.env", "  web: {image: b, command: %s}"
+    (shop.folder / "conf").write_text("one")
+    (shop.folder / "db.env").write_text("PASSWORD=one")
+    await shop.apply(service, web % "one")
+    monkeypatch.setitem(workload.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies", "1")
+    for rules in ("1", "2"):
+        monkeypatch.setattr("kybern.admin.compose.applying.unchanged.RULES", int(rules))
+        await shop.apply(service, web % "one")
+        await shop.apply(service, web % f"new{rules}")
+        assert ("deployment/db unchanged" in shop.said, "deployment/web changed" in shop.said) == (True, True)
+    for file in ("conf", "db.env"):
+        monkeypatch.setattr("kybern.admin.compose.applying.unchanged.RULES", len(file))
+        (shop.folder / file).write_text("PASSWORD=two")
+        await shop.apply(service, web % "new2")
+        assert "deployment/db changed" in shop.said
+    monkeypatch.delitem(workload.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies")
+    await shop.apply(service, web % "new2", ApplyOptions(services=["db"], recreate=Recreate.ALWAYS))
+    assert "syncookies" not in str(shop.read(resources.DEPLOYMENTS, "db"))
+
+    record = (await read_state(shop.client)).record
+    await shop.client.apply(record_object("shop", msgspec.structs.replace(record, rules=record.rules + 1)), force=True)
+    with pytest.raises(UserError, match="a newer kybern has applied shop"):
+        await shop.apply(service)
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_a_failed_update_goes_back_unless_its_image_has_run_on_a_volume(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch, *, has_run: bool
+) -> None:
+    service = "volumes: ['db:/db'], deploy: {update_config: {failure_action: rollback}}", "volumes: {db: }"
+    bound = {"spec": {"volumeName": "v"}}
+
+    async def fail(_self: object, names: list[Any], **_options: object) -> None:
+        if names and image(shop) == f"a@{TWO}":
+            template = shop.read(STATEFUL_SETS, "db")["spec"]["template"]
+            await shop.world.client.create(
+                resources.PODS, {**template, "metadata": {**template["metadata"], "name": "new"}}, "shop"
+            )
+            status = {"name": "db", "image": "a", "imageID": "", "ready": False, "restartCount": int(has_run)}
+            patch = {"status": {"containerStatuses": [status]}}
+            await shop.world.client.patch(resources.PODS, "new", patch, "shop", subresource="status")
+            raise rollout.RolloutError("db is not healthy", None, "", "db")
+
+    monkeypatch.setattr(rollout.Rollout, "wait", fail)
+    tag_means(shop, ONE)
+    await shop.apply(*service, UP)
+    await shop.world.client.patch(PERSISTENT_VOLUME_CLAIMS, "db", bound, "shop")
+    tag_means(shop, TWO)
+    with pytest.raises(UserError, match="db is not healthy"):
+        await shop.apply(*service, ApplyOptions(like_up=True, pull="always", backup=False))
+    assert image(shop) == f"a@{TWO if has_run else ONE}"
+
+
+async def test_a_move_keeps_the_image_of_dockers_container(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fill(*_arguments: object) -> list[str]:
+        return []
+
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
+    container = local_docker.Container("shop-db-1", False, labels, [], "a:latest", "id")
+    monkeypatch.setattr(building, "has_docker", lambda: True)
+    monkeypatch.setattr(local_docker, "containers", lambda: [container])
+    monkeypatch.setattr(local_docker, "repository_digests", lambda name: [f"a@{ONE if name == 'id' else TWO}"])
+    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", fill)
+    (shop.folder / "data").mkdir()
+    (shop.folder / "data" / "rows").write_text("1")
+    await shop.apply("volumes: ['./data:/data']")
+    assert image(shop) == f"a@{ONE}"
+
+
+async def test_an_apply_that_the_inspection_refuses_names_no_image(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    named = []
+
+    async def add(*_arguments: object) -> str:
+        return ONE
+
+    async def name_all(_self: object) -> None:
+        named.append(True)
+
+    await shop.apply("")
+    as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
+    await shop.client.api.patch(resources.DEPLOYMENTS, "db", as_released, "shop")
+    shop.world.agents.inspection["message"] = '{"volumes": ["/uploads"]}'
+    monkeypatch.setattr(building, "build_images", lambda builds, _: {each.image: "id" for each in builds})
+    monkeypatch.setattr(building.Uploads, "add", add)
+    monkeypatch.setattr(building.Uploads, "name_all", name_all)
+    with pytest.raises(UserError, match="only the running container has the data in /uploads"):
+        await shop.apply("build: .", build=True)
+    assert not named
+    await shop.apply("build: .", options=ApplyOptions(force=True), build=True)
+    assert (named, image(shop)) == ([True], f"localhost/shop/db:latest@{ONE}")

@@ -1,0 +1,129 @@
+"""The first unchanged apply after an upgrade replaces no pod and runs no Job. Earlier releases' own code runs."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+import kybern
+from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.applying.rollout import pending
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.cli.util.compose_project import user_errors
+from tests.integration.control.compose_shop import Shop, open_shop
+from tests.lab.machines.earlier import export
+
+pytestmark = pytest.mark.slow
+
+FILE = """
+name: shop
+services:
+  db:
+    image: postgres:15
+    restart: always
+    environment: {POSTGRES_PASSWORD: secret, PGDATA: /data/pg}
+    env_file: db.env
+    healthcheck: {test: pg_isready, interval: 5s}
+    volumes: ["db:/data", "./db.conf:/etc/db.conf:ro"]
+    networks: {back: {aliases: [database]}}
+    shm_size: 128m
+  seed:
+    image: ends
+    restart: "no"
+    command: [psql, -c, "insert into rows values ('$$1')"]
+    depends_on: [db]
+    networks: [back]
+  setup: {image: ends, depends_on: [db], networks: [back]}
+  web:
+    image: web
+    user: "1000:1000"
+    hostname: shop
+    ports: ["8001:8080"]
+    labels: {team: blue}
+    depends_on: {seed: {condition: service_completed_successfully}}
+    networks: [back, front]
+    secrets: [token]
+    tmpfs: /tmp
+    cap_drop: [ALL]
+    mem_limit: 64m
+    deploy: {replicas: 2}
+  worker: {image: web, restart: unless-stopped, command: work, init: true, stop_grace_period: 1s, networks: [back]}
+  proxy:
+    image: nginx
+    restart: always
+    pull_policy: always
+    volumes: ["./site:/site:ro"]
+    extra_hosts: ["old:192.0.2.1"]
+    networks: [front, outer]
+  agent: {image: agent, restart: always, deploy: {mode: global}}
+networks: {back: , front: , outer: {name: proxies}}
+volumes: {db: }
+secrets: {token: {file: token}}
+"""
+FILES = {"db.env": "LANG=C\n", "db.conf": "port=1\n", "token": "t", "site/index.html": "hello", "compose.yaml": FILE}
+
+
+async def apply_as(release: Path, shop: Shop) -> tuple[int | None, str]:
+    arguments = ["apply", "--compose", str(shop.folder / "compose.yaml"), "--kubeconfig", str(shop.kubeconfig)]
+    process = await asyncio.create_subprocess_exec(
+        str(Path(sys.executable).with_name("kybern")),
+        *arguments,
+        env={**os.environ, "PYTHONPATH": str(release), "PYTHONSAFEPATH": "1"},
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    output, _ = await process.communicate()
+    return process.returncode, " ".join(output.decode().split())
+
+
+async def up(shop: Shop) -> None:
+    shop.said = ""
+    with user_errors():
+        project = load(LoadOptions([shop.folder / "compose.yaml"]))
+        await Applier(shop.client, ApplyOptions(like_up=True), shop).apply(project, ConvertOptions())
+
+
+async def what_runs(shop: Shop) -> dict[str, object]:
+    """By service, its workload's identity and the template of its pods."""
+    workloads = await shop.client.labelled("Deployment", "StatefulSet", "DaemonSet", "Job")
+    return {each["metadata"]["name"]: (each["metadata"]["uid"], each["spec"]["template"]) for each in workloads}
+
+
+# The last one is no release. It has the rules from just before the project began to record them.
+@pytest.mark.parametrize("commit", ["603144f2", "fe3da8da", "6c783d3c"])
+async def test_an_unchanged_project_stays_as_it_runs(
+    commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (release := tmp_path / "release").mkdir()
+    export(commit, release)
+    shutil.copytree(Path(kybern.__file__).parent / "pb", release / "kybern" / "pb", dirs_exist_ok=True)
+    (tmp_path / "site").mkdir()
+    for name, text in FILES.items():
+        (tmp_path / name).write_text(text)
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        code, said = await apply_as(release, shop)
+        assert code == 0, said
+        while any(map(pending, await shop.client.labelled("Job"))):  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        before = await what_runs(shop)
+        assert len(before) == 7
+        for _ in range(2):
+            await up(shop)
+            assert await what_runs(shop) == before, shop.said
+            assert "started again" not in shop.said
+
+        (tmp_path / "db.env").write_text("LANG=de\n")
+        await up(shop)
+        after = await what_runs(shop)
+        assert [service for service in before if after[service] != before[service]] == ["db"], shop.said
+        # The first release reads no record.
+        if commit != "603144f2":
+            code, said = await apply_as(release, shop)
+            assert (code, "a newer kybern has applied the project" in said) == (1, True), said
+            assert await what_runs(shop) == after

@@ -1,0 +1,125 @@
+"""An update of a Compose project, and its rollback with the data, each killed after every one of its writes."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.cli.util.compose_project import TerminalOutput
+from kybern.errors import UserError
+from tests.property.master.volumes import scenario
+from tests.property.master.volumes.compose import PROJECT, File
+from tests.property.master.volumes.ledger import Container, rows_in
+from tests.property.master.volumes.mixtures import COMPOSE
+
+OLD, NEW = File(version=1), File(version=2)
+
+
+class Story:
+    """The project runs the old image. `containers` has each one that has written a row."""
+
+    def __init__(self, rig, shop):
+        self.rig, self.shop, self.containers = rig, shop, set[Container]()
+        commit = rig.commit
+
+        def noting(machine, container):
+            self.containers.add(container)
+            commit(machine, container)
+
+        rig.commit = noting
+
+    async def run(self, file=None, *, killed_after=0, **options):
+        """Apply a file, or else go back with the data. A killed command reaches the API no more."""
+        writes = 0
+
+        async def command(api):
+            ask = api.ask
+
+            async def until_killed(method, path, query, *more, **keywords):
+                nonlocal writes
+                if writes == killed_after > 0:
+                    raise UserError("killed")
+                writes += method != "GET" and "dryRun" not in query
+                return await ask(method, path, query, *more, **keywords)
+
+            api.ask = until_killed
+            chosen = ApplyOptions(like_up=True, restore=file is None, **options)
+            applier = Applier(ProjectClient(api, PROJECT, PROJECT), chosen, TerminalOutput(all_notes=True))
+            await (applier.apply(file.project(), ConvertOptions()) if file else applier.roll_back())
+
+        return await self.shop.terminal.run(f"compose up {file or '--rollback --with-data'} {killed_after=}", command)
+
+    async def running(self, file):
+        """The rows of the database, once it runs this file's image and has written another."""
+
+        def found():
+            containers = (each for machine in self.rig.machines.values() for each in machine.containers.values())
+            return [each for each in containers if each.image == f"postgres:{file.version}"]
+
+        await self.rig.until(found)
+        for machine in self.rig.machines.values():
+            self.rig.commit_on(machine)
+        return rows_in(found()[0].mounts[0].directory)
+
+    def migrated(self):
+        return {row for each in self.containers if each.image == "postgres:2" for rows in each.commits for row in rows}
+
+
+@pytest.mark.parametrize("killed", ["update", "rollback"])
+def test_one_command_brings_back_the_old_image_and_the_old_rows(killed):
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await shop.redeploy()
+        for step in itertools.count(1):
+            before = await story.running(OLD)
+            first = await story.run(NEW, killed_after=step if killed == "update" else 0)
+            if not first.has_succeeded:
+                await asyncio.sleep(step % 2 * 8)
+                assert (await story.run(NEW)).has_succeeded
+            assert await story.running(NEW) & story.migrated()
+            if killed == "rollback":
+                first = await story.run(killed_after=step)
+                await asyncio.sleep(step % 2 * 8)
+            last = await story.run()
+            assert last.has_succeeded
+            assert first.says("is given up") or last.says("is given up")
+            rows = await story.running(OLD)
+            assert (before - rows, rows & story.migrated()) == (set(), set())
+            # The command is typed once more, and what the old image has written since stays.
+            assert (await story.run()).says("restored already")
+            assert await story.running(OLD) >= rows
+            if first.has_succeeded:
+                assert step > 5
+                return
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_the_noted_backup_outlasts_retention_and_an_update_needs_its_backup():
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await shop.redeploy()
+        await story.running(OLD)
+        assert (await story.run()).says("no earlier apply")
+        await story.run(NEW)
+        await story.running(NEW)
+        for _ in range(5):
+            await shop.back_up_all()
+            await asyncio.sleep(20)
+        assert (await story.run()).has_succeeded
+        assert not await story.running(OLD) & story.migrated()
+
+        await rig.power_off(next(name for name, machine in rig.machines.items() if machine.containers))
+        await asyncio.sleep(60)
+        assert (await story.run(NEW)).says("cannot be backed up")
+        assert "postgres:2" not in str(rig.client.read(STATEFUL_SETS, "db", PROJECT)["spec"])
+        await shop.bring_all_back()
+        await story.running(OLD)
+        assert (await story.run(NEW, backup=False)).has_succeeded
+        assert (await story.run()).says("no backup was made")
+
+    scenario.play(0, script, COMPOSE)

@@ -62,8 +62,10 @@ services:
     extra_hosts: ["old:192.0.2.1"]
     networks: [front, outer]
   agent: {image: agent, restart: always, deploy: {mode: global}}
+  exporter: {image: agent, restart: always, deploy: {mode: global}, volumes: ["state:/state"]}
+  films: {image: films, restart: always, volumes: ["nas:/films", "./templates:/templates"]}
 networks: {back: , front: , outer: {name: proxies}}
-volumes: {db: }
+volumes: {db: , state: , nas: {driver_opts: {type: cifs, device: //nas/films, o: guest}}}
 secrets: {token: {file: token}}
 """
 FILES = {"db.env": "LANG=C\n", "db.conf": "port=1\n", "token": "t", "site/index.html": "hello", "compose.yaml": FILE}
@@ -104,6 +106,8 @@ async def test_an_unchanged_project_stays_as_it_runs(
     export(commit, release)
     shutil.copytree(Path(kybern.__file__).parent / "pb", release / "kybern" / "pb", dirs_exist_ok=True)
     (tmp_path / "site").mkdir()
+    (tmp_path / "templates").mkdir()
+    (tmp_path / "templates" / "site.tmpl").write_text("template")
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
     async with open_shop(tmp_path, monkeypatch) as shop:
@@ -112,7 +116,7 @@ async def test_an_unchanged_project_stays_as_it_runs(
         while any(map(pending, await shop.client.labelled("Job"))):  # noqa: ASYNC110
             await asyncio.sleep(0.2)
         before = await what_runs(shop)
-        assert len(before) == 7
+        assert len(before) == 9
         for _ in range(2):
             await up(shop)
             assert await what_runs(shop) == before, shop.said

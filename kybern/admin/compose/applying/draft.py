@@ -125,7 +125,8 @@ class Draft:
         """The project with exact images, the facts about those, and the last manifests of its unchanged workloads."""
         built = pinning.pinned(self.converted, self.digests)
         same = unchanged.find(self.project, built, self.state, self._stamps(), self.earlier)
-        renewed = self.pins.moved(built, registry_images.images_of(same.values())) | self.scope.recreated
+        before = {**self.pins.named, **registry_images.images_of(same.values())}
+        renewed = self.pins.moved(built, before) | self.scope.recreated
         same = {name: document for name, document in same.items() if renewed.isdisjoint(keeping.services_of(document))}
         # A change beside the pods, such as of their number, is no occasion for a first pin either.
         present = {name_of(each): keeping.last_applied(self.state, each) for each in self.state.workloads}

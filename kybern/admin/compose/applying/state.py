@@ -75,7 +75,10 @@ class State:
             if claim["metadata"].get("labels", {}).get(naming.PROJECT, self.project) == self.project
         }
         services = {name: mounts for workload in self.workloads for name, mounts in locations_of(workload).items()}
-        is_unrecorded = all(role_of(document) != RECORD for document in self.owned.values())
+        records = {name for name, document in self.owned.items() if role_of(document) == RECORD}
+        # A pull records its images, and decides nothing about mounts.
+        is_only_pulled = bool(self.record.images) and self.record == Record(images=self.record.images)
+        is_unrecorded = not records or (is_only_pulled and records == {record_name(self.project)})
         record, filled = self.saved or self.record, frozenset(self.filled)
         unfilled = frozenset(self.claims.keys() - filled)
         return Mounted(sizes, services, record, is_unrecorded, unfilled, filled, of_neighbours=self.of_neighbours)

@@ -30,6 +30,7 @@ SUBCOMMANDS = {
         "stop": ("compose", "stop"),
         "start": ("compose", "start"),
         "restart": ("compose", "restart"),
+        "pull": ("compose_up", "pull_images"),
         "config": ("compose_view", "config"),
         "version": ("compose", "version"),
     },

@@ -45,6 +45,7 @@ REFUSED = {
     "kybern compose run": {
         **dict.fromkeys(("--publish", "-p"), f"{_NO_PORTS}, or --service-ports"),
     },
+    "kybern compose pull": {"--policy": "a pull always asks the registry, and `up` pulls what is missing"},
     "kybern compose cp": {"--all": "one-off pods are reached with `kubectl cp`"},
     "kybern compose config": {
         **dict.fromkeys(("--resolve-image-digests", "--lock-image-digests"), _NO_DIGESTS),

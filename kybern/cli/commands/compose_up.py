@@ -1,10 +1,10 @@
-"""`kybern compose up`."""
+"""`kybern compose up` and `pull`."""
 
 from __future__ import annotations
 
 import sys
 from dataclasses import replace
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -49,6 +49,10 @@ from kybern.cli.util.compose_selection import (
 from kybern.cli.util.confirmation import YesOption
 from kybern.cli.util.quick_import import import_aiohttp
 from kybern.errors import UserError
+
+if TYPE_CHECKING:
+    from kybern.admin.compose.applying.objects import ProjectClient
+    from kybern.cli.util.compose_project import TerminalOutput
 
 
 def up(
@@ -189,6 +193,44 @@ def up(
             project.name, lambda client, out: compose_logs.stay(client, out, project, shown, ending, printer, timeout)
         )
         raise typer.Exit(code)
+
+
+def pull_images(
+    ctx: typer.Context,
+    services: ServicesArgument = None,
+    include_deps: Annotated[bool, typer.Option("--include-deps", help="Also pull for the dependencies.")] = False,
+    ignore_failures: Annotated[
+        bool, typer.Option("--ignore-pull-failures", help="Pull what can be pulled, and warn of the rest.")
+    ] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only warnings and errors.")] = False,
+    # Images that are built are never pulled, and the nodes set the pace.
+    _needless: Annotated[bool, typer.Option("--ignore-buildable", "--parallel", "--no-parallel", hidden=True)] = False,
+) -> None:
+    """Look up what the services' tags stand for, and have the next `up` use those images.
+
+    No running service changes. Images that are built or pushed are not pulled.
+    """
+    selection = selection_of(ctx, changes=True)
+    project = selection.project(services or ())
+    from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415 - slow
+    from kybern.admin.compose.verbs import running, selecting  # noqa: PLC0415
+
+    names = list(services or project.services)
+    names = selecting.with_dependencies(project, names) if include_deps else names
+    settings = Choices().settings(project)
+
+    async def work(client: ProjectClient, output: TerminalOutput) -> None:
+        # One pull records all of its images or none.
+        for group in [[name] for name in names] if ignore_failures else [names]:
+            applier = Applier(client, ApplyOptions(services=group, like_up=True), running.Steps(output, quiet=quiet))
+            try:
+                await applier.pull(project, settings, selection.namespace)
+            except UserError as error:
+                if not ignore_failures:
+                    raise
+                output.line(f"warning: {error}")
+
+    selection.act(project.name, work)
 
 
 def _exclusive(option: str, is_given: bool, other: str, is_other_given: bool) -> None:

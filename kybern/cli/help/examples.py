@@ -42,6 +42,7 @@ EXAMPLES = {
     "compose stop": ["", "web"],
     "compose start": ["", "--wait web"],
     "compose restart": ["web"],
+    "compose pull": ["", "web"],
     "compose config": ["", "--services"],
     "compose version": [""],
     "image push": ["shop:1"],

@@ -7,6 +7,7 @@ import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.applying.rollout import Rollout, RolloutError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.cli.util.compose_project import TerminalOutput
@@ -81,6 +82,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(killed):
                 await asyncio.sleep(step % 2 * 8)
                 assert (await story.run(NEW)).has_succeeded
             assert await story.running(NEW) & story.migrated()
+            started = {each for each in story.containers if each.image == "postgres:2"}
             if killed == "rollback":
                 first = await story.run(killed_after=step)
                 await asyncio.sleep(step % 2 * 8)
@@ -89,6 +91,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(killed):
             assert first.says("is given up") or last.says("is given up")
             rows = await story.running(OLD)
             assert (before - rows, rows & story.migrated()) == (set(), set())
+            assert {each for each in story.containers if each.image == "postgres:2"} == started
             # The command is typed once more, and what the old image has written since stays.
             assert (await story.run()).says("restored already")
             assert await story.running(OLD) >= rows
@@ -121,5 +124,25 @@ def test_the_noted_backup_outlasts_retention_and_an_update_needs_its_backup():
         await story.running(OLD)
         assert (await story.run(NEW, backup=False)).has_succeeded
         assert (await story.run()).says("no backup was made")
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_second_attempt_at_an_update_keeps_the_backup_from_before_the_first(monkeypatch):
+    async def fail(_rollout, names, **_options):
+        if names:
+            raise RolloutError("db is not healthy", None, "")
+
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await shop.redeploy()
+        await story.running(OLD)
+        with monkeypatch.context() as patched:
+            patched.setattr(Rollout, "wait", fail)
+            for file in (NEW, File(version=3)):
+                assert (await story.run(file, wait=True)).says("not healthy")
+                await story.running(file)
+        assert (await story.run()).has_succeeded
+        assert not await story.running(OLD) & story.migrated()
 
     scenario.play(0, script, COMPOSE)

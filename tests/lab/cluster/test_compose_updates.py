@@ -33,7 +33,6 @@ services:
   db:
     image: registry.test/db:latest
     restart: always
-    user: "%d"
     stop_signal: SIGINT
     healthcheck: {test: [CMD, %s/psql, -h, 127.0.0.1, -U, postgres, -c, select from commits], interval: 1s}
     volumes: ["data:/data"]
@@ -85,7 +84,9 @@ class Registry:
             f"bin/{name}": "busybox" for name in ("sh", "tar", "rm", "mkdir", "mv", "sync")
         }
         top = image_archives.tar({**commands, "etc/passwd": b"db:x:%d:0::/:/bin/sh\n" % USER})
-        config = image_archives.config([self._base, top], Cmd=["/bin/sh", "-c", script], Env=["PATH=/bin"])
+        config = image_archives.config(
+            [self._base, top], Cmd=["/bin/sh", "-c", script], Env=["PATH=/bin"], User=str(USER)
+        )
         layers = [self._described, self._upload(OCI_LAYER + "+gzip", gzip.compress(top))]
         manifest = {"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": self._upload(OCI_CONFIG, config)}
         body = json.dumps({**manifest, "layers": layers}).encode()
@@ -117,7 +118,7 @@ def is_listening(address: str, port: int) -> bool:
 def test_one_command_brings_back_the_old_image_and_the_old_rows(
     cluster: Cluster, registry: Registry, tmp_path: Path
 ) -> None:
-    (tmp_path / "compose.yaml").write_text(FILE % (USER, PROGRAMS))
+    (tmp_path / "compose.yaml").write_text(FILE % PROGRAMS)
     engine = f"unix://{cluster.lab.run_folder / cluster.lab.file.nodes[0] / 'docker.sock'}"
     given = {**os.environ, **environment(cluster.lab), "DOCKER_HOST": engine, "PYTHONUNBUFFERED": "1"}
 
@@ -155,7 +156,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(
             assert image().endswith(old)
 
             kybern("compose up --atomic", killed_at="backed up")
-            assert "--rollback --with-data" in kybern("compose up --atomic --wait-timeout 15", code=1)
+            assert "--rollback --with-data" in kybern("compose up --atomic --wait-timeout 25", code=1)
             assert image().endswith(new)
             assert "is given up" in kybern("compose up --rollback --with-data", killed_at="is given up")
             for step in ("statefulset/db stopped", "volume data:", "statefulset/db changed"):

@@ -444,7 +444,7 @@ class Applier:
             self._client, converted.shared, state, plan.outdated, force=options.force
         )
         plan.notes += await sharing.obstacles(
-            self._client, converted, state, consent, with_data=options.with_data, insists=options.like_up
+            self._client, converted, state, copies, consent, with_data=options.with_data, insists=options.like_up
         )
         require_no_blockers(plan.notes, strict=options.strict)
         return plan, copies

@@ -34,7 +34,7 @@ class Note(msgspec.Struct, frozen=True):
     field: str
     text: str
     weight: Weight = Weight.DIFFERENCE
-    # Whether the project has run like this before, so that a strict apply that has passed must pass again.
+    # Whether --strict lets this difference pass, because an earlier apply or release has let it pass.
     inherited: bool = False
 
     @property

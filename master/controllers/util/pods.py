@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
 
+from kybern.api.helpers import smb
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION
 from kybern.api.types import Pod
 from kybern.clock import is_from_the_future
@@ -86,7 +87,9 @@ def stranded(pod: Pod) -> bool:
 def has_scratch_data(pod: Pod) -> bool:
     """Whether the pod has a volume whose contents go when it is deleted."""
     return any(
-        v.empty_dir is not None or v.ephemeral is not None or (v.csi is not None and not v.csi.read_only)
+        v.empty_dir is not None
+        or v.ephemeral is not None
+        or (v.csi is not None and not v.csi.read_only and v.csi.driver != smb.DRIVER)
         for v in pod.spec.volumes
     )
 

@@ -19,7 +19,7 @@ from kybern.cli.util.compose_project import user_errors
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 
-BOOKS = "volumes: [b:/b]}\nvolumes: {b: {external: true, name: shop_books}}"
+BOOKS = "ports: ['127.0.0.1:81:80'], volumes: [b:/b]}\nvolumes: {b: {external: true, name: shop_books}}"
 NETWORK = "networks: {n: {external: true, name: back_end}}"
 
 
@@ -36,7 +36,9 @@ def test_a_volume_is_shared_within_a_namespace_and_split_only_on_request(
 ) -> None:
     async def main() -> None:
         async with open_shop(tmp_path, monkeypatch) as shop:
-            await shop.apply("volumes: [books:/b]", "volumes: {books: }")
+            with pytest.raises(UserError, match="is external and does not exist"):
+                await apply_blog(shop, BOOKS, ApplyOptions(like_up=True))
+            await shop.apply("ports: ['127.0.0.1:82:80'], volumes: [books:/b]", "volumes: {books: }")
             with pytest.raises(UserError, match=r"-n shop runs this project there.*--copy-again shop-books"):
                 await apply_blog(shop, BOOKS, ApplyOptions())
             await apply_blog(shop, BOOKS, ApplyOptions(dry_run=True, consent=Consent(copy_again=["shop-books"])))

@@ -118,7 +118,7 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
             if has_folders and not error.is_stopped:
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
             elif names := several(sorted({*volumes, *unnamed})):
-                notes.append(_docker_is_silent(names, error, state))
+                notes.append(docker_is_silent(names, error, state))
     for claim in sorted((new & state.claims.keys()) - {copy.claim for copy in copies}):
         problem = f"the volume {claim} waits for an import, and this apply copies nothing into it"
         notes.append(_blocker(f"{problem}. Fill it with `kybern volume import`, or delete the claim"))
@@ -173,7 +173,7 @@ def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]
     try:
         containers = local_docker.containers() if mounted and has_docker() else []
     except DockerError as error:
-        return [_docker_is_silent("the images' VOLUMEs", error, state)]
+        return [docker_is_silent("the images' VOLUMEs", error, state)]
     notes = []
     for container in containers:
         service = container.service_in(converted.project)
@@ -185,7 +185,7 @@ def volumes_left_behind(converted: ConvertedProject, state: State) -> list[Note]
     return notes
 
 
-def _docker_is_silent(volumes: str, error: DockerError, state: State) -> Note:
+def docker_is_silent(volumes: str, error: DockerError, state: State) -> Note:
     """This stops only a project's first apply. Later applies often come from CI, whose `docker` has no engine."""
     if state.workloads:
         text = f"Docker cannot be asked for the data of {volumes}, so none is copied: {error}"

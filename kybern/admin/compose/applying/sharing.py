@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.claim_changes import Consent
+from kybern.admin.compose.applying.copying import Copy, docker_is_silent, new_claims
 from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClient
 from kybern.admin.compose.applying.state import State, records_of
 from kybern.admin.compose.building import has_docker
@@ -27,6 +27,8 @@ from kybern.api.errors import Reason, StatusError
 from kybern.client.interface import PatchType
 from kybern.client.objects import path
 from kybern.formatting import argument, kubectl, several
+
+_RECORDS = f"{ROLE}={RECORD}"
 
 
 @dataclass(frozen=True)
@@ -42,6 +44,7 @@ async def obstacles(
     client: ProjectClient,
     converted: ConvertedProject,
     state: State,
+    copies: Sequence[Copy],
     consent: Consent,
     *,
     with_data: bool,
@@ -49,7 +52,7 @@ async def obstacles(
 ) -> list[Note]:
     """Notes about what cannot be shared. Raises StatusError.
 
-    With `insists`, a new project must get its external networks.
+    With `insists`, a new project must get its external networks and volumes.
     """
     about_volumes, about_networks = await asyncio.gather(
         _about_volumes(client, converted, state, consent.copy_again),
@@ -58,6 +61,10 @@ async def obstacles(
     uncopied = (
         await asyncio.to_thread(_data_of_nodes, converted, state) if with_data and converted.on_every_node else ()
     )
+    missing = new_claims(converted, state.claims) - {copy.claim for copy in copies}
+    if not any(note.weight is Weight.BLOCKS for note in about_volumes):
+        weight = Weight.BLOCKS if insists and not state.workloads else Weight.DIFFERENCE
+        about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
     return [*about_volumes, *about_networks, *uncopied]
 
 
@@ -84,16 +91,22 @@ async def _about_volumes(
     }
     if not names:
         return []
-    if (records := await _listed(client, "ConfigMap", labels=f"{ROLE}={RECORD}")) is None:
-        text = "you cannot see whether another project has it. To share it, apply both to one namespace, with -n"
-        unknown = sorted(names.keys() & converted.shared_volumes - state.claims.keys())
-        return [Note("", f"volumes.{names[claim]}", text, Weight.DATA) for claim in unknown]
-    notes = []
+    records = await _listed(client, "ConfigMap", labels=_RECORDS)
+    is_complete, notes = records is not None, []
+    if records is None:
+        # Compose calls a volume PROJECT_KEY, and the user may have rights in that project's namespace too.
+        owners = {naming.label(name.rpartition("_")[0], 63) for name in names.values()} - {client.namespace}
+        lists = await asyncio.gather(*(_listed(client, "ConfigMap", owner, _RECORDS) for owner in sorted(owners)))
+        records = [document for documents in lists for document in documents or ()]
     for claim, name in names.items():
         for holder in holders(records, name, converted):
             if await ProjectClient(client.api, holder.project, holder.namespace).find((CLAIM, holder.claim)):
                 notes.append(_split(name, claim, holder, allowed=claim in state.claims or claim in apart))
                 break
+        else:
+            if not is_complete and claim in converted.shared_volumes - state.claims.keys():
+                text = "a project in another namespace may have it too, and would not share it. -n puts both into one"
+                notes.append(Note("", f"volumes.{name}", text, inherited=True))
     return notes
 
 
@@ -105,8 +118,9 @@ def holders(records: Iterable[Document], name: str, converted: ConvertedProject)
     for project, namespace, record in records_of(records):
         if project != converted.project and namespace != converted.namespace:
             claims = [claim for claim, holder in record.volumes.items() if holder == name]
-            # Legacy (0.3.0): its records name no volumes, but a claim is named after its volume.
-            claims += [] if record.volumes else [naming.label(name.removeprefix(f"{project}_"))]
+            # Legacy (0.3.0): its records name no volumes, but the claims that it has filled are named after them.
+            usual = naming.label(name.removeprefix(f"{project}_"))
+            claims += [usual] if not record.volumes and usual in record.filled else []
             yield from (Holder(project, namespace, claim) for claim in claims if argument(claim) == claim)
 
 
@@ -121,14 +135,22 @@ def _split(name: str, claim: str, holder: Holder, *, allowed: bool) -> Note:
     return Note("", f"volumes.{name}", f"{text}. {way_out}", Weight.BLOCKS)
 
 
+def _awaited(claim: str, converted: ConvertedProject, weight: Weight) -> Note:
+    command = f"kybern volume import {claim} FOLDER -n {converted.namespace}"
+    text = f"it is external and does not exist, so its services would wait. Remove `external`, or run `{command}`"
+    return Note("", f"volumes.{converted.names.get(claim, claim)}", text, weight)
+
+
 def _data_of_nodes(converted: ConvertedProject, state: State) -> list[Note]:
     """Stop a new global service whose volume has data in this computer's Docker, since no node gets it. Blocks."""
     running = {workload["metadata"]["name"] for workload in state.workloads}
     new = {name: service for name, service in converted.on_every_node.items() if service not in running}
-    present: Collection[str] = ()
-    if new and state.mounted().is_unrecorded and has_docker():
-        with suppress(local_docker.DockerError):
-            present = local_docker.volume_names()
+    if not new or not state.mounted().is_unrecorded or not has_docker():
+        return []
+    try:
+        present = local_docker.volume_names()
+    except local_docker.DockerError as error:
+        return [docker_is_silent(several(sorted(new)), error, state)]
     text = "is not copied to the nodes; --no-data starts without it"
     return [
         Note(new[name], "volumes", f"Docker's volume {name} {text}", Weight.BLOCKS) for name in new if name in present

@@ -346,13 +346,12 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
     separated = len({frozenset(n.networks) for n in networks.values()}) > 1
     if not (separated or silent or any(n.internal or n.bound for n in networks.values())):
         return
-    labels = {name: {f"{naming.NETWORK}{naming.label(name)}": "true"} for name in names}
-    project = next(iter(pods.values())).building.project
+    building = next(iter(pods.values())).building
+    project, own = building.project, _own_names(building, names)
+    labels = {name: {f"{naming.NETWORK}{own[name]}": "true"} for name in names}
     peers = {name: _peers(labels[name], shared_label(project, name)) for name in names if name not in silent}
     for name in names:
-        policy = _policy(
-            f"network-{naming.label(name)}", labels[name], [{"from": peers[name]}] if name in peers else []
-        )
+        policy = _policy(f"network-{own[name]}", labels[name], [{"from": peers[name]}] if name in peers else [])
         # Docker's host reaches every container. The Ingress proxy and ports on localhost connect from any node.
         policy["metadata"]["annotations"] = {docker_network.ADMIT_NODES: "true"}
         yield policy
@@ -367,6 +366,15 @@ def policies(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
             egress = [{"to": peers[name]} for name in network.networks if name in peers]
             yield _policy(f"internal-{pods[service].label}", label, [], egress)
             yield _policy(f"one-off-{pods[service].label}", {naming.ONE_OFF: pods[service].label}, [], egress)
+
+
+def _own_names(building: ProjectBuilder, keys: Collection[str]) -> dict[str, str]:
+    """What the labels and policies of networks are called. Projects in one namespace each have their own `default`."""
+    project = building.project.name
+    # Legacy (0.3.0): it did not keep them apart, and its pods have the short labels.
+    is_legacy = any(("NetworkPolicy", f"network-{naming.label(key)}") in building.settings.applied for key in keys)
+    prefix = "" if building.namespace == project or is_legacy else f"{project}-"
+    return {key: naming.label(prefix + key) for key in keys}
 
 
 def _peers(own: Mapping[str, str], shared: str) -> list[Document]:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from kybern.admin.compose import extension
 from kybern.admin.compose.fields import Fields, quantity
+from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import ConvertOptions, ProjectBuilder
 from kybern.admin.compose.storage import claim_names
 from kybern.admin.compose.storage.model import DockerVolume, Storage
@@ -17,8 +18,8 @@ from kybern.document import Document
 
 def of_volume(
     building: ProjectBuilder, storage: Storage, key: str, driver: Mapping[str, str | None], *, external: bool
-) -> str:
-    """Add the claim of a named volume, unless that is external. Returns the claim's name.
+) -> None:
+    """Add the claim of a named volume, unless that is external.
 
     Raises:
         ComposeError: when its class or size is invalid.
@@ -32,8 +33,8 @@ def of_volume(
     if external:
         if claim not in {*building.settings.mounted.claims, *building.settings.mounted.present}:
             text = f"it is external: unless Docker has it here, the namespace needs a PersistentVolumeClaim {claim}"
-            building.notes.add("", f"volumes.{key}", text)
-        return claim
+            building.notes.add("", f"volumes.{key}", DataNote(text))
+        return
     if unknown := set(driver) - {"size", "storage_class"}:
         text = f"{', '.join(sorted(unknown))}: the storage class says how volumes are made"
         building.notes.add("", f"volumes.{key}.driver_opts", text)
@@ -46,7 +47,6 @@ def of_volume(
         storage.sized.add(claim)
     amount = quantity(size) if size else building.settings.volume_size
     building.keep(new_claim(claim, amount, storage_class or driver.get("storage_class") or ""))
-    return claim
 
 
 def _size(fields: Fields) -> int | None:

@@ -73,6 +73,12 @@ def test_nfs_is_mounted_into_the_pods_directory(tmp_path: Path) -> None:
     assert is_read_only(inline.spec.volumes[0])
 
 
+def test_an_smb_share_needs_no_driver(tmp_path: Path) -> None:
+    node = Node(tmp_path, None)
+    node.set_up(pod({"csi": {"driver": "smb.kybern.io", "volumeAttributes": {"source": "//nas/media"}}}))
+    assert node.mounter.sources == {tmp_path / "mounted": ("//nas/media", "cifs", "nosuid", "nodev", "guest")}
+
+
 def test_generic_ephemeral_volumes(tmp_path: Path) -> None:
     pod_view = pod({"ephemeral": {"volumeClaimTemplate": {}}})
     local = {"path": str(tmp_path)}

@@ -11,6 +11,18 @@ from kybern.api.types.ingresses import DEFAULT_PORTS
 from kybern.document import Document
 
 
+def declared_name(key: str, definition: object) -> str:
+    """The `name` of a volume, config or secret, or else its key in the file."""
+    fields = definition if isinstance(definition, dict) else {}
+    external = fields.get("external")
+    return str(fields.get("name") or (external.get("name") if isinstance(external, dict) else None) or key)
+
+
+def is_external(part: str, key: str, definition: object) -> bool:
+    """Whether the file declares a volume, config or secret external. Raises ComposeError."""
+    return isinstance(definition, dict) and Fields(definition, f"{part}.{key}").external()
+
+
 def fields_of(project: Project, service: str) -> Fields:
     """A copy of the service's fields to take values from."""
     return Fields(project.services[service], f"services.{service}")

@@ -13,13 +13,13 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.definitions import declared_name, is_external
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import PORT_CHOICE
 from kybern.admin.compose.notes import Remark
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
-from kybern.admin.compose.storage.claim_names import declared_name, is_external
 from kybern.api import wellknown
 from kybern.api.helpers import docker_network
 from kybern.api.syntax import names

@@ -10,21 +10,9 @@ import hashlib
 from collections.abc import Mapping
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.definitions import declared_name, is_external
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.project import Project
-
-
-def declared_name(key: str, definition: object) -> str:
-    """The `name` of a volume, config or secret, or else its key in the file."""
-    fields = definition if isinstance(definition, dict) else {}
-    external = fields.get("external")
-    return str(fields.get("name") or (external.get("name") if isinstance(external, dict) else None) or key)
-
-
-def is_external(part: str, key: str, definition: object) -> bool:
-    """Whether the file declares a volume, config or secret external. Raises ComposeError."""
-    return isinstance(definition, dict) and Fields(definition, f"{part}.{key}").external()
 
 
 def docker_name(project: Project, key: str) -> str:

@@ -9,6 +9,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from kybern.admin.compose import extension, naming
+from kybern.admin.compose.definitions import declared_name, is_external
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
@@ -18,7 +19,6 @@ from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object, content_of
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
 from kybern.admin.compose.storage import claims, drivers, every_node
-from kybern.admin.compose.storage.claim_names import declared_name, is_external
 from kybern.admin.compose.storage.copies import key_of
 from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.document import Document

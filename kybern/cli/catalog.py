@@ -31,6 +31,7 @@ SUBCOMMANDS = {
         "start": ("compose", "start"),
         "restart": ("compose", "restart"),
         "pull": ("compose_up", "pull_images"),
+        "build": ("compose_up", "build"),
         "config": ("compose_view", "config"),
         "version": ("compose", "version"),
     },

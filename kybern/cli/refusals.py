@@ -46,6 +46,13 @@ REFUSED = {
         **dict.fromkeys(("--publish", "-p"), f"{_NO_PORTS}, or --service-ports"),
     },
     "kybern compose pull": {"--policy": "a pull always asks the registry, and `up` pulls what is missing"},
+    "kybern compose build": {
+        **dict.fromkeys(
+            ("--build-arg", "--builder", "--ssh", "--memory", "-m", "--provenance", "--sbom"),
+            "`up` builds again with what the file says, so write it below `build:`",
+        ),
+        **dict.fromkeys(("--push", "--print", "--check", "--with-dependencies"), _BY_DOCKER),
+    },
     "kybern compose cp": {"--all": "one-off pods are reached with `kubectl cp`"},
     "kybern compose config": {
         **dict.fromkeys(("--resolve-image-digests", "--lock-image-digests"), _NO_DIGESTS),

@@ -1,4 +1,4 @@
-"""`kybern compose up` and `pull`."""
+"""`kybern compose up`, `pull` and `build`."""
 
 from __future__ import annotations
 
@@ -231,6 +231,36 @@ def pull_images(
                 output.line(f"warning: {error}")
 
     selection.act(project.name, work)
+
+
+def build(
+    ctx: typer.Context,
+    services: ServicesArgument = None,
+    no_cache: Annotated[bool, typer.Option("--no-cache", help="Run every step again.")] = False,
+    pull: Annotated[bool, typer.Option("--pull", help="Look for newer base images.")] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not show the steps.")] = False,
+    _needless: Annotated[bool, typer.Option("--parallel", "--force-rm", hidden=True)] = False,
+) -> None:
+    """Build the services' images with the local Docker.
+
+    The next `up` or `run` finds them in Docker's cache, and pushes them into the cluster.
+    """
+    selection = selection_of(ctx, changes=True)
+    project = selection.project(services or ())
+    from kybern.admin.compose import building  # noqa: PLC0415 - slow
+    from kybern.admin.compose.converting import convert  # noqa: PLC0415
+    from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
+    from kybern.admin.compose.verbs import selecting  # noqa: PLC0415
+    from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
+
+    with user_errors():
+        builds = {
+            each.service: each for each in convert(project, ConvertOptions(build=True), selection.namespace).builds
+        }
+    needed = selecting.reachable(services or builds, lambda name: builds[name].after if name in builds else ())
+    flags = [flag for flag, is_given in (("--no-cache", no_cache), ("--pull", pull), ("--quiet", quiet)) if is_given]
+    chosen = [replace(each, arguments=(*flags, *each.arguments)) for name, each in builds.items() if name in needed]
+    building.build_images(chosen, lambda line: None if quiet else typer.echo(line))
 
 
 def _exclusive(option: str, is_given: bool, other: str, is_other_given: bool) -> None:

@@ -43,6 +43,7 @@ EXAMPLES = {
     "compose start": ["", "--wait web"],
     "compose restart": ["web"],
     "compose pull": ["", "web"],
+    "compose build": ["", "--no-cache web"],
     "compose config": ["", "--services"],
     "compose version": [""],
     "image push": ["shop:1"],

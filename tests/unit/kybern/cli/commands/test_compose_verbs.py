@@ -73,3 +73,11 @@ def test_what_cannot_work_is_refused_with_the_reason(capsys, line, reason):
 )
 def test_only_a_namespace_is_moved_before_the_verb(typed, parsed):
     assert normalize(typed.split()) == parsed.split()
+
+
+def test_only_the_named_service_is_built(tmp_path, monkeypatch):
+    (tmp_path / "compose.yaml").write_text("services: {a: {build: .}, b: {build: .}}")
+    built = []
+    monkeypatch.setattr("kybern.admin.compose.building.build_images", lambda builds, _: built.extend(builds))
+    assert run(["compose", "build", "--no-cache", "b"]) == 0
+    assert [(each.service, each.arguments[0]) for each in built] == [("b", "--no-cache")]

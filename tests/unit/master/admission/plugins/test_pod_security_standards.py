@@ -93,7 +93,7 @@ def test_stored_labels_that_cannot_be_read_fail_closed() -> None:
         ("baseline", pod(ports=[{"hostPort": 80}]), "hostPort"),
         ("baseline", {"spec": {"volumes": [{"name": "v", "hostPath": {}}]}}, "hostPath volumes"),
         ("restricted", {"spec": {"volumes": [{"name": "v", "nfs": {}}]}}, "restricted volume types"),
-        ("restricted", {"spec": {"volumes": [{"name": "v", "csi": {"driver": "smb.kybern.io"}}]}}, "smb.kybern.io"),
+        ("restricted", {"spec": {"volumes": [{"name": "v", "csi": {"driver": "smb.kybern.io"}}]}}, "restricted volume"),
         ("restricted", pod(own={"capabilities": {"drop": ["ALL"], "add": ["CHOWN"]}}), "unrestricted capabilities"),
     ],
 )

@@ -62,6 +62,7 @@ def _source(project: Project, workload: Document, objects: Mapping[ObjectName, D
         [
             given,
             sorted({_digest(each) for each in files}),
+            _listed_files(workload),
             copies,
             sorted({str(place) for place in places if place.kind is not Kind.FILES}),
             sorted({*images, *pinning.annotated_digests([workload]).values()}),
@@ -122,14 +123,19 @@ def _runs_as_asked(
     return (
         same_service.user_annotations(new["metadata"]) == same_service.user_annotations(old["metadata"])
         and (not has_strategy or new["spec"].get("strategy") == old["spec"].get("strategy"))
-        and (same_service.is_legacy(old) or _listed_files(old) == _listed_files(new))
+        and (same_service.is_legacy(old) or (_listed_files(old), _copies(old)) == (_listed_files(new), _copies(new)))
         and pinning.annotated_digests([old]) in ({}, pinning.annotated_digests([new]))
         and all(image == before[name] for name, image in images.items() if _has_own_digest(image))
     )
 
 
+def _copies(workload: Document) -> set[str]:
+    """The names of its copies of files, which end with a digest of their names and contents."""
+    return {name for _, name in references(workload) if name.startswith(COPY_PREFIX)}
+
+
 def _listed_files(workload: Document) -> list[tuple[str, int]]:
-    """The names and modes of the files in its copies of folders, of which `is_same` compares only the contents."""
+    """The names and modes of the files in its ConfigMaps and Secrets."""
     volumes = workload["spec"]["template"]["spec"].get("volumes", ())
     sources = (volume.get("configMap") or volume.get("secret") or {} for volume in volumes)
     return sorted(

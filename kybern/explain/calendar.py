@@ -1,6 +1,7 @@
-"""The calendar of what expires in a cluster: its CAs, the masters' certificates and the users' kubeconfigs. Pure.
+"""The calendar of what expires in a cluster, and how long ahead each is announced. Pure.
 
-Nodes report their own certificates, and those of sites are judged with their Ingresses.
+It has the CAs, the certificates of masters, nodes and sites, and the users' kubeconfigs. Whoever can read one of them
+asks for its deadline, and reports the warning as a finding. Alerts, the checklist and the dashboard read the findings.
 """
 
 from __future__ import annotations
@@ -13,12 +14,21 @@ from datetime import datetime, timedelta
 from kybern import reasons
 from kybern.api.helpers import accounts
 from kybern.api.types import Object
-from kybern.findings import Finding, Next, Ref, Severity
+from kybern.findings import MASTER, Finding, Next, Ref, Severity
 from kybern.formatting import ago, argument
 from kybern.reasons import FindingReason
 
 # A kubeconfig that has expired is reported for this long. After that, its user is taken to have left.
 _REMINDER_PERIOD = timedelta(days=30)
+# Programs renew a certificate when a third of its lifetime is left, so less than a quarter means that they fail.
+_OVERDUE_SHARE = 0.25
+# Replacing a CA takes planning.
+_CA_NOTICE = timedelta(days=90)
+_MIN_MASTER_NOTICE = timedelta(days=14)
+_NODE_NOTICE, _NODE_URGENCY = timedelta(days=30), timedelta(days=7)
+_SITE_NOTICE = timedelta(days=21)
+# The findings that say that a deadline is near, or has passed.
+REASONS = frozenset({reasons.CERTIFICATE_EXPIRING, reasons.CERTIFICATE_EXPIRED, reasons.USER_EXPIRING})
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,12 +36,17 @@ class Deadline:
     """Something expires at `end`. `name` begins a sentence, and `step` renews it."""
 
     name: str
-    about: Ref
+    # None for the host that reports it.
+    about: Ref | None
     end: datetime
     # How long ahead a person is told. What renews itself is renewed before that.
     notice: timedelta
     step: Next
-    reason: FindingReason
+    reason: FindingReason = reasons.CERTIFICATE_EXPIRING
+    # With less time left than this, the warning is critical.
+    urgency: timedelta | None = None
+    # What the expiry does, for a warning that is stored. Such a one has no countdown, which would go out of date.
+    effect: str = ""
 
     def is_near(self, now: datetime) -> bool:
         """Whether it has to be announced."""
@@ -41,7 +56,36 @@ class Deadline:
         """Its announcement."""
         when = f"expires in {ago(now, self.end)}," if now < self.end else "expired"
         cause = f"{self.name} {when} on {self.end:%Y-%m-%d}."
-        return Finding(self.reason, cause, self.step, self.about, severity=Severity.WARNING)
+        if self.effect:
+            cause = f"{self.name} expires at {self.end:%Y-%m-%d %H:%M} UTC, {self.effect}."
+        is_urgent = self.urgency is not None and self.end - now < self.urgency
+        severity = Severity.CRITICAL if is_urgent else Severity.WARNING
+        return Finding(self.reason, cause, self.step, self.about, severity=severity)
+
+
+def of_ca(file: str, end: datetime) -> Deadline:
+    """The deadline of one of the cluster's CAs."""
+    step = Next("Replace the CAs, from the computer that has the cluster file", "kybern cluster replace-ca")
+    return Deadline(f"The cluster's CA {file}", Ref("CA", file), end, _CA_NOTICE, step)
+
+
+def of_master(host: str, file: str, start: datetime, end: datetime) -> Deadline:
+    """The deadline of a master's certificate, which is valid from `start` to `end`."""
+    notice = max((end - start) * _OVERDUE_SHARE, _MIN_MASTER_NOTICE)
+    step = Next(f"Renew it on {host}", "sudo kybern certs renew")
+    return Deadline(f"The certificate {file} on {host}", Ref(MASTER, host), end, notice, step)
+
+
+def of_node(start: datetime, end: datetime, step: Next) -> Deadline:
+    """The deadline of a node's certificate, which is valid from `start` to `end`."""
+    notice = min(_NODE_NOTICE, (end - start) * _OVERDUE_SHARE)
+    effect = "and the node is lost then. kybern-renew.timer should have renewed it"
+    return Deadline("The node's certificate", None, end, notice, step, urgency=_NODE_URGENCY, effect=effect)
+
+
+def site_notice(lifetime: timedelta, *, renewed: bool) -> timedelta:
+    """How long ahead a site's certificate is announced. `renewed` says that ACME or cert-manager takes care of it."""
+    return min(_SITE_NOTICE, lifetime * _OVERDUE_SHARE) if renewed else _SITE_NOTICE
 
 
 def of_users(users: Iterable[Object], revocations: Mapping[str, str], now: datetime) -> Iterator[Deadline]:

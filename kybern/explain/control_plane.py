@@ -17,12 +17,11 @@ from kybern.api.types.base import View
 from kybern.bootstrap.health_checks import StoreStatus, store_leader
 from kybern.config import settings
 from kybern.document import Document
-from kybern.explain.calendar import Deadline
+from kybern.explain import calendar
 from kybern.findings import CLUSTER, MASTER, STORE, STORE_MEMBER, Finding, Next, Ref, Severity, merged, not_checked
 from kybern.formatting import ago, count, several, size
 from kybern.reasons import (
     CERTIFICATE_EXPIRED,
-    CERTIFICATE_EXPIRING,
     CERTIFICATE_NOT_YET_VALID,
     CLOCK_SKEW,
     MASTER_DOWN,
@@ -49,10 +48,6 @@ from kybern.reasons import (
 )
 from kybern.struct import replace
 
-# Renewal begins when a third of a certificate's lifetime is left, and is tried daily.
-_OVERDUE_FRACTION = 0.25
-# A CA is replaced by hand.
-_CA_NOTICE = timedelta(days=90)
 _QUOTA_WARNING = 0.8
 # A disk is filling up when it has less than both of these free.
 _FREE_FRACTION = 0.15
@@ -294,21 +289,11 @@ def certificates_of(plane: ControlPlane) -> list[tuple[str, Certificate]]:
     return sorted(files, key=lambda pair: pair[1].not_after)
 
 
-def _deadline(host: str, certificate: Certificate) -> Deadline:
+def _deadline(host: str, certificate: Certificate) -> calendar.Deadline:
     """One command renews all certificates of a host, so they share an identity, as the copies of a CA do."""
-    start, end = certificate.not_before, certificate.not_after
     if certificate.is_ca:
-        about, name, notice = Ref("CA", certificate.file), f"The cluster's CA {certificate.file}", _CA_NOTICE
-        step = Next("Replace the CAs, from the computer that has the cluster file", "kybern cluster replace-ca")
-    else:
-        about, name = Ref(MASTER, host), f"The certificate {certificate.file} on {host}"
-        notice, step = (end - start) * _OVERDUE_FRACTION, Next(f"Renew it on {host}", "sudo kybern certs renew")
-    return Deadline(name, about, end, max(notice, timedelta(days=14)), step, CERTIFICATE_EXPIRING)
-
-
-def deadlines(plane: ControlPlane) -> list[Deadline]:
-    """The control plane's part of the calendar."""
-    return [_deadline(host, certificate) for host, certificate in certificates_of(plane)]
+        return calendar.of_ca(certificate.file, certificate.not_after)
+    return calendar.of_master(host, certificate.file, certificate.not_before, certificate.not_after)
 
 
 def _certificates(plane: ControlPlane, now: datetime) -> Iterator[Finding]:

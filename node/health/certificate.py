@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import partial
 
 from kybern import pki, reasons
 from kybern.clock import Clock
 from kybern.config.models import Tls
 from kybern.daemon import StartupError
-from kybern.findings import Finding, Next, Severity
+from kybern.explain import calendar
+from kybern.findings import Finding, Next
 from kybern.formatting import sentence
 from node.findings import on_node
 from node.volumes.interface import Blocking
 
-# Renewal is due when a third of the lifetime is left, so less than a quarter means that it fails.
-_WARNING_PERIOD = timedelta(days=30)
-_WARNING_SHARE = 4
-_CRITICAL_PERIOD = timedelta(days=7)
 _JOIN_AGAIN = Next("Run this on a master, and the printed command on the node with --force", "sudo kybern token create")
 
 
@@ -35,14 +32,6 @@ def _findings(tls: Tls, now: datetime) -> list[Finding]:
     except StartupError as error:
         cause = f"The node's agent will not start again: {sentence(str(error))}."
         return [Finding(reasons.CERTIFICATE_UNUSABLE, cause, _JOIN_AGAIN)]
-    end = certificate.not_valid_after_utc
-    if end - now > min(_WARNING_PERIOD, (end - certificate.not_valid_before_utc) / _WARNING_SHARE):
-        return []
-    cause = (
-        f"The node's certificate expires at {end:%Y-%m-%d %H:%M} UTC, and the node is lost then. "
-        "kybern-renew.timer should have renewed it."
-    )
-    severity = Severity.CRITICAL if end - now < _CRITICAL_PERIOD else Severity.WARNING
-    return [
-        Finding(reasons.CERTIFICATE_EXPIRING, cause, on_node("renew it", "sudo kybern certs renew"), severity=severity)
-    ]
+    step = on_node("renew it", "sudo kybern certs renew")
+    deadline = calendar.of_node(certificate.not_valid_before_utc, certificate.not_valid_after_utc, step)
+    return [deadline.warning(now)] if deadline.is_near(now) else []

@@ -16,15 +16,13 @@ from kybern.api.resources import CONFIG_MAPS, SECRETS
 from kybern.api.types import ConfigMap, Secret, acme
 from kybern.api.types.gateways import GatewaySpec
 from kybern.api.types.ingresses import Ingress
+from kybern.explain.calendar import Deadline, site_notice
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.findings import Finding, Next, Ref, Severity
-from kybern.formatting import ago, argument, kubectl
+from kybern.findings import Finding, Next, Ref
+from kybern.formatting import argument, kubectl
 from kybern.key import Key
 from kybern.tls_secrets import MAX_PEM_BYTES
 
-_NOTICE = timedelta(days=21)
-# Programs renew a certificate when a third of its lifetime is left, however short that is.
-_OVERDUE_FRACTION = 0.25
 _CERT_MANAGER = "cert-manager.io/certificate-name"
 # Of one object; each is a question to the API.
 _MAX_SECRETS = 100
@@ -130,6 +128,5 @@ def _expiry(secret: Secret, name: str, about: Ref, step: Next, now: datetime, *,
     elif start > now + timedelta(minutes=5):
         cause = f"{name} is valid only from {start:%Y-%m-%d %H:%M} UTC on, so clients refuse it."
         yield Finding(reasons.CERTIFICATE_NOT_YET_VALID, cause, step, about)
-    elif end - now < (min(_NOTICE, (end - start) * _OVERDUE_FRACTION) if renewed else _NOTICE):
-        cause = f"{subject} expires in {ago(now, end)}, on {end:%Y-%m-%d}."
-        yield Finding(reasons.CERTIFICATE_EXPIRING, cause, step, about, severity=Severity.WARNING)
+    elif (deadline := Deadline(subject, about, end, site_notice(end - start, renewed=renewed), step)).is_near(now):
+        yield deadline.warning(now)

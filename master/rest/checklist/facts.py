@@ -20,6 +20,7 @@ from kybern.client.interface import Client
 from kybern.config.models import Cluster
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
+from kybern.findings import Finding
 from kybern.formatting import sentence
 from master.alerts import setup
 from master.apiserver.local_client import LocalClient
@@ -55,7 +56,8 @@ class Facts:
     backup_state: Mapping[str, str] | Unknown
     cluster_backups: Mapping[str, str] | Unknown
     alert_secret: Secret | Unknown | None
-    revocations: Mapping[str, str] | Unknown
+    # Those of the whole cluster, the worst first.
+    findings: Sequence[Finding] | Unknown
 
 
 async def gather(handlers: Handlers, monitor: HealthMonitor, user: User, now: datetime) -> Facts:
@@ -78,8 +80,16 @@ async def gather(handlers: Handlers, monitor: HealthMonitor, user: User, now: da
         backup_state=await _records(client, backup_state.NAME),
         cluster_backups=await _records(client, recovery.BACKUPS),
         alert_secret=secret,
-        revocations=await _records(client, credentials.REVOCATIONS),
+        findings=await _findings(monitor, user),
     )
+
+
+async def _findings(monitor: HealthMonitor, user: User) -> Sequence[Finding] | Unknown:
+    try:
+        report = await monitor.report(user)
+    except StatusError as error:
+        return _unknown("the cluster's findings", error)
+    return report.findings if report.complete else Unknown("You may not read all of the cluster's findings.")
 
 
 async def _refusal(handlers: Handlers, user: User, path: str, subject: str) -> Unknown | None:

@@ -15,7 +15,7 @@ from kybern.api.types import Deployment, Node, Object, Pod
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency
 from kybern.config.rules.volume_backup import NEVER
-from kybern.explain import calendar, compose, control_plane, helm
+from kybern.explain import calendar, compose, helm
 from kybern.explain.control_plane import MasterReport
 from kybern.explain.kinds import backups
 from kybern.findings import Finding
@@ -285,11 +285,9 @@ def _alerts(facts: Facts) -> _Verdict:
 
 
 def _deadlines(facts: Facts) -> _Verdict:
-    of_users = calendar.of_users(_known(facts.users), _known(facts.revocations), facts.now)
-    deadlines = sorted([*control_plane.deadlines(_known(facts.plane)), *of_users], key=lambda deadline: deadline.end)
-    if near := [deadline for deadline in deadlines if deadline.is_near(facts.now)]:
-        return _open_because(near[0].warning(facts.now))
-    return _Verdict("done", "No CA, master's certificate or user's kubeconfig is about to expire.")
+    if near := [finding for finding in _known(facts.findings) if finding.reason in calendar.REASONS]:
+        return _open_because(near[0])
+    return _Verdict("done", "No CA, certificate or user's kubeconfig is about to expire.")
 
 
 def _exposure(_: Facts) -> _Verdict:

@@ -16,6 +16,7 @@ from kybern.api.helpers.backups import recovery, volume_backups, volume_transfer
 from kybern.api.types import Deployment, Node, Object, Pod, Secret
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.config.models import Cluster
+from kybern.explain import calendar
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane, MasterReport
 from kybern.findings import Finding, Next
@@ -49,8 +50,9 @@ def plane(
     return ControlPlane({n: MasterReport(n, True, findings=findings, encrypts_secrets=encrypts) for n in names}, {})
 
 
-def user(expires: str) -> Object:
-    return msgspec.convert({"metadata": {"name": "ci", "annotations": {"kybern.io/token-expires": expires}}}, Object)
+def expiring_user(expires: str) -> list[Finding]:
+    user = msgspec.convert({"metadata": {"name": "ci", "annotations": {"kybern.io/token-expires": expires}}}, Object)
+    return [deadline.warning(NOW) for deadline in calendar.of_users([user], {}, NOW)]
 
 
 def node(name: str, allocatable: str = "3Gi", *, cordoned: bool = False, restart_pending: bool = False) -> Node:
@@ -104,7 +106,7 @@ PREPARED = Facts(
     claims=[claim()],
     volumes=[],
     users=[Object()],
-    revocations={},
+    findings=[Finding(reasons.NODE_LOST, "It is lost.", Next("Start it"))],
     backup_state={},
     cluster_backups={recovery.STATUS: volume_backups.encode(recovery.Status(succeeded=NOW, destination=DESTINATION))},
     alert_secret=Secret(data={"phone": "eA==", "heartbeat": "eA=="}),
@@ -148,7 +150,8 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"plane": plane(fault=reasons.ALERT_DELIVERY_FAILS)}, "alerts", "open", "repair"),
         ({"settings": settings(pod_transport="auto")}, "node-traffic", "open", "pod_transport=wireguard"),
         ({"nodes": [node("n1"), node("n2", restart_pending=True)]}, "node-traffic", "open", "restart"),
-        ({"users": [user("2030-01-20T00:00:00Z")]}, "deadlines", "open", "kybern user renew ci"),
+        ({"findings": expiring_user("2030-01-20T00:00:00Z")}, "deadlines", "open", "kybern user renew ci"),
+        ({"findings": [calendar.of_node(NOW, NOW, Next("Renew", "renew")).warning(NOW)]}, "deadlines", "open", "renew"),
         ({"users": []}, "accounts", "open", "kybern user add"),
         ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
         ({"plane": plane(encrypts=False)}, "secrets", "open", "kybern cluster encrypt"),

@@ -1,4 +1,7 @@
-"""A cluster of each later release, with data in volumes, is upgraded by that release's own `kybern upgrade`."""
+"""A cluster of each later release, with data in volumes, is upgraded by that release's own `kybern upgrade`.
+
+The scripts in released/ run on the release that they were written for, and all of them after the upgrade.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,7 @@ PODS = ("database-0", "archive-0", "bare", "unsafe-sysctl", "job/once")
 FILL = "mkdir -p /data/sub; head -c 2000000 /dev/urandom >/data/sub/rows; date >/data/.hidden"
 # Contents and owners.
 DESCRIBE = 'cd /data; sha256sum sub/rows .hidden; stat -c "%n %u" sub sub/rows .hidden'
+SCRIPTS = Path(__file__).with_name("released")
 
 
 @pytest.fixture
@@ -51,6 +55,12 @@ def installed_agent(host: Host) -> dict[str, bytes]:
     """The source of the node agent that a host has installed."""
     (folder,) = host.root.glob("opt/kybern/lib/python3.*/site-packages/node/agent")
     return {path.name: path.read_bytes() for path in folder.glob("*.py")}
+
+
+def run_script(master: Host, release: str) -> None:
+    """Run the script that was written for a release. It checks its own effects."""
+    shutil.copytree(SCRIPTS, master.root / "srv/scripts", dirs_exist_ok=True)
+    master.timed(f"cd /srv/scripts; bash {release}.sh", timeout=600)
 
 
 def pod_states(master: Host) -> dict[str, object]:
@@ -82,6 +92,8 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     if has_backups := release != earlier.VERSION_0_1:
         n1("mkdir -p /mnt/backup")
         m1("kybern config set volume_backup.destination=/mnt/backup && kybern volume backup data-database-0")
+    if (SCRIPTS / f"{release}.sh").exists():
+        run_script(m1, release)
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=0")
     m1(f"{WAIT} pod/archive-0 --for=delete")
     # Its sandbox may outlast the Pod.
@@ -126,4 +138,6 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
         # The restore has replaced the pod.
         until_ready(m1, "database-0")
         assert shell("database-0", DESCRIBE) == data["database-0"]
+    for written_for in (earlier.LATEST, earlier.LATE_0_2):
+        run_script(m1, written_for)
     sites.assert_holds_virtual_address(m1)

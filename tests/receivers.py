@@ -31,9 +31,9 @@ class Request:
 class Webhook(ThreadingHTTPServer):
     """Answers with `status`, and keeps the requests that it has accepted."""
 
-    def __init__(self, port: int = 0, requests: list[Request] | None = None) -> None:
-        super().__init__(("127.0.0.1", port), _WebhookHandler)
-        self.address = f"127.0.0.1:{self.server_port}"
+    def __init__(self, port: int = 0, requests: list[Request] | None = None, host: str = "127.0.0.1") -> None:
+        super().__init__((host, port), _WebhookHandler)
+        self.address = f"{host}:{self.server_port}"
         self.status = 200
         self.requests = [] if requests is None else requests
 

@@ -303,6 +303,13 @@ SUITES = (
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(
+        "year",
+        "14 months of one cluster, with moved clocks and small disks, and an operator who only follows alerts",
+        full="python -m tests.lab.machines.year",
+        smallest="python -m tests.lab.machines.year --months 1",
+        purposes=_LAB_WITH_TOOLS,
+    ),
+    Suite(
         "replication-faults",
         "PostgreSQL on real DRBD under faults, in emulated machines",
         full="python -m tests.fault.replication --faults 200",

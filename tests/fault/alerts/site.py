@@ -55,10 +55,15 @@ class Received:
 
 
 def in_network_of(lab: Lab, host: str, bind: Callable[[], T]) -> T:
-    """Make a server on a host. Only one thread moves there, and a socket stays where it was made."""
+    """Make a server on a host."""
+    return in_network(lab.names.namespace(host), bind)
+
+
+def in_network(name: str, bind: Callable[[], T]) -> T:
+    """Make a server in a network namespace. Only one thread moves there, and a socket stays where it was made."""
 
     def enter() -> T:
-        with (network.NETNS / lab.names.namespace(host)).open() as namespace:
+        with (network.NETNS / name).open() as namespace:
             assert ctypes.CDLL(None).setns(namespace.fileno(), _CLONE_NEWNET) == 0
         return bind()
 

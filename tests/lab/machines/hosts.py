@@ -99,9 +99,14 @@ class Host:
         print(f"{self.name}: {command.partition(' --')[0]}: {time.monotonic() - began:.1f} s")
         return output
 
+    @property
+    def outside_space(self) -> str:
+        """The network namespace of a machine beside the hosts."""
+        return f"{self.prefix}-br"
+
     def outside(self, *command: str) -> list[str]:
-        """A command line that runs on a machine beside the hosts."""
-        return ["ip", "netns", "exec", f"{self.prefix}-br", *command]
+        """A command line that runs on that machine."""
+        return ["ip", "netns", "exec", self.outside_space, *command]
 
     def _failure(self, command: str, done: subprocess.CompletedProcess[str]) -> str:
         log = self.run("journalctl --unit 'kybern-*' --lines 40").stdout
@@ -139,6 +144,19 @@ class Host:
                 env={**os.environ, **unified},
             )
         wait_for(self._has_systemd)
+
+    def add_disk(self) -> Path:
+        """Restart a new host with one file system for Docker's and Kybern's data, which `resize` makes small."""
+        self.switch_off()
+        disk = self.folder / "disk"
+        _sh(
+            """cd "$1"; mkdir disk; mount -t tmpfs tmpfs disk; mkdir disk/docker disk/kybern
+            mount --bind disk/docker docker""",
+            self.folder,
+        )
+        self.binds = {**self.binds, disk / "kybern": "/var/lib/kybern"}
+        self.switch_on()
+        return disk
 
     def _has_systemd(self) -> bool:
         """Until then the child is a helper, and entering its namespaces would run commands on this machine."""
@@ -227,6 +245,11 @@ def hosts(
         for host in by_name.values():
             wait_for(host.booted)
         yield by_name
+
+
+def resize(disk: Path, size: int) -> None:
+    """Give a disk of `Host.add_disk` so many bytes."""
+    _sh(f'mount -o remount,size={size} "$1"', disk)
 
 
 def make_key(folder: Path) -> Path:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import re
 import shutil
 import subprocess
@@ -48,6 +49,13 @@ def write_archives(folder: Path) -> list[Path]:
     return [folder / name for name in archives]
 
 
+def build_of(name: str, size: int) -> bytes:
+    """The archive of a web server that answers with its image's name, and has so many bytes that no other has."""
+    texts = {"www/index.html": name, "app": os.urandom(size // 2).hex()}
+    layer = _layer({"bin/busybox": shutil.which("busybox") or "busybox"}, texts, ("httpd",))
+    return image_archive([f"docker.io/library/{name}"], layer, {"Cmd": ["httpd", "-f", "-p", "8080", "-h", "/www"]})
+
+
 def _postgres_layer(home: Path, busybox: str) -> bytes:
     programs = [*(home / "bin" / name for name in ("postgres", "initdb", "psql")), Path("/usr/bin/setpriv")]
     programs += [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
@@ -60,7 +68,7 @@ def _postgres_layer(home: Path, busybox: str) -> bytes:
     ]
     files = {str(path).lstrip("/"): str(path) for path in paths} | {"bin/busybox": busybox}
     texts = {"entrypoint": _ENTRYPOINT, "etc/passwd": _USERS}
-    return _layer(files, texts, ("sh", "head", "mkdir", "chown", "chmod"))
+    return _layer(files, texts, ("sh", "head", "mkdir", "chown", "chmod", "sleep"))
 
 
 def _layer(files: dict[str, str], texts: dict[str, str] | None = None, applets: tuple[str, ...] = ()) -> bytes:

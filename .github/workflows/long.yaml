@@ -59,6 +59,7 @@ jobs:
           - fresh-install
           - from-laptop
           - team
+          - year
           - replication-faults
           - replication-kernels
           - replication-guide

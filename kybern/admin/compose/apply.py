@@ -412,6 +412,8 @@ class Applier:
         """`unwanted` are the objects that go without --remove-orphans if the project no longer has them."""
         options = self._options
         spared = [name_of(each.document) for each in converted.workloads if not self._scope.starts(each.document)]
+        # The tasks of a stopped service stay suspended.
+        spared += stopping.tasks_of(state, [name for name in spared if name in state.owned])
         plan, (copies, notes) = await asyncio.gather(
             make_plan(self._client, converted, state, force=options.force, renamed=mounted.renamed, spared=spared),
             asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),

@@ -185,6 +185,11 @@
   line: 'scratch\.options: "(.*) size=65536k" != "\1"'
   service: 'mem_limit|"memory": "64M"'
 
+- subject: '`cp` for a service that has no container'
+  compose: It fails.
+  kybern: It reaches the service's volumes.
+  line: '^cp\.command\.(code: 0 != 1|file: ".*" != false)'
+
 - subject: A volume of two projects
   compose: Both mount it.
   kybern: Both must be in [one namespace](compose-data.md#volumes-that-projects-share); otherwise the apply stops.

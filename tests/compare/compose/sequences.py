@@ -116,6 +116,9 @@ class Sequence:
             self.sides[1].engine.create_network(network)
         try:
             for step in steps:
+                # Only Kybern could write to the volume then, and all later rows would differ.
+                if step.line.startswith("cp given") and not _has_container(self.sides[1], step.file.name, "db"):
+                    continue
                 with ThreadPoolExecutor() as pool:
                     ours, theirs = pool.map(partial(self._take, step, projects), self.sides)
                 said = ours.pop("said"), theirs.pop("said")
@@ -156,6 +159,11 @@ class Sequence:
 
 def _running(side: Side, project: str) -> dict[str, list[Run]]:
     return {name: [run for run in side.runs[project, name] if run.ended is None] for name in _SERVICES}
+
+
+def _has_container(compose: Side, project: str, service: str) -> bool:
+    labels = [f"com.docker.compose.project={project}", f"com.docker.compose.service={service}"]
+    return bool(compose.engine.containers(all=True, filters={"label": labels}))
 
 
 def _is_at_rest(side: Side, project: str) -> bool:

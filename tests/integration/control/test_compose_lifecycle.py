@@ -86,3 +86,13 @@ async def test_what_was_prepared_for_a_run_is_no_orphan(shop: Shop) -> None:
     assert "removed" not in shop.said
     await shop.apply("", "", ApplyOptions(prune=True, like_up=True))
     assert "secret/web-environment removed" in shop.said
+
+
+async def test_tasks_are_suspended_until_their_own_service_starts(shop: Shop) -> None:
+    db, web = "x-kybern: {schedule: {dump: {at: '0 3 * * *', command: dump}}}", "  web: {image: b}"
+    await shop.apply(db, web)
+    await Lifecycle(shop.client, shop).stop(Scope(["db"]))
+    await shop.apply(db, web, ApplyOptions(services=["web"]))
+    assert spec(shop, "CronJob", "db-dump")["suspend"]
+    await shop.apply(db, web)
+    assert not spec(shop, "CronJob", "db-dump")["suspend"]

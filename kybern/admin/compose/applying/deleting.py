@@ -161,7 +161,7 @@ async def delete_project(
     deletion = plan_deletion(client.project, owned, volumes=volumes, project=project, facts=facts)
     if not volumes and (choices := choices_name(client.project)) in owned:
         # Without them, the next apply would take a site down, or publish a host that was kept private.
-        remarks = [*deletion.remarks, "Kept: the choices of --https and --no-route-labels. --volumes forgets them."]
+        remarks = [*deletion.remarks, "Kept: the choices of --https and --no-route-labels. --volumes removes them."]
         doomed = [name for name in deletion.doomed if name != choices]
         deletion = replace(deletion, doomed=doomed, remarks=remarks, keeps_data=True)
     for line in deletion.warnings:

@@ -60,8 +60,13 @@ class Lifecycle:
     async def start(self, scope: Scope, *, wait: bool = False) -> None:
         """Start stopped services with their dependencies. A task that has ended runs again only if it is named."""
         state = await read_state(self._client)
+        if not state.workloads:
+            raise UserError(f"{state.project} has no container to start", "`kybern compose up -d` creates them")
         chosen, after = self._existing(scope, state), stopping.dependencies(self._client, state)
-        needed = selecting.reachable((name for _, name in chosen), lambda name: after.get(name, ()))
+        # The file also knows the dependencies of a service that was never created.
+        written = selecting.with_dependencies(scope.project, scope.names) if scope.project else ()
+        wanted = (*(name for _, name in chosen), *map(naming.label, written))
+        needed = selecting.reachable(wanted, lambda name: after.get(name, ()))
         names = [name_of(workload) for workload in state.workloads if name_of(workload)[1] in needed]
         await self._start(state, names, again=chosen if scope.names else ())
         if wait:
@@ -107,11 +112,10 @@ class Lifecycle:
 
     def _existing(self, scope: Scope, state: State) -> list[ObjectName]:
         present = {each["name"] for workload in state.workloads for each in containers_of(workload)}
-        names = scope.workloads(state)
-        if (absent := [name for name in scope.names if naming.label(name) not in present]) or not names:
-            problem = f"the namespace {self._client.namespace} has no container of {several(absent or [state.project])}"
-            raise UserError(problem, "`kybern compose up -d` creates it")
-        return names
+        # Compose passes over these too, and succeeds.
+        for name in (name for name in scope.names if naming.label(name) not in present):
+            self._output.line(f"warning: {name} has no container; `kybern compose up -d {name}` creates it")
+        return scope.workloads(state)
 
     async def _stop(self, state: State, names: Collection[ObjectName], grace: int | None) -> None:
         running = [name for name in names if not stopping.has_ended(state.owned[name])]

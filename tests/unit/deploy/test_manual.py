@@ -37,10 +37,16 @@ def test_every_command_and_option_that_is_mentioned_exists(program: str) -> None
     }
     for line in (line for line in lines if line.startswith(f"{program} ")):
         command: Any = root
-        for word in line.partition(" -- ")[0].split()[1:]:
+        words = iter(line.partition(" -- ")[0].split()[1:])
+        for word in words:
             if word.startswith("-") and word not in ("-", "--help"):
-                options = [name for option in command.params for name in (*option.opts, *option.secondary_opts)]
+                options = {name: each for each in command.params for name in (*each.opts, *each.secondary_opts)}
                 assert word.partition("=")[0] in options, line
+                if word in options and not options[word].is_flag:
+                    next(words, "")
             elif hasattr(command, "commands") and word != "--help":
                 assert word in command.commands, line
                 command = command.commands[word]
+            elif command.context_settings.get("allow_interspersed_args") is False:
+                # The rest is the command of a container.
+                break

@@ -11,7 +11,7 @@ from kybern.admin.compose.converting import ConvertedProject
 
 
 def of_removed_services(unwanted: Sequence[ObjectName], converted: ConvertedProject, state: State) -> list[ObjectName]:
-    """Those that Compose would call orphans: none of a service whose profile is inactive, or that only `run` has run."""
+    """Those that Compose calls orphans: none of a service whose profile is inactive, or that only `run` has run."""
     absent = converted.services - {c["name"] for each in converted.workloads for c in containers_of(each.document)}
 
     def is_kept(name: ObjectName) -> bool:

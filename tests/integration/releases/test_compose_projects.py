@@ -63,7 +63,7 @@ services:
     networks: [front, outer]
   agent: {image: agent, restart: always, deploy: {mode: global}}
   exporter: {image: agent, restart: always, deploy: {mode: global}, volumes: ["state:/state"]}
-  films: {image: films, restart: always, volumes: ["nas:/films", "./templates:/templates"]}
+  films: {image: films, restart: always, volumes: ["nas:/films"]}
 networks: {back: , front: , outer: {name: proxies}}
 volumes: {db: , state: , nas: {driver_opts: {type: cifs, device: //nas/films, o: guest}}}
 secrets: {token: {file: token}}
@@ -106,8 +106,6 @@ async def test_an_unchanged_project_stays_as_it_runs(
     export(commit, release)
     shutil.copytree(Path(kybern.__file__).parent / "pb", release / "kybern" / "pb", dirs_exist_ok=True)
     (tmp_path / "site").mkdir()
-    (tmp_path / "templates").mkdir()
-    (tmp_path / "templates" / "site.tmpl").write_text("template")
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
     async with open_shop(tmp_path, monkeypatch) as shop:

@@ -53,7 +53,7 @@ def base_layer(folder: Path) -> bytes:
         for path in {*map(str, programs), *re.findall(r"(/\S+) \(0x", linked), str(shared)}:
             layer.add(path)
         layer.add(folder / "database.tar", "database.tar")
-        layer.add(folder, f"{PROGRAMS.parent}/lib", recursive=False)
+        layer.add(PROGRAMS.parent / "lib", recursive=False)
         data = tarfile.TarInfo("data")
         data.type, data.uid, data.mode = tarfile.DIRTYPE, USER, 0o755
         layer.addfile(data)
@@ -148,7 +148,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(
     with tempfile.TemporaryDirectory() as destination:
         kybern(f"config set volume_backup.destination={destination} registries.registry.test.mirrors={registry.url}")
         try:
-            kybern("compose up --wait")
+            kybern("compose up --wait --pull always")
             sql("insert into commits values (1), (2), (3)")
             new = registry.move_tag(MIGRATION)
             assert "statefulset/db unchanged" in kybern("compose up --wait")
@@ -156,7 +156,7 @@ def test_one_command_brings_back_the_old_image_and_the_old_rows(
             assert image().endswith(old)
 
             kybern("compose up --atomic", killed_at="backed up")
-            assert "--rollback --with-data" in kybern("compose up --atomic --wait-timeout 25", code=1)
+            assert "--rollback --with-data" in kybern("compose up --atomic --wait-timeout 15", code=1)
             assert image().endswith(new)
             assert "is given up" in kybern("compose up --rollback --with-data", killed_at="is given up")
             for step in ("statefulset/db stopped", "volume data:", "statefulset/db changed"):

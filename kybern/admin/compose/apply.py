@@ -185,9 +185,11 @@ class Applier:
             back = WayBack(client, history, options.timeout, self._output.line)
             await back.prepare(draft, converted, self._backup, is_new=is_new)
             await uploads.name_all()
-        mounted = _with_images(mounted, images, left, rules=RULES if draft.converts_anew(left) else 0)
+        mounted = _with_images(mounted, images, left, converted, rules=RULES if draft.converts_anew(left) else 0)
         await self._copy(converted, state, mounted, copies, updates)
-        if not await history.begin(revision, draft.stamps(left), amends=amends):
+        # Between `down` and `up`, the way back must stay that to the whole project.
+        is_recorded = not (history.is_down and self._scope.idle)
+        if is_recorded and not await history.begin(revision, draft.stamps(left), amends=amends):
             self._output.line("The project's configs and secrets are too large to be kept for a later --rollback.")
         watched = _going_back_by_themselves(project) if options.like_up else set()
         waits = options.wait or options.atomic or not watched.isdisjoint(plan.changed_workloads)
@@ -199,7 +201,8 @@ class Applier:
             elif history.previous not in (None, history.current):
                 error.hint += "; --rollback returns to the previous apply"
             raise
-        await self._finish(history, revision, state, Revision.of(converted).needs)
+        if is_recorded:
+            await self._finish(history, revision, state, Revision.of(converted).needs)
         return converted
 
     async def pull(self, project: Project, settings: ConvertOptions, namespace: str = "") -> None:
@@ -230,8 +233,8 @@ class Applier:
         state, _ = await asyncio.gather(read_state(client), nodes.read_nodes())
         state.require_known_rules()
         history = History(client, state)
-        # A rollback without the data, or an interrupted one, has got there already.
-        stays = options.restore and history.backups(of_current=True).phase in ("returned", "restored")
+        # A rollback without the data, or an interrupted one, has got there already; and a `run` has never left.
+        stays = options.restore and history.backups(of_current=True).phase != ""
         if (revision := history.current if stays else history.previous) is None:
             raise UserError(
                 f"nothing was changed: the namespace {client.namespace} has no earlier apply of {client.project}"
@@ -243,12 +246,14 @@ class Applier:
         converted = container_data.protect(converted, state, force=options.force, uninspected=weight)
         current = history.current
         added = set(map(name_of, current.as_project(client.project, client.namespace).manifests() if current else ()))
-        plan, _ = await self._plan(converted, state, state.mounted(), unwanted=added)
+        ending = await stopping.one_offs(client) if options.restore else []
+        plan, _ = await self._plan(converted, state, state.mounted(), unwanted=added, ending=ending)
         about_data = [note for note in plan.notes if note.weight is Weight.DATA and note not in converted.notes]
         self._output.notes([*converted.notes, *about_data, *await pinning.moved_tags(client, converted)])
         if options.restore:
             back = WayBack(client, history, options.timeout, self._output.line)
-            if await back.restore(state, revision, of_current=stays, dry_run=options.dry_run):
+            await back.restore(state, revision, of_current=stays, dry_run=options.dry_run)
+            if not options.dry_run:
                 state = await read_state(client)
                 plan, _ = await self._plan(converted, state, state.mounted(), unwanted=added)
         elif (noted := history.backups(of_current=False)).claims and noted.phase != "restored":
@@ -257,7 +262,9 @@ class Applier:
         if options.dry_run:
             self._describe(converted, plan, (), ())
             return
-        await self._copy(converted, state, _with_images(state.mounted(), way_back.pins_of(revision), converted), (), ())
+        await self._copy(
+            converted, state, _with_images(state.mounted(), way_back.pins_of(revision), converted, converted), (), ()
+        )
         await self._change(converted, state, plan, set(), history.before(revision), wait=options.wait)
         # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
         if not stays:
@@ -317,7 +324,9 @@ class Applier:
         state.require_known_rules()
         history = History(client, state)
         state = replace(state, applied=history.applied)
-        settings = renames.on_top_of(settings, state, project, options.renames)
+        settings = renames.on_top_of(
+            replace(settings, as_released=not options.like_up), state, project, options.renames
+        )
         converted = convert(project, settings, namespace)
         choose = partial(keeping.chosen_services, project, converted, options.services)
         self._scope = Scope(
@@ -407,9 +416,17 @@ class Applier:
         return tags
 
     async def _plan(
-        self, converted: ConvertedProject, state: State, mounted: Mounted, unwanted: Collection[ObjectName] = ()
+        self,
+        converted: ConvertedProject,
+        state: State,
+        mounted: Mounted,
+        unwanted: Collection[ObjectName] = (),
+        ending: Sequence[Document] = (),
     ) -> tuple[Plan, list[Copy]]:
-        """`unwanted` are the objects that go without --remove-orphans if the project no longer has them."""
+        """`unwanted` are the objects that go without --remove-orphans if the project no longer has them.
+
+        `ending` are one-off pods that will have ended before anything starts.
+        """
         options = self._options
         spared = [name_of(each.document) for each in converted.workloads if not self._scope.starts(each.document)]
         # The tasks of a stopped service stay suspended.
@@ -431,6 +448,7 @@ class Applier:
         consent = replace(options.consent, force=options.force, no_data=is_hidden or not options.with_data)
         is_new = any(kind == "Namespace" and step.action is Action.CREATE for (kind, _), step in plan.steps.items())
         facts = replace(await self._facts(converted, state, copies), has_namespace=not is_new)
+        facts = stopping.without(facts, ending)
         verdict = claim_changes.judge(converted, mounted, facts, copies, removed=plan.outdated, consent=consent)
         plan.stop_first, plan.awaited = verdict.stop_first, verdict.awaited
         plan.notes = [*notes, *verdict.notes, *converted.notes, *plan.notes]
@@ -630,10 +648,15 @@ class Applier:
             self._output.line(f"No longer in the file, and still there: {names}. --remove-orphans removes them.")
 
 
-def _with_images(mounted: Mounted, images: dict[str, str], applied: ConvertedProject, rules: int = 0) -> Mounted:
+def _with_images(
+    mounted: Mounted, images: dict[str, str], applied: ConvertedProject, prepared: ConvertedProject, rules: int = 0
+) -> Mounted:
     """The project's storage, with a record of the images and the rules of an apply."""
     record = mounted.record
-    last = record.last_images | way_back.versions_of(workload.document for workload in applied.workloads)
+    # A service that `down` has removed gets its next image with `run` too, and only the first backup is from before it.
+    of_commands = way_back.versions_of(workload.document for workload in prepared.workloads)
+    last = {service: of_commands.get(service, image) for service, image in record.last_images.items()}
+    last |= way_back.versions_of(workload.document for workload in applied.workloads)
     last = {service: image for service, image in last.items() if service in applied.services}
     changed = msgspec.structs.replace(record, images=images, last_images=last, rules=max(record.rules, rules))
     return replace(mounted, record=changed)

@@ -15,6 +15,8 @@ from kybern.api.wellknown import LABEL_HOSTNAME
 
 # The names of the objects that hold a copy of configuration or code begin with this.
 COPY_PREFIX = "files-"
+# So do the names of the claims that stand for folders of the host, unless --rename has given them another.
+FOLDER_PREFIX = "folder-"
 # With this value of --mount, a folder is a claim that gets the changes of this checkout.
 FOLLOW = "follow"
 # In the place of a node's name: whichever node a pod runs on.

@@ -84,7 +84,15 @@ def select(
 def down(
     ctx: typer.Context,
     services: ServicesArgument = None,
-    volumes: Annotated[bool, typer.Option("--volumes", "-v", help="Remove the volumes too, with all data.")] = False,
+    volumes: Annotated[
+        bool, typer.Option("--volumes", "-v", help="Remove the services' named and anonymous volumes too.")
+    ] = False,
+    all_data: Annotated[
+        bool,
+        typer.Option(
+            "--all-data", help="With --volumes: also remove mounted folders, and volumes that no active service mounts."
+        ),
+    ] = False,
     remove_orphans: Annotated[
         bool,
         typer.Option(
@@ -97,11 +105,18 @@ def down(
 
     Each service ends before those that it depends on. A named service takes those with it that depend on it.
     """
+    if all_data and not volumes:
+        raise UserError("--all-data is an option of --volumes")
     selection = selection_of(ctx, changes=True)
     name, scope = selection.scope(services)
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    selection.act(name, lambda *on: Lifecycle(*on).down(scope, volumes=volumes, orphans=remove_orphans, grace=timeout))
+    selection.act(
+        name,
+        lambda *on: Lifecycle(*on).down(
+            scope, volumes=volumes, orphans=remove_orphans, grace=timeout, all_data=all_data
+        ),
+    )
 
 
 def stop(ctx: typer.Context, services: ServicesArgument = None, timeout: GraceOption = None) -> None:

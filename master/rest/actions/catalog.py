@@ -45,8 +45,10 @@ class _RollBack(_Action, tag="rollback"):
     project: _Name
 
     def command(self) -> Command:
+        # As a word of its own, a project that is called `run` would be taken for that verb.
+        where = (f"--project-name={self.project}", f"--namespace={self.namespace}")
         # Without --no-data, an apply looks for data in the Docker of the computer on which it runs.
-        words = ("apply", "--rollback", "--wait", "--no-data", "-p", self.project, "-n", self.namespace)
+        words = ("compose", *where, "up", "--rollback", "--wait", "--no-data")
         return Command(words, "patch", Target(resources.SECRETS, self.namespace), MAX_CPU_SECONDS)
 
 

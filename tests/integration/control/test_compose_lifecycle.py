@@ -5,15 +5,19 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service import one_off
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.api.errors import forbidden
 from tests.integration.control.compose_shop import Shop, open_shop
 
 WEB = "  web: {image: b, stop_grace_period: 1s, depends_on: [db], deploy: {replicas: %d}}\n"
@@ -61,7 +65,7 @@ async def test_down_ends_dependents_first_and_keeps_the_choices_of_hosts(
         await delete(client, name, *more)
 
     monkeypatch.setattr(ProjectClient, "delete", watched)
-    await shop.delete(volumes=False)
+    await Lifecycle(shop.client, shop).down(Scope(), volumes=False, orphans=False)
     assert [pods_of_web[name] for name in (("Deployment", "web"), ("Deployment", "db"), ("Service", "db"))] == [1, 0, 0]
     await shop.apply("expose: [80]")
     assert [rule["host"] for each in await shop.client.all("Ingress") for rule in each["spec"]["rules"]] == [
@@ -96,3 +100,74 @@ async def test_tasks_are_suspended_until_their_own_service_starts(shop: Shop) ->
     assert spec(shop, "CronJob", "db-dump")["suspend"]
     await shop.apply(db, web)
     assert not spec(shop, "CronJob", "db-dump")["suspend"]
+
+
+@pytest.mark.parametrize(("names", "has_file"), [([], True), ([], False), (["db"], True)])
+async def test_down_with_volumes_spares_what_docker_spares(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch, names: list[str], *, has_file: bool
+) -> None:
+    db = "volumes: ['own:/a', './data:/b', 'bound:/c', /d], expose: [80]"
+    rest = "  tool: {image: c, volumes: ['dumps:/a', /b]%s}\n"
+    rest += "volumes: {own: , dumps: , bound: {driver_opts: {type: none, o: bind, device: ./bound}}}"
+    monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", AsyncMock(return_value=[]))
+    options = ApplyOptions(services=["tool"], idle=["tool"], like_up=True)
+    await shop.apply(db, rest % "", options)
+    await shop.apply(db, rest % ", profiles: [tools]", https=HttpsChoices((Site("db", "shop.example"),)))
+    lifecycle = Lifecycle(shop.client, shop)
+    scope = Scope(names, load(LoadOptions([shop.folder], name="shop")) if has_file else None)
+
+    async def left() -> set[str]:
+        claims = (await read_state(shop.client)).claims
+        names = (name for name in claims if shop.has(RESOURCES["PersistentVolumeClaim"], name))
+        return {name.split("-")[-2] if name.startswith("anonymous") else name for name in names}
+
+    assert await left() == {"own", "folder-data", "folder-bound", "db", "dumps", "tool"}
+    await lifecycle.down(scope, volumes=True, orphans=False)
+    assert await left() == {"folder-data", "folder-bound", *(("dumps", "tool") if has_file else ())}
+    await shop.apply(db, rest % ", profiles: [tools]")
+    assert await shop.client.all("Ingress")
+    await lifecycle.down(Scope(), volumes=True, orphans=False, all_data=True)
+    assert not shop.has(RESOURCES["Namespace"], "shop")
+
+
+async def test_the_earlier_delete_removes_the_namespace_and_needs_no_right_to_pods(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await shop.apply("expose: [80]", WEB % 1, https=HttpsChoices((Site("db", "shop.example"),)))
+    listed = ProjectClient.all
+
+    async def without_pods(client: ProjectClient, kind: str, labels: str = "") -> Any:
+        if kind == "Pod":
+            raise forbidden("pods", "", "", "no")
+        return await listed(client, kind, labels)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(ProjectClient, "all", without_pods)
+        await shop.delete(volumes=False)
+    assert ("are forgotten" in shop.said, shop.has(RESOURCES["Namespace"], "shop")) == (True, False)
+
+
+async def test_stop_ends_a_running_task_and_down_the_commands_of_a_service(shop: Shop) -> None:
+    db = "volumes: ['own:/a'], x-kybern: {schedule: {dump: {at: '0 3 * * *', command: dump}}}"
+    await shop.apply(db, "  other: {image: c}\nvolumes: {own: }")
+    job = {**spec(shop, "CronJob", "db-dump")["jobTemplate"], "metadata": {"name": "tonight"}}
+    await shop.world.client.create(RESOURCES["Job"], job, "shop")
+    pod = one_off.template(shop.read(RESOURCES["StatefulSet"], "db"), "db")
+    await shop.world.client.create(RESOURCES["Pod"], {**pod, "metadata": {**pod["metadata"], "name": "run"}}, "shop")
+
+    async def one_offs() -> list[str]:
+        return [each["metadata"]["name"] for each in await shop.client.all("Pod", naming.ONE_OFF)]
+
+    while len(await one_offs()) < 2:
+        await shop.client.owned()
+    await Lifecycle(shop.client, shop).stop(Scope(["db"]))
+    assert (await one_offs(), shop.has(RESOURCES["Job"], "tonight")) == (["run"], False)
+    await Lifecycle(shop.client, shop).down(Scope(["db"]), volumes=True, orphans=False)
+    assert (await one_offs(), shop.has(RESOURCES["PersistentVolumeClaim"], "own")) == ([], False)
+
+
+async def test_up_of_one_service_leaves_the_password_of_anothers_share(shop: Shop) -> None:
+    rest = "  web: {image: b}\nvolumes: {v: {driver_opts: {type: cifs, device: //nas/v, o: 'user=u,password=%s'}}}"
+    await shop.apply("volumes: ['v:/v']", rest % "old")
+    await shop.apply("volumes: ['v:/v']", rest % "new", ApplyOptions(services=["web"], like_up=True))
+    assert shop.read(RESOURCES["Secret"], "smb-v-shop")["data"]["password"] == "b2xk"

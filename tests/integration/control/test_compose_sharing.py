@@ -41,6 +41,10 @@ def test_a_volume_is_shared_within_a_namespace_and_split_only_on_request(
             await shop.apply("ports: ['127.0.0.1:82:80'], volumes: [books:/b]", "volumes: {books: }")
             with pytest.raises(UserError, match=r"-n shop runs this project there.*--copy-again shop-books"):
                 await apply_blog(shop, BOOKS, ApplyOptions())
+            named = BOOKS.replace("external: true, ", "")
+            with pytest.raises(UserError, match="-n shop runs this project there"):
+                await apply_blog(shop, named, ApplyOptions(like_up=True))
+            await apply_blog(shop, named, ApplyOptions(dry_run=True))
             await apply_blog(shop, BOOKS, ApplyOptions(dry_run=True, consent=Consent(copy_again=["shop-books"])))
             assert "has a separate copy" in shop.said
             for _ in range(2):

@@ -52,7 +52,7 @@ async def pull(shop: Shop) -> None:
 
 async def test_a_tag_is_pinned_until_it_is_pulled_and_a_rollback_stays(shop: Shop) -> None:
     tag_means(shop, ONE)
-    await shop.apply("")
+    await shop.apply("", options=UP)
     tag_means(shop, TWO)
     await shop.apply("command: new")
     await pull(shop)
@@ -64,8 +64,10 @@ async def test_a_tag_is_pinned_until_it_is_pulled_and_a_rollback_stays(shop: Sho
     assert (image(shop), "deployment/db unchanged" in shop.said) == (f"a@{ONE}", True)
 
 
-async def test_only_up_pins_a_service_that_always_pulls(shop: Shop) -> None:
+async def test_only_up_gives_a_service_its_first_pin(shop: Shop) -> None:
     tag_means(shop, ONE)
+    await shop.apply("")
+    assert image(shop) == "a"
     await shop.apply("pull_policy: always")
     assert image(shop) == "a"
     tag_means(shop, TWO)

@@ -226,7 +226,7 @@ def _successor_after_delete(change: _Change, claim: str, owner: str) -> tuple[Us
     if change.mounted.services or owner != converted.project or claim in converted.volumes.values():
         return None
     # A claim that was left behind earlier is as much out of date as a new one.
-    known = record.last_used if claim in record.last_used else change.mounted.claims
+    known = {*record.last_used, *(() if claim in record.last_used else change.mounted.claims)}
     new = [user for user in change.after if user.writes and user.claim not in known]
     if not (name := record.volumes.get(claim, claim)).startswith(anonymous.PREFIX):
         # The folder may be one of a profile that is not active.

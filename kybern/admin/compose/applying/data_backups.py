@@ -12,11 +12,9 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.applying import keeping, stopping
 from kybern.admin.compose.applying.objects import (
     CLAIM,
-    CRON_JOB,
     RESOURCES,
     ProjectClient,
     containers_of,
-    format_name,
     name_of,
 )
 from kybern.admin.compose.applying.rollout import POLL_INTERVAL
@@ -32,6 +30,9 @@ from kybern.api.helpers.backups.volume_backups import NO_DESTINATION, Backup
 from kybern.api.kinds.core.volumes import PROVISIONER
 from kybern.api.types import Pod
 from kybern.backups import consistency
+from kybern.claims import gathering
+from kybern.claims.users import pods_of
+from kybern.claims.whereabouts import locate
 from kybern.config.rules.volume_backup import NEVER
 from kybern.errors import UserError
 from kybern.formatting import ago, several
@@ -68,8 +69,7 @@ def written_claims(workload: Document, services: Collection[str], state: State) 
 
 def mounts(workload: Document, claims: Collection[str]) -> bool:
     """Whether a workload's pods have one of these claims. Pure."""
-    templates = workload["spec"].get("volumeClaimTemplates", ())
-    prefixes = tuple(f"{template['metadata']['name']}-{name_of(workload)[1]}-" for template in templates)
+    prefixes = keeping.claim_prefixes([workload])
     return any(claim in claims_of(workload) or claim.startswith(prefixes) for claim in claims)
 
 
@@ -160,27 +160,33 @@ async def find(client: ProjectClient, noted: Mapping[str, str], report: Report) 
     return chosen
 
 
+async def check_others(client: ProjectClient, claims: Collection[str], report: Report) -> None:
+    """Name those outside the project who would lose writes in a restore.
+
+    Raises:
+        UserError, StatusError: when a pod would make the restore fail, which it would do only after the stop.
+    """
+    facts = stopping.without(await gathering.gather_live(client.api, client.namespace), await stopping.one_offs(client))
+    for claim in sorted(claims):
+        users = locate(facts, claim).users
+        if pods := [user.name for user in users if user.kind == "Pod" and not user.leaving]:
+            problem = f"nothing was changed, because the pod {pods[0]} uses the volume {claim}"
+            raise UserError(problem, "delete it first; nothing would create it again after the restore")
+        if others := sorted({str(user) for user in users if user.writes and user.project != client.project}):
+            report(f"warning: what {several(others)} has written to the volume {claim} is given up too")
+
+
 async def stop(client: ProjectClient, state: State, workloads: Sequence[Document], report: Report) -> None:
-    """Stop workloads for a restore, dependents first.
+    """Stop workloads for a restore, dependents first, and before them every command of `run`.
 
     Raises:
         UserError, StatusError: when a pod does not end.
     """
-    by_name = {name_of(workload): workload for workload in workloads}
-    services = {service for workload in workloads for service in keeping.services_of(workload)}
-    # Their scheduled tasks have the same images and volumes. The next apply lets them run again.
-    for (kind, _), cron_job in state.owned.items():
-        if kind == CRON_JOB and cron_job["metadata"]["labels"].get(naming.SERVICE) in services:
-            await stopping.stop(client, cron_job)
-            for job in cron_job.get("status", {}).get("active", ()):
-                await client.delete(("Job", job["name"]))
-    for names in stopping.in_stop_order(by_name, stopping.dependencies(client, state)):
-        for name in names:
-            await stopping.stop(client, by_name[name])
-        if not await stopping.wait_for_pods(client, names, None, report):
-            raise UserError("no volume was restored, because a pod may still write to it", _STOPPED)
-        for name in names:
-            report(f"{format_name(name)} stopped")
+    # A command may have a newer image, and would go on migrating the restored data, if only over the network.
+    commands = [pod for pod in await stopping.one_offs(client) if pods_of(pod) and len(stopping.names_of(pod)) == 1]
+    have_ended = await stopping.end_one_offs(client, commands, None, report)
+    if not have_ended or not await stopping.stop_in_order(client, state, list(map(name_of, workloads)), None, report):
+        raise UserError("no volume was restored, because a pod may still write to it", _STOPPED)
 
 
 async def restore(client: ProjectClient, backups: Mapping[str, Backup], timeout: float, report: Report) -> None:

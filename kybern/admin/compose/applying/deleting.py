@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import following, saved_records, stopping
+from kybern.admin.compose.applying import following, keeping, saved_records, stopping
+from kybern.admin.compose.applying.history import History
 from kybern.admin.compose.applying.objects import (
     CLAIM,
     CRON_JOB,
@@ -21,10 +22,11 @@ from kybern.admin.compose.applying.objects import (
 )
 from kybern.admin.compose.applying.state import State, record_name, record_object
 from kybern.admin.compose.https_choices import choices_name
-from kybern.admin.compose.mounted import Mounted, Record
+from kybern.admin.compose.mounted import FOLDER_PREFIX, Mounted, Record
 from kybern.admin.compose.ownership import COPY, RECORD, Document, foreign_content, is_applied, role_of
 from kybern.admin.compose.project import Project
-from kybern.admin.compose.storage import claim_names
+from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.storage import claim_names, every_node
 from kybern.admin.compose.storage.volumes import external_objects
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.claims_at_stake import describe_claim
@@ -34,6 +36,7 @@ from kybern.errors import UserError
 from kybern.formatting import several
 
 _LASTING = ("Deployment", "StatefulSet", "DaemonSet")
+_ALL_DATA = "--volumes --all-data"
 
 
 @dataclass(frozen=True)
@@ -60,61 +63,121 @@ def plan_deletion(
     volumes: bool,
     project: Project | None = None,
     facts: Facts | None = None,
+    like_down: bool = False,
+    all_data: bool = False,
 ) -> Deletion:
     """What goes with a project: its data only with `volumes`, and nothing that is external or that others use.
+
+    With `like_down`, only that data goes which Docker would delete, unless the user asks for `all_data`.
 
     Raises:
         UserError: when the record is damaged, and is to stay.
     """
-    facts = facts or Facts("")
+    facts, everything = facts or Facts(""), volumes and (all_data or not like_down)
     state = State(name, owned, {claim: document for (kind, claim), document in owned.items() if kind == CLAIM})
     try:
         mounted = state.mounted()
     except UserError:
-        if not volumes:
+        if not everything:
             raise
         mounted = Mounted()
     external = {(CLAIM, claim) for claim in mounted.record.external}
     if project is not None:
         named = claim_names.of_volumes(project, mounted)
         external = external - {(CLAIM, claim) for claim in named.values()} | external_objects(project, named)
-    claims = [each for each in owned if each[0] == CLAIM and each not in external and role_of(owned[each]) != COPY]
+    claims = [each[1] for each in owned if each[0] == CLAIM and each not in external and role_of(owned[each]) != COPY]
+    chosen = claims if everything else _removed_by_docker(claims, mounted, project) if volumes else []
+    staying = [(CLAIM, claim) for claim in claims if claim not in chosen]
     record = mounted.record.updated(Record(copied=mounted.copied))
-    folders = [] if volumes else [str(entry.location) for entry in record.entries if entry.location.node]
-    warnings, remarks, spared = [], [], [each for each in owned if each in external]
-    for found in (locate(facts, claim) for _, claim in claims if volumes):
-        others = [user for user in found.users if user.project != name and not user.leaving]
-        if needers := sorted({str(user) for user in others if user.kind in _LASTING}):
-            spared.append((CLAIM, found.name))
-            command = f"kubectl delete pvc {found.name} -n {facts.namespace}"
-            remarks.append(
-                f"Kept: the volume {found.name}, which is used by {several(needers)}. `{command}` deletes it."
-            )
-        elif found.claim is not None:
-            also = f" It is also used by {several(sorted(set(map(str, others))))}." if others else ""
-            warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.{also}")
+    folders = [] if everything else [str(entry.location) for entry in record.entries if entry.location.node]
     borrowed = _borrowed(name, owned, record, facts)
-    for claim in borrowed:
-        spared.append((CLAIM, claim))
-        command = f"kubectl delete pvc {claim} -n {facts.namespace}"
-        remarks.append(f"Kept: the volume {claim}, which no apply has created. `{command}` deletes it.")
+    warnings, reasons = _at_stake(name, chosen, facts)
+    reasons |= dict.fromkeys(borrowed, "no apply has created")
+    remarks = [
+        f"Kept: the volume {claim}, which {why}. `kubectl delete pvc {claim} -n {facts.namespace}` deletes it."
+        for claim, why in reasons.items()
+    ]
+    spared = [*(each for each in owned if each in external), *((CLAIM, claim) for claim in reasons)]
+    deleted = {claim for claim in chosen if (CLAIM, claim) not in spared}
     # The next apply finds the data through the record.
-    keeps_data = bool(claims or folders or borrowed) and not volumes
-    kept = [*spared, *claims, *(following.record_name(name, claim) for _, claim in claims)] if keeps_data else spared
-    if keeps_data:
-        used = {place.claim for mounts in mounted.services.values() for place in mounts.values() if place.claim}
-        record = msgspec.structs.replace(record, last_used=tuple(sorted(used.union(mounted.record.last_used))))
-    else:
-        record = _remainder(record, {claim for _, claim in set(claims) - set(spared)}, spared)
+    keeps_data = bool(staying or folders or borrowed) and not everything
+    kept = [*spared, *staying, *(following.record_name(name, claim) for _, claim in staying)]
+    record = _after_down(mounted, mounted.services, deleted) if keeps_data else _remainder(record, deleted, spared)
     if keeps_data or record != Record():
-        kept = [*kept, record_name(name)]
-    if keeps_data and claims:
-        remarks.append(f"Kept, with their data: {', '.join(map(format_name, claims))}. --volumes removes them.")
+        kept.append(record_name(name))
+    option = _ALL_DATA if like_down else "--volumes"
+    if staying and volumes:
+        remarks.append(_as_in_docker(staying))
+    elif staying:
+        way = "--volumes" if len(_removed_by_docker(claims, mounted, project)) == len(claims) else option
+        remarks.append(f"Kept, with their data: {', '.join(map(format_name, staying))}. {way} removes them.")
     if folders:
-        remarks.append(f"The next apply uses {', '.join(folders)} again. --volumes forgets that, and leaves the files.")
+        remarks.append(f"The next apply uses {', '.join(folders)} again. {option} forgets that, and leaves the files.")
+    remarks += _on_each_node(mounted, mounted.services) if volumes else ()
+    # Without them, the next apply would take a site down, or publish a host that was kept private.
+    if (choices := choices_name(name)) in owned and not everything:
+        # Legacy (0.3.0): scripts count on it that `kybern delete` removes the namespace of a project without data.
+        if keeps_data := keeps_data or like_down:
+            kept.append(choices)
+            remarks.append(f"Kept: the choices of --https and --no-route-labels. {option} removes them.")
+        else:
+            remarks.append("The choices of --https and --no-route-labels are forgotten; give them to the next apply.")
     doomed = [each for each in owned if each not in kept]
     is_stored = record != Record() and (record != mounted.record or not keeps_data)
     return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
+
+
+def _at_stake(project: str, claims: Sequence[str], facts: Facts) -> tuple[list[str], dict[str, str]]:
+    """A warning for each of these claims that can go, and for each of the others why it cannot."""
+    warnings, reasons = [], {}
+    for found in (locate(facts, claim) for claim in claims):
+        others = [user for user in found.users if user.project != project and not user.leaving]
+        if needers := sorted({str(user) for user in others if user.kind in _LASTING}):
+            reasons[found.name] = f"is used by {several(needers)}"
+        elif found.claim is not None:
+            also = f" It is also used by {several(sorted(set(map(str, others))))}." if others else ""
+            warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.{also}")
+    return warnings, reasons
+
+
+def _removed_by_docker(claims: Sequence[str], mounted: Mounted, project: Project | None) -> list[str]:
+    """Those claims that stand for what `docker compose down --volumes` deletes: the volumes of the active services."""
+    record = mounted.record
+    # An interrupted `--all-data` leaves claims that the record no longer knows.
+    folders = {claim for claim in claims if claim.startswith(FOLDER_PREFIX) and claim not in record.volumes}
+    folders |= {entry.location.claim for entry in record.entries}
+    if project is None:
+        return [claim for claim in claims if claim not in folders]
+    mounts = (mount for service in project.services.values() for mount in (service.get("volumes") or {}).values())
+    keys = {mount.get("source") for mount in mounts if mount.get("type") == "volume"}
+    named = {claim for key, claim in claim_names.of_volumes(project, mounted).items() if key in keys}
+    inactive = [naming.label(service) for service in project.inactive]
+
+    def is_anonymous(name: str) -> bool:
+        return name.startswith(anonymous.PREFIX) and not any(anonymous.is_claim_of(each, name) for each in inactive)
+
+    return [c for c in claims if c in named or (c not in folders and is_anonymous(record.volumes.get(c, c)))]
+
+
+def _as_in_docker(staying: Sequence[ObjectName]) -> str:
+    return (
+        f"Kept, with their data: {', '.join(map(format_name, staying))}. As in Docker, --volumes spares mounted "
+        f"folders, and volumes that no active service mounts. {_ALL_DATA} removes those too."
+    )
+
+
+def _on_each_node(mounted: Mounted, services: Iterable[str]) -> list[str]:
+    paths = {place.path for service in services for place in mounted.services.get(service, {}).values()}
+    own = sorted(filter(every_node.is_own_folder, paths))
+    return [f"Kept on each node, with their data: {', '.join(own)}. The next apply uses them again."] if own else []
+
+
+def _after_down(mounted: Mounted, services: Iterable[str], deleted: Collection[str]) -> Record:
+    """The record of a project that stays, once these services and claims are gone."""
+    record = mounted.record.updated(Record(copied=mounted.copied, deleted=tuple(mounted.copied.keys() & deleted)))
+    used = {place.claim for service in services for place in mounted.services.get(service, {}).values() if place.claim}
+    filled = tuple(claim for claim in record.filled if claim not in deleted)
+    return msgspec.structs.replace(record, filled=filled, last_used=tuple(sorted(used.union(mounted.record.last_used))))
 
 
 def _borrowed(project: str, owned: Collection[ObjectName], record: Record, facts: Facts) -> list[str]:
@@ -146,33 +209,37 @@ async def delete_project(
     volumes: bool,
     report: Callable[[str], object],
     project: Project | None = None,
-    wait: bool = False,
+    like_down: bool = False,
+    all_data: bool = False,
     grace: int | None = None,
 ) -> None:
     """Remove a project as `plan_deletion` says, and its namespace if that held nothing else. `project` is its file.
 
-    A service ends before those that it depends on. The last ones are waited for only with `wait`.
+    A service ends before those that it depends on. The last ones are waited for only with `like_down`.
 
     Raises:
         StatusError: the API refuses, or cannot be reached.
     """
     owned = await client.owned()
     facts = await gathering.gather_live(client.api, client.namespace) if owned else None
-    deletion = plan_deletion(client.project, owned, volumes=volumes, project=project, facts=facts)
-    if not volumes and (choices := choices_name(client.project)) in owned:
-        # Without them, the next apply would take a site down, or publish a host that was kept private.
-        remarks = [*deletion.remarks, "Kept: the choices of --https and --no-route-labels. --volumes removes them."]
-        doomed = [name for name in deletion.doomed if name != choices]
-        deletion = replace(deletion, doomed=doomed, remarks=remarks, keeps_data=True)
+    deletion = plan_deletion(
+        client.project, owned, volumes=volumes, project=project, facts=facts, like_down=like_down, all_data=all_data
+    )
     for line in deletion.warnings:
         report(line)
     if deletion.record is not None:
         await client.apply(record_object(client.project, deletion.record), force=True)
+    state = State(client.project, owned, {})
     workloads = [name for name in deletion.doomed if name[0] in (CRON_JOB, *WORKLOADS)]
-    for pod in await client.all("Pod", f"{naming.PROJECT}={client.project},{naming.ONE_OFF}") if owned else ():
-        await stopping.delete_pod(client, pod["metadata"]["name"], grace)
-    await _delete_in_order(client, State(client.project, owned, {}), workloads, report, wait=wait, grace=grace)
-    for name in (name for name in deletion.doomed if name not in workloads):
+    if owned:
+        await _delete_in_order(client, state, workloads, None, report, wait=like_down, grace=grace)
+    way_back: list[ObjectName] = []
+    if like_down and deletion.keeps_data and not volumes:
+        # Many projects are updated with `down` and `up`, and many people type `down` when an update has failed.
+        history = History(client, state)
+        await history.take_down()
+        way_back = history.objects
+    for name in (name for name in deletion.doomed if name not in (*workloads, *way_back)):
         await client.delete(name)
         if role_of(owned[name]) != RECORD:
             report(f"{format_name(name)} removed")
@@ -189,38 +256,35 @@ async def delete_services(
     *,
     volumes: bool,
     report: Callable[[str], object],
+    all_data: bool = False,
     grace: int | None = None,
 ) -> None:
     """Remove some workloads and their ports. With `volumes`, also the claims that nothing else uses.
+
+    The claims of folders go only with `all_data`.
 
     Raises:
         StatusError: the API refuses, or cannot be reached.
         UserError: when the record is damaged.
     """
-    mounted, services = state.mounted(), {name for _, name in names}
+    mounted, services = state.mounted(), {each for name in names for each in keeping.services_of(state.owned[name])}
     names = [*stopping.tasks_of(state, names), *names]
     used = {claim for kind, claim in references([state.owned[name] for name in names]) if kind == CLAIM}
     own = {claim for claim in used if (CLAIM, claim) in state.owned and role_of(state.owned[CLAIM, claim]) != COPY}
+    claims = sorted(own.difference(mounted.record.external)) if volumes else []
+    chosen = claims if all_data else _removed_by_docker(claims, mounted, None)
     facts = await gathering.gather_live(client.api, client.namespace)
+    facts = stopping.without(facts, await stopping.one_offs(client, services))
     doomed = []
-    for found in (locate(facts, claim) for claim in sorted(own.difference(mounted.record.external)) if volumes):
-        staying = (
-            user for user in found.users if user.project != client.project or (user.kind, user.name) not in names
-        )
-        if others := sorted({str(user) for user in staying if not user.leaving}):
+    for found in (locate(facts, claim) for claim in chosen):
+        if others := sorted({str(u) for u in found.users if (u.kind, u.name) not in names and not u.leaving}):
             report(f"Kept: the volume {found.name}, which is used by {several(others)}.")
         elif found.claim is not None:
             doomed.append(found.name)
             report(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.")
-    record = mounted.record.updated(Record(copied=mounted.copied, deleted=tuple(mounted.copied.keys() & doomed)))
-    record = msgspec.structs.replace(
-        record,
-        filled=tuple(claim for claim in record.filled if claim not in doomed),
-        last_used=tuple(sorted({*record.last_used, *own}.difference(doomed))),
-    )
-    if record != mounted.record:
+    if (record := _after_down(mounted, services, doomed)) != mounted.record:
         await client.apply(record_object(client.project, record), force=True)
-    await _delete_in_order(client, state, names, report, wait=True, grace=grace)
+    await _delete_in_order(client, state, names, services, report, wait=True, grace=grace)
     for name, document in state.owned.items():
         spec = document.get("spec", {})
         has_address = name[0] == "Service" and spec.get("clusterIP") != "None"
@@ -231,17 +295,23 @@ async def delete_services(
         await client.delete((CLAIM, claim))
         await client.delete(following.record_name(client.project, claim))
         report(f"{format_name((CLAIM, claim))} removed")
+    if staying := [(CLAIM, claim) for claim in claims if claim not in chosen]:
+        report(_as_in_docker(staying))
+    for line in _on_each_node(mounted, services) if volumes else ():
+        report(line)
 
 
 async def _delete_in_order(
     client: ProjectClient,
     state: State,
     names: Sequence[ObjectName],
+    services: Collection[str] | None,
     report: Callable[[str], object],
     *,
     wait: bool,
     grace: int | None,
 ) -> None:
+    """`services` are those whose one-off pods go; None stands for all."""
     # No task may start while its services end.
     tasks = [name for name in names if name[0] == CRON_JOB]
     workloads = [name for name in names if name not in tasks]
@@ -249,6 +319,7 @@ async def _delete_in_order(
     for name in tasks:
         await client.delete(name)
         report(f"{format_name(name)} removed")
+    await stopping.end_one_offs(client, await stopping.one_offs(client, services), grace, report)
     for group in groups:
         for name in group:
             await client.delete(name)

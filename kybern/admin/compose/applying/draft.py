@@ -98,6 +98,10 @@ class Draft:
                 notes.append(Note(name_of(new)[1], "volumes", f"it runs without {paths}, {_STAYS}", Weight.DATA))
         return replace(keeping.keeping(result, state, kept), notes=[*result.notes, *notes])
 
+    def asked(self) -> list[Document]:
+        """The workloads of all active services with their exact images, whichever of them the apply covers."""
+        return [each.document for each in self._pinned()[0].workloads]
+
     def stamps(self, applied: ConvertedProject) -> dict[str, Stamp]:
         """The stamps of the workloads that an apply leaves. One that is not as its file asks keeps the one it had."""
         pinned, _, same = self._pinned()

@@ -73,7 +73,7 @@ class History:
 
     def __init__(self, client: ProjectClient, state: State) -> None:
         self._client = client
-        # Each has the keys `revision`, and `succeeded` once its apply has. `stamps` and `backups` are optional.
+        # Each has the keys `revision`, and `succeeded` once its apply has. `stamps`, `backups` and `down` are optional.
         self._current = self._read(state, "current")
         self._previous = self._read(state, "previous")
 
@@ -107,6 +107,17 @@ class History:
         return "succeeded" in self._current
 
     @property
+    def is_down(self) -> bool:
+        """Whether the project was taken down after the last apply. A `run` is not recorded until the next one."""
+        return "down" in self._current
+
+    @property
+    def objects(self) -> list[ObjectName]:
+        """Its Secrets, and the claims and copies of files that its revisions need."""
+        needs = (name for revision in (self.current, self.previous) if revision for name in revision.needs)
+        return [self._name("current"), self._name("previous"), *needs]
+
+    @property
     def stamped(self) -> dict[str, tuple[Stamp, Document]]:
         """By name, the stamps and manifests of the last apply's workloads."""
         stamps, revision = _decoded(self._current.get("stamps"), dict[str, Stamp], {}), self.current
@@ -117,7 +128,7 @@ class History:
     @property
     def applied(self) -> dict[ObjectName, Document]:
         """As `State.applied`."""
-        revision = self.current if self.has_succeeded else None
+        revision = self.current if self.has_succeeded and not self.is_down else None
         documents = revision.as_project(self._client.project, self._client.namespace).manifests() if revision else ()
         return {name_of(document): document for document in documents}
 
@@ -132,7 +143,7 @@ class History:
     async def note(self, backups: Backups, *, of_current: bool, revision: Revision | None = None) -> None:
         """Store the backups of the current or of the previous revision, and a more exact `revision` in its place."""
         old = self._current if of_current else self._previous
-        new = {key: value for key, value in old.items() if key != "backups"}
+        new = _without(old, "backups")
         new |= {"backups": msgspec.json.encode(backups)} if backups.claims else {}
         new |= {"revision": _pack(revision)} if revision not in (None, _unpack(old.get("revision", b""))) else {}
         if old and new != old:
@@ -145,18 +156,18 @@ class History:
         """
         data = {"revision": _pack(revision), "stamps": msgspec.json.encode(stamps, order="deterministic")}
         if self.is_current(revision):
-            data = {**self._current, "stamps": data["stamps"]}
+            data = {**_without(self._current, "down"), "stamps": data["stamps"]}
         elif amends:
-            data = self._current | data
+            data = _without(self._current, "down") | data
         elif self.has_succeeded:
-            await self._write(self._current, current=False)
+            await self._write(_without(self._current, "down"), current=False)
         if data != self._current:
             await self._write(data, current=True)
         return bool(data["revision"])
 
     async def go_back(self) -> None:
         """Make the previous revision the current one. If that one has succeeded, a further rollback returns to it."""
-        left, backups = self._current, self.backups(of_current=False)
+        left, backups = _without(self._current, "down"), self.backups(of_current=False)
         if self.current == self.previous:
             return
         noted = msgspec.json.encode(Backups(backups.claims, "restored" if backups.phase == "restored" else "returned"))
@@ -167,8 +178,13 @@ class History:
 
     async def succeed(self) -> None:
         """Mark the current apply as one that is worth returning to."""
-        if "succeeded" not in self._current:
-            await self._write({**self._current, "succeeded": b"true"}, current=True)
+        if not self.has_succeeded or self.is_down:
+            await self._write({**_without(self._current, "down"), "succeeded": b"true"}, current=True)
+
+    async def take_down(self) -> None:
+        """Note that the workloads of the last apply are gone."""
+        if self._current and not self.is_down:
+            await self._write({**_without(self._current, "stamps"), "down": b"true"}, current=True)
 
     def _name(self, which: str) -> ObjectName:
         return "Secret", f"compose.{self._client.project}.{which}"
@@ -182,6 +198,10 @@ class History:
         document["metadata"]["labels"] = {naming.PROJECT: self._client.project, ROLE: RECORD}
         await self._client.apply(document, force=True)
         self._current, self._previous = (data, self._previous) if current else (self._current, data)
+
+
+def _without(data: Mapping[str, bytes], key: str) -> dict[str, bytes]:
+    return {name: value for name, value in data.items() if name != key}
 
 
 def _decoded(text: bytes | None, kind: type[T], otherwise: T) -> T:

@@ -136,12 +136,17 @@ def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName,
     return replace(converted, shared=list(shared.values()), workloads=workloads)
 
 
-def _template_claims(workloads: Collection[Document], among: Collection[ObjectName]) -> set[ObjectName]:
-    prefixes = tuple(
+def claim_prefixes(workloads: Collection[Document]) -> tuple[str, ...]:
+    """How the names of the claims begin that the templates of these workloads stand for."""
+    return tuple(
         f"{template['metadata']['name']}-{workload['metadata']['name']}-"
         for workload in workloads
         for template in workload["spec"].get("volumeClaimTemplates", ())
     )
+
+
+def _template_claims(workloads: Collection[Document], among: Collection[ObjectName]) -> set[ObjectName]:
+    prefixes = claim_prefixes(workloads)
     return {name for name in among if name[0] == CLAIM and name[1].startswith(prefixes)}
 
 

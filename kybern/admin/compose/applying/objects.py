@@ -29,6 +29,7 @@ _REFERENCES = {
     "configMapKeyRef": ("ConfigMap", "name"),
     "secret": ("Secret", "secretName"),
     "secretKeyRef": ("Secret", "name"),
+    "nodePublishSecretRef": ("Secret", "name"),
     "persistentVolumeClaim": (CLAIM, "claimName"),
 }
 

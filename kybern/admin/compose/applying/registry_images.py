@@ -77,21 +77,20 @@ class Pins:
     # By service, the image that its workload names, and the pin of what its pods run if that is only a tag.
     named: Mapping[str, str]
     running: Mapping[str, str]
-    # Whether `pull_policy: always` is pinned too. If it is not, each new pod pulls the tag.
-    with_always: bool
+    # Whether each tag gets a pin. Legacy (0.3.0): `kybern apply` leaves a tag as it is, unless that has a pin already.
+    is_pinning: bool
     # By tag, what the inspections of this apply have found.
     found: dict[str, str] = field(default_factory=dict)
 
     def wanted(self, converted: ConvertedProject, unchanged: Collection[str] = ()) -> dict[str, str]:
         """By service, the image to run. A service that is `unchanged` gets no first pin, which would replace it."""
-        floating = () if self.with_always else tags_of(converted, ("Always",))
         pins: dict[str, str] = {}
         for service, tag in tags_of(converted).items():
             named = self.named.get(service, "")
             if named == tag and service in unchanged:
                 continue
             pin = self.recorded.get(tag) or (named if named.startswith(f"{tag}@") else "")
-            if not pin and service not in floating:
+            if not pin and self.is_pinning:
                 pin = (self.running.get(service) if named == tag else "") or self.found.get(tag, "")
             pins |= {service: pin} if pin else {}
         return pins

@@ -52,10 +52,12 @@ async def obstacles(
 ) -> list[Note]:
     """Notes about what cannot be shared. Raises StatusError.
 
-    With `insists`, a new project must get its external networks and volumes.
+    With `insists`, a new project must get its external networks and volumes, and share those that have a `name`.
     """
+    # Legacy (0.3.0): scripts apply one file under several names, and count on a separate volume for each project.
+    own = () if insists else [claim for claim in converted.names if (CLAIM, claim) not in converted.external]
     about_volumes, about_networks = await asyncio.gather(
-        _about_volumes(client, converted, state, consent.copy_again),
+        _about_volumes(client, converted, state, {*consent.copy_again, *own}),
         _about_networks(client, converted, blocks=insists and not state.workloads),
     )
     uncopied = (

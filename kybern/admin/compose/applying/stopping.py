@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import CRON_JOB, RESOURCES, ObjectName, ProjectClient, containers_of, name_of
+from kybern.admin.compose.applying.objects import (
+    CRON_JOB,
+    RESOURCES,
+    ObjectName,
+    ProjectClient,
+    containers_of,
+    format_name,
+    name_of,
+)
 from kybern.admin.compose.applying.rollout import POLL_INTERVAL
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.ownership import STOPPER, Document
 from kybern.api.errors import Reason, StatusError
+from kybern.claims.users import pods_of
+from kybern.claims.whereabouts import Facts
 from kybern.client.objects import path
 from kybern.formatting import several
 
@@ -111,9 +122,108 @@ async def wait_for_pods(
 
     `grace` shortens their grace period, in seconds. Raises StatusError.
     """
+    services = {name for _, name in names}
+
+    def is_own(pod: Document) -> bool:
+        labels = pod["metadata"]["labels"]
+        return labels.get(naming.SERVICE) in services and naming.ONE_OFF not in labels
+
+    return await _wait_for(client, is_own, grace, report)
+
+
+async def one_offs(client: ProjectClient, services: Collection[str] | None = None) -> list[Document]:
+    """The pods of `run`, of `cp` and of scheduled tasks, for these services or for all. Raises StatusError."""
+    pods = (pod for pod in await _pods(client) if naming.ONE_OFF in pod["metadata"]["labels"])
+    return [pod for pod in pods if services is None or pod["metadata"]["labels"][naming.ONE_OFF] in services]
+
+
+def names_of(one_off: Document) -> list[ObjectName]:
+    """The Job of a scheduled task's pod, if it is one, and the pod. Pure."""
+    owners = one_off["metadata"].get("ownerReferences", ())
+    return [*(("Job", each["name"]) for each in owners if each["kind"] == "Job"), name_of(one_off)]
+
+
+def without(facts: Facts, pods: Sequence[Document]) -> Facts:
+    """The facts as they will be once these one-off pods have ended. Pure."""
+    ending = {name for pod in pods for name in names_of(pod)}
+    return replace(facts, workloads=[each for each in facts.workloads if name_of(each) not in ending])
+
+
+async def end_one_offs(
+    client: ProjectClient, pods: Sequence[Document], grace: int | None, report: Callable[[str], object]
+) -> bool:
+    """Remove one-off pods, and wait as `wait_for_pods` does. Raises StatusError."""
+    for pod in pods:
+        # A Job would replace its pod, or send an alert about its failure.
+        *jobs, own = names_of(pod)
+        for job in jobs:
+            await client.delete(job)
+        await delete_pod(client, own[1], grace)
+        if pods_of(pod):
+            report(f"{format_name(own)} stopped")
+    ended = {pod["metadata"]["uid"] for pod in pods}
+    return not pods or await _wait_for(client, lambda pod: pod["metadata"]["uid"] in ended, None, report)
+
+
+async def stop_in_order(
+    client: ProjectClient,
+    state: State,
+    names: Collection[ObjectName],
+    grace: int | None,
+    report: Callable[[str], object],
+    progress: Callable[[str], object] = lambda _: None,
+) -> bool:
+    """Stop the workloads' scheduled tasks, and then the workloads, dependents first. The rest is as `wait_for_pods`."""
+    have_stopped = await _stop_tasks(client, state, names, grace, report)
+    for group in in_stop_order(
+        [name for name in names if not has_ended(state.owned[name])], dependencies(client, state)
+    ):
+        for name in group:
+            await stop(client, state.owned[name])
+        progress(f"stopping {several([name for _, name in group])}")
+        if await wait_for_pods(client, group, grace, report):
+            for name in group:
+                report(f"{format_name(name)} stopped")
+        else:
+            have_stopped = False
+    return have_stopped
+
+
+async def _stop_tasks(
+    client: ProjectClient,
+    state: State,
+    names: Collection[ObjectName],
+    grace: int | None,
+    report: Callable[[str], object],
+) -> bool:
+    if not (tasks := tasks_of(state, names)):
+        return True
+    for task in tasks:
+        await stop(client, state.owned[task])
+    # A Job that has just been made has no pod yet.
+    for task in tasks:
+        for job in (await client.find(task) or {}).get("status", {}).get("active", ()):
+            await client.delete(("Job", job["name"]))
+    pods = await one_offs(client, {state.owned[task]["metadata"]["labels"][naming.SERVICE] for task in tasks})
+    return await end_one_offs(client, [pod for pod in pods if pods_of(pod) and len(names_of(pod)) > 1], grace, report)
+
+
+async def _pods(client: ProjectClient) -> list[Document]:
+    try:
+        return await client.labelled("Pod")
+    except StatusError as error:
+        # A role for applying and deleting a project need not cover its pods.
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        return []
+
+
+async def _wait_for(
+    client: ProjectClient, is_awaited: Callable[[Document], bool], grace: int | None, report: Callable[[str], object]
+) -> bool:
     now, hurried = asyncio.get_running_loop().time, set[str]()
-    began, services = now(), {name for _, name in names}
-    while pods := [pod for pod in await client.labelled("Pod") if _still_runs(pod, services)]:
+    began = now()
+    while pods := [pod for pod in await _pods(client) if is_awaited(pod) and pods_of(pod)]:
         for name in {pod["metadata"]["name"] for pod in pods} - hurried if grace is not None else ():
             hurried.add(name)
             await delete_pod(client, name, grace)
@@ -134,9 +244,3 @@ async def delete_pod(client: ProjectClient, name: str, grace: int | None = None)
     except StatusError as error:
         if error.reason != Reason.NOT_FOUND:
             raise
-
-
-def _still_runs(pod: Document, services: Collection[str]) -> bool:
-    has_ended = pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
-    labels = pod["metadata"]["labels"]
-    return labels.get(naming.SERVICE) in services and naming.ONE_OFF not in labels and not has_ended

@@ -41,10 +41,33 @@ def versions_of(workloads: Iterable[Document]) -> dict[str, str]:
 
 def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
     """The services that get another image than they have, or last had. Pure."""
-    gone = {name: image for name, image in draft.state.record.last_images.items() if name not in draft.scope.idle}
-    before, exact = gone | versions_of(draft.state.workloads), draft.pins.exact
-    after = versions_of(each.document for each in converted.workloads if draft.scope.covers(each.document))
-    return {name for name, image in after.items() if name in before and exact(name, before[name]) != exact(name, image)}
+    state, exact = draft.state, draft.pins.exact
+    before = state.record.last_images | versions_of(state.workloads)
+    covered = [each.document for each in converted.workloads if draft.scope.covers(each.document)]
+    asked = versions_of(draft.asked()) if before and versions_of(covered).keys() - before.keys() else {}
+    orphans = [(w, name) for w in state.workloads for name in keeping.services_of(w) - converted.services]
+
+    def predecessors(workload: Document, name: str) -> set[str]:
+        """The services whose place a new one takes, or whose next image it is the first to run."""
+        claims = data_backups.written_claims(workload, [name], state)
+        return {
+            *(old for old, new in draft.settings.mounted.renamed.items() if new == name),
+            *(old for each, old in orphans if claims & data_backups.written_claims(each, [old], state)),
+            *(other for other, image in asked.items() if image == asked.get(name)),
+        }
+
+    return {
+        name
+        for workload in covered
+        for name, image in versions_of([workload]).items()
+        for old in ({name} if name in before else predecessors(workload, name) & before.keys())
+        if _identity(exact(old, before[old])) != _identity(exact(old, image))
+    }
+
+
+def _identity(image: str) -> str:
+    """A built image is named after its service, so only its digest says whether it is the same."""
+    return image.partition("@")[2] if image.startswith("localhost/") and "@" in image else image
 
 
 def other_images(workloads: Iterable[Document], revision: Revision) -> set[str]:
@@ -78,19 +101,25 @@ class WayBack:
         base, of_current = history.base, history.has_succeeded
         noted = history.backups(of_current=of_current)
         # Once a newer image may have run, a new backup would not have the data of the base.
-        has_run = not of_current and base is not None and bool(other_images(draft.state.workloads, base))
+        last = [each.document for each in history.current.workloads] if history.is_down and history.current else []
+        has_run = not of_current and base is not None and bool(other_images([*last, *draft.state.workloads], base))
         kept = noted.claims if has_run or noted.phase == "used" else {}
-        made = {} if backup is Backup.SKIPPED else await self._back_up(draft, converted, kept, backup)
+        # The services go on writing after a `run`, perhaps for weeks, so the update still gets a backup of its own.
+        done = () if of_current and not draft.scope.idle else kept
+        made = {} if backup is Backup.SKIPPED else await self._back_up(draft, converted, done, backup)
+        if older := sorted(made.keys() & kept.keys()):
+            self._report(f"--rollback --with-data takes {several(older)} back to before `run` first had a new image.")
+        made = {claim: each for claim, each in made.items() if claim not in kept}
         await data_backups.spare(self._client, made)
         if updated or is_new:
             is_used = bool(updated & draft.scope.idle) or noted.phase == "used"
-            exact = _exactly(base, self._client, draft.pins, updated) if base is not None else None
+            exact = _exactly(base, self._client, draft.pins, _at_risk(draft, converted, updated)) if base else None
             await history.note(Backups(kept | made, "used" if is_used else ""), of_current=of_current, revision=exact)
         if (earlier := history.backups(of_current=False)).phase == "restored":
             await history.note(Backups(earlier.claims), of_current=False)
 
-    async def restore(self, state: State, revision: Revision, *, of_current: bool, dry_run: bool) -> bool:
-        """Give the claims the data that a revision had. Returns whether workloads were stopped for that.
+    async def restore(self, state: State, revision: Revision, *, of_current: bool, dry_run: bool) -> None:
+        """Give the claims the data that a revision had.
 
         Raises:
             UserError: when it has no backups, or a step fails.
@@ -111,14 +140,14 @@ class WayBack:
         # The earlier images may have written since, and a repeated command must not give that up.
         if noted.phase == "restored" and is_quiet:
             self._report(f"The data in {several(sorted(noted.claims))} has been restored already, and stays as it is.")
-            return False
+            return
         backups = await data_backups.find(client, noted.claims, self._report)
+        await data_backups.check_others(client, noted.claims, self._report)
         if dry_run:
-            return False
+            return
         await data_backups.stop(client, state, workloads, self._report)
         await data_backups.restore(client, backups, self._timeout, self._report)
         await self._history.note(Backups(noted.claims, "restored"), of_current=of_current)
-        return True
 
     async def _back_up(
         self, draft: Draft, converted: ConvertedProject, done: Collection[str], backup: Backup
@@ -143,6 +172,14 @@ class WayBack:
         if own or not cause.startswith(NO_DESTINATION):
             self._report(f"warning: the data in {several(wanted)} cannot go back to before this update: {cause}")
         return {}
+
+
+def _at_risk(draft: Draft, converted: ConvertedProject, updated: Collection[str]) -> Collection[str]:
+    """The services whose previous images need digests. `kybern apply` gives none to a tag that it only replaces."""
+    if draft.pins.is_pinning:
+        return updated
+    images = registry_images.images_of(each.document for each in converted.workloads)
+    return [name for name in updated if images[name].partition("@")[0] == draft.pins.named.get(name)]
 
 
 def _exactly(revision: Revision, client: ProjectClient, pins: Pins, updated: Collection[str]) -> Revision:

@@ -88,7 +88,8 @@ def strategy(pod: PodBuilder, deploy: Fields, replicas: int) -> Document:
     parallel, order = update.whole("parallelism"), update.text("order")
     delay = update.duration("delay")
     for key in ("monitor", "max_failure_ratio", "failure_action"):
-        if (value := update.take(key)) is not None and (key, value) != ("failure_action", "rollback"):
+        goes_back = (key, value := update.take(key)) == ("failure_action", "rollback")
+        if value is not None and (pod.building.settings.as_released or not goes_back):
             pod.note(f"deploy.update_config.{key}", "a rollout stops by itself while new pods do not become ready")
         elif value is not None:
             pod.remark(

@@ -45,6 +45,8 @@ class ConvertOptions:
     https: HttpsChoices = field(default_factory=HttpsChoices)
     # The project's objects in the cluster, by kind and name.
     applied: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
+    # Legacy (0.3.0): `kybern apply` converts as it did then, wherever that gave a result that scripts can rely on.
+    as_released: bool = False
 
 
 @dataclass

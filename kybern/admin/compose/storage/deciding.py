@@ -14,7 +14,7 @@ from pathlib import Path, PurePosixPath
 from msgspec.structs import replace
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.mounted import EVERY_NODE, FOLLOW, Entry, Kind, Location, spellings
+from kybern.admin.compose.mounted import EVERY_NODE, FOLDER_PREFIX, FOLLOW, Entry, Kind, Location, spellings
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.admin.compose.storage import every_node, local_files
 from kybern.admin.compose.storage.model import Bind
@@ -222,7 +222,7 @@ class Source:
         return None
 
     def _claim_name(self) -> str:
-        return naming.label(f"folder-{self._paths[0]}")
+        return naming.label(f"{FOLDER_PREFIX}{self._paths[0]}")
 
     def _own_claim(self) -> Location:
         name = self._claim_name()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.mounted import EVERY_NODE
 from kybern.admin.compose.notes import Blocker, DataNote, Inherited
@@ -26,7 +27,7 @@ def mount(pod: PodBuilder, key: str, target: str, options: Document, storage: St
     """Give each pod a folder of its node in the place of a named volume."""
     building = pod.building
     name = claim_names.docker_name(building.project, key)
-    path = f"{_FOLDER}/{building.namespace}/{building.claims[key]}"
+    path = f"{_FOLDER}/{building.namespace}/{naming.label(name)}"
     users = {
         service: definition
         for service, definition in building.project.services.items()
@@ -44,9 +45,23 @@ def mount(pod: PodBuilder, key: str, target: str, options: Document, storage: St
 
 def guard_folder(pod: PodBuilder, target: str) -> None:
     """Let the apply stop if a service that has each node's own folder at a path would get a claim there."""
-    present = pod.building.settings.mounted.services.get(pod.label, {}).get(target)
-    if present is not None and present.path.startswith(f"{_FOLDER}/"):
+    if _has_it_now(pod, target):
         pod.binds.append(target)
+
+
+def has_folder(pod: PodBuilder, target: str) -> bool:
+    """Whether a named volume at this path is each node's own. `kybern apply` makes a new one a claim, with backups."""
+    return is_global(pod.definition) and (not pod.building.settings.as_released or _has_it_now(pod, target))
+
+
+def is_own_folder(path: str) -> bool:
+    """Whether a path of a node stands for a named volume."""
+    return path.startswith(f"{_FOLDER}/")
+
+
+def _has_it_now(pod: PodBuilder, target: str) -> bool:
+    present = pod.building.settings.mounted.services.get(pod.label, {}).get(target)
+    return present is not None and is_own_folder(present.path)
 
 
 def on_one_node(pod: PodBuilder, what: str, claim: str, way_out: str = "") -> None:
@@ -56,7 +71,7 @@ def on_one_node(pod: PodBuilder, what: str, claim: str, way_out: str = "") -> No
     text = f"it runs only where the volume {claim} can be mounted, not on every node"
     if claim in pod.building.settings.mounted.present:
         pod.note("volumes", Inherited(text))
-    elif way_out:
+    elif way_out and not pod.building.settings.as_released:
         own = f"--mount '{what}={EVERY_NODE}:/PATH' gives it each node's own folder"
         pod.note("volumes", Blocker(f"with {what} in a volume, it would run on one node only. {own}; {way_out}"))
     else:

@@ -13,7 +13,7 @@ from kybern.admin.compose.definitions import declared_name, is_external
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
-from kybern.admin.compose.notes import Blocker, Inherited, Remark
+from kybern.admin.compose.notes import Blocker, Remark
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object, content_of
@@ -188,7 +188,9 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document, storag
     has_class = "class" in own or "storage_class" in settings
     # Whatever the file says about a volume, the data that a service has written to its claim must not be left behind.
     has_claim = claim in building.settings.mounted.claims or claim in building.settings.mounted.present
-    is_share = drivers.is_nfs(settings) or not (is_plain or is_bound or has_class or has_claim)
+    # Without a `type` or `device`, the claim gets the files that Docker's driver has, so nothing is lost.
+    is_copied = building.settings.as_released and drivers.is_plain("local", settings)
+    is_share = drivers.is_nfs(settings) or not (is_plain or is_copied or is_bound or has_class or has_claim)
     if own and (external or is_bound or is_share):
         building.notes.add("", f"{field}.x-kybern", "it has no effect on an external or bound volume, or on a share")
     if "ro" in how and (is_share or is_bound):
@@ -199,12 +201,12 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document, storag
     elif is_bound:
         path = Path(absolute_path(settings.get("device") or "", building.project.folder), options.get("subPath", ""))
         storage.binds.append(Bind(pod, path, target, {"readOnly": True} if "readOnly" in options else {}))
-    elif every_node.is_global(pod.definition) and not (external or has_class or has_claim):
+    elif every_node.has_folder(pod, target) and not (external or has_class or has_claim):
         every_node.mount(pod, source, target, options, storage)
     else:
         if not is_plain and not has_class:
-            text = f"it stays the claim {claim}, without its driver or share; under another name it is converted anew"
-            building.notes.add("", field, Inherited(text))
+            anew = "; under another name it is converted anew" if not is_copied else ""
+            building.notes.add("", field, f"it is the claim {claim}, without its driver or share{anew}")
         claims.of_volume(building, storage, source, settings, external=external)
         every_node.on_one_node(pod, source, claim)
         pod.keeps = pod.keeps or "readOnly" not in options

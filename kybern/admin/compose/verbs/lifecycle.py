@@ -84,7 +84,9 @@ class Lifecycle:
         if copied := [name for name, places in mounts if any(p.kind is Kind.FILES for p in places.values())]:
             self._output.line(f"The mounted files of {several(copied)} are copies; `kybern compose up -d` renews them.")
 
-    async def down(self, scope: Scope, *, volumes: bool, orphans: bool, grace: int | None = None) -> None:
+    async def down(
+        self, scope: Scope, *, volumes: bool, orphans: bool, grace: int | None = None, all_data: bool = False
+    ) -> None:
         """Remove services and those that depend on them; or the whole project, if no service would be left."""
         client, report = self._client, self._output.line
         state = await read_state(client)
@@ -99,11 +101,19 @@ class Lifecycle:
         left = sorted(name for _, name in present if name not in chosen)
         if not left and not scope.names:
             await deleting.delete_project(
-                client, volumes=volumes, report=report, project=scope.project, wait=True, grace=grace
+                client,
+                volumes=volumes,
+                report=report,
+                project=scope.project,
+                like_down=True,
+                all_data=all_data,
+                grace=grace,
             )
             return
         names = [name for name in present if name[1] in chosen]
-        await deleting.delete_services(client, state, names, volumes=volumes, report=report, grace=grace)
+        await deleting.delete_services(
+            client, state, names, volumes=volumes, report=report, all_data=all_data, grace=grace
+        )
         if not scope.names:
             report(
                 f"Still there, with their volumes: {several(left)}. Their profile is not active, or they are no "
@@ -123,19 +133,9 @@ class Lifecycle:
         if old := [n[1] for n in running if is_legacy(state.owned[n]) and not stopping.is_stopped(state.owned[n])]:
             problem = f"nothing was stopped: {several(old)} may have data that is only in the running container"
             raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
-        for task in stopping.tasks_of(state, names):
-            await stopping.stop(self._client, state.owned[task])
-        have_stopped = True
-        for group in stopping.in_stop_order(running, stopping.dependencies(self._client, state)):
-            for name in group:
-                await stopping.stop(self._client, state.owned[name])
-            self._output.progress(f"stopping {several([name for _, name in group])}")
-            if await stopping.wait_for_pods(self._client, group, grace, self._output.line):
-                for name in group:
-                    self._output.line(f"{format_name(name)} stopped")
-            else:
-                have_stopped = False
-        if not have_stopped:
+        if not await stopping.stop_in_order(
+            self._client, state, names, grace, self._output.line, self._output.progress
+        ):
             raise UserError("not all services are known to have stopped")
 
     async def _start(

@@ -53,7 +53,8 @@ export function ProjectRollBack({ namespace, project }) {
   const content = ({ close }) => html`<${Confirm} verb="Roll back" act=${start} close=${close}>
     <p>All services of <strong>${project}</strong> in ${namespace} return to the previous apply, with its images, variables and files.</p>
     <p>Services that the last apply has added are removed. The data in volumes stays as it is, and the rollback stops if a service would lose its claim to another.</p>
-    <p>A second rollback can bring back the apply that the first has undone.</p>
+    <p>If a new image has migrated the data, the old one may not be able to read it. <code>kybern compose -p ${project} -n ${namespace} up --rollback --with-data</code> also restores the backups from before the update.</p>
+    <p>Stopped services start. A second rollback can bring back the apply that the first has undone.</p>
   <//>`;
   return may && html`<button onClick=${() => ask(`Roll back ${project}?`, content)}>Roll back</button>`;
 }
@@ -84,7 +85,7 @@ function Scale({ kind, object, close }) {
     <label for="replicas">Replicas</label>
     <input id="replicas" name="replicas" type="number" min="0" required autofocus defaultValue=${object.spec?.replicas ?? 1} onInput=${() => setShown({ stakes: [] })} />
     <${Stakes} toAccept stakes=${shown.stakes} />
-    ${object.metadata.labels?.[PROJECT] && html`<${Note}>Put the same number into the Compose file, or the next apply stops at a conflict.<//>`}
+    ${object.metadata.labels?.[PROJECT] && html`<${Note}>Put the same number into the Compose file, or the next <code>kybern compose up</code> stops at a conflict. From 0, it starts the service again.<//>`}
     ${object.metadata.annotations?.[HELM_RELEASE] && html`<${Note}>Put the same number into the release’s values, or the next <code>helm upgrade</code> undoes it or stops at a conflict.<//>`}
     ${autoscaler && html`<${Note} tone="busy">The autoscaler ${autoscaler.name} will replace any number but 0 with its own.<//>`}
     <footer><button type="button" onClick=${close}>Cancel</button><button class="primary">Scale</button></footer>

@@ -37,11 +37,14 @@ class File:
     # The volume's `name:`, which is spelt out or not.
     name: str = ""
     version: int = 1
+    # Whether the service `migrate` has the same image and volume.
+    tool: bool = False
 
     @functools.cache  # noqa: B019
     def project(self):
         service = {"image": f"postgres:{self.version}", "volumes": [f"{self.volume}:/var/lib/db"]}
-        text = {"services": {self.service: service}, "volumes": {self.volume: {"name": self.name} if self.name else {}}}
+        services = dict.fromkeys([self.service, *(["migrate"] if self.tool else [])], service)
+        text = {"services": services, "volumes": {self.volume: {"name": self.name} if self.name else {}}}
         with tempfile.TemporaryDirectory() as folder:
             (file := Path(folder, "compose.yaml")).write_bytes(msgspec.json.encode(text))
             return load(LoadOptions([file], name=PROJECT))

@@ -9,6 +9,9 @@ from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.objects import ProjectClient
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.verbs import running
+from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.cli.util.compose_project import TerminalOutput
 from kybern.errors import UserError
@@ -144,5 +147,126 @@ def test_a_second_attempt_at_an_update_keeps_the_backup_from_before_the_first(mo
                 await story.running(file)
         assert (await story.run()).has_succeeded
         assert not await story.running(OLD) & story.migrated()
+
+    scenario.play(0, script, COMPOSE)
+
+
+async def take_down(story):
+    async def command(api):
+        lifecycle = Lifecycle(ProjectClient(api, PROJECT, PROJECT), TerminalOutput(all_notes=True))
+        await lifecycle.down(Scope(), volumes=False, orphans=False)
+
+    assert (await story.shop.terminal.run("compose down", command)).has_succeeded
+
+
+async def start_command(story, file, service="db"):
+    """As `kybern compose stop` and `run --detach`. The command goes on writing."""
+
+    async def command(api):
+        client, options = (
+            ProjectClient(api, PROJECT, PROJECT),
+            ApplyOptions(like_up=True, services=[service], idle=[service]),
+        )
+        await Lifecycle(client, TerminalOutput(all_notes=True)).stop(Scope())
+        converted = await Applier(client, options, TerminalOutput(all_notes=True)).apply(
+            file.project(), ConvertOptions()
+        )
+        await client.apply(
+            running.pod_of(running.workload_of(converted, service), running.Run(service, name="command"), {}),
+            force=False,
+        )
+
+    assert (await story.shop.terminal.run(f"compose run {file}", command)).has_succeeded
+    assert await story.running(file) & story.migrated()
+
+
+@pytest.mark.parametrize("service", ["db", "migrate"])
+@pytest.mark.parametrize("then", ["runs", "ends", "up"])
+def test_a_migration_by_run_is_undone_and_nothing_before_it(service, then):
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        # An earlier update has left a backup too, which lacks the rows since.
+        await story.run(File(version=0))
+        await story.running(File(version=0))
+        await story.run(OLD)
+        before = await story.running(OLD)
+        await start_command(story, File(version=2, tool=service != "db"), service)
+        if then != "runs":
+            await rig.client.delete(resources.PODS, "command", PROJECT)
+            await asyncio.sleep(40)
+        if then == "up":
+            assert (await story.run(NEW)).says("backed up")
+        assert (await story.run()).has_succeeded
+        await asyncio.sleep(60)
+        assert not [pod for pod in rig.client.stored(resources.PODS, PROJECT) if pod["metadata"]["name"] == "command"]
+        rows = await story.running(OLD)
+        assert (before - rows, rows & story.migrated()) == (set(), set())
+
+    scenario.play(0, script, COMPOSE)
+
+
+@pytest.mark.parametrize("options", [{"renames": {"db": "database"}}, {"prune": True}])
+def test_an_update_that_renames_its_service_has_a_way_back(options):
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await shop.redeploy()
+        before = await story.running(OLD)
+        await story.run(File(service="database", version=2), **options)
+        await story.running(NEW)
+        assert (await story.run()).has_succeeded
+        rows = await story.running(OLD)
+        assert (before - rows, rows & story.migrated()) == (set(), set())
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_pod_that_would_make_the_restore_fail_stops_the_rollback_before_the_services():
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await shop.redeploy()
+        await story.running(OLD)
+        await story.run(NEW)
+        await story.running(NEW)
+        spec = rig.client.read(STATEFUL_SETS, "db", PROJECT)["spec"]["template"]["spec"]
+        # It stays unscheduled, because the ledger allows no second writer.
+        debug = {"metadata": {"name": "debug"}, "spec": {**spec, "nodeSelector": {"no": "node"}}}
+        await rig.client.create(resources.PODS, debug, PROJECT)
+        assert (await story.run()).says("nothing was changed, because the pod debug")
+        assert rig.client.read(STATEFUL_SETS, "db", PROJECT)["spec"]["replicas"] == 1
+        await rig.client.delete(resources.PODS, "debug", PROJECT)
+        labels = {"app": "other"}
+        template = {"metadata": {"labels": labels}, "spec": spec}
+        other = {"replicas": 0, "selector": {"matchLabels": labels}, "template": template}
+        await rig.client.create(STATEFUL_SETS, {"metadata": {"name": "other"}, "spec": other}, PROJECT)
+        await asyncio.sleep(40)
+        assert (await story.run()).says("what statefulset/other has written to the volume data is given up too")
+
+    scenario.play(0, script, COMPOSE)
+
+
+@pytest.mark.parametrize("steps", ["down up", "up down", "down run down up", "down run", "fail down newer"])
+def test_the_way_back_outlasts_down(steps, monkeypatch):
+    async def fail(_rollout, names, **_options):
+        if names:
+            raise RolloutError("db is not healthy", None, "")
+
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await shop.redeploy()
+        before = await story.running(OLD)
+        for step in steps.split():
+            if step == "down":
+                await take_down(story)
+            elif step == "run":
+                await start_command(story, NEW)
+            else:
+                file = File(version=3) if step == "newer" else NEW
+                with monkeypatch.context() as patched:
+                    patched.setattr(Rollout, "wait", fail)
+                    assert (await story.run(file, wait=step == "fail")).has_succeeded != (step == "fail")
+                await story.running(file)
+        assert (await story.run()).has_succeeded
+        rows = await story.running(OLD)
+        assert (before - rows, rows & story.migrated()) == (set(), set())
 
     scenario.play(0, script, COMPOSE)

@@ -64,7 +64,7 @@ def test_an_unknown_volume_stops_the_apply_unless_it_has_a_class_or_a_claim(tmp_
 @pytest.mark.parametrize(
     ("mount", "chosen", "path"),
     [
-        ("v:/v", {}, "/var/lib/kybern-compose/shop/v"),
+        ("v:/v", {}, "/var/lib/kybern-compose/shop/shop-v"),
         ("/proc:/v:ro", {}, "/proc"),
         ("/srv/x:/v", {"/srv/x": "*:/x"}, "/x"),
     ],
@@ -85,6 +85,30 @@ def test_a_global_service_neither_leaves_its_data_nor_gets_one_node_unasked(tmp_
     replicated = project(tmp_path, "v:/v", mounted=mounted)
     verdict = judge(replicated, mounted, Facts("shop"), (), removed=(), consent=Consent())
     assert [note.weight for note in verdict.notes] == [Weight.BLOCKS]
+
+
+@pytest.mark.parametrize(
+    ("mount", "volume", "more"),
+    [("v:/v", None, GLOBAL), ("./data:/v", None, GLOBAL), ("v:/v", {"driver": "local-persist"}, {})],
+)
+def test_the_earlier_apply_makes_the_claims_that_it_made(tmp_path: Path, mount: str, volume: Any, more: Any) -> None:
+    result = project(tmp_path, mount, volume, more, as_released=True)
+    assert ("persistentVolumeClaim" in pod(result)["volumes"][0], texts(result, Weight.BLOCKS)) == (True, [])
+    again = project(tmp_path, mount, volume, more, as_released=True, mounted=Mounted({"v": "10Gi"}))
+    assert not any(all(note.harmless for note in each.notes) for each in (result, again))
+
+
+def test_the_earlier_apply_keeps_the_folders_that_up_has_given(tmp_path: Path) -> None:
+    mounted = Mounted(services=locations_of(project(tmp_path, "v:/v", more=GLOBAL).workloads[0].document))
+    assert "hostPath" in pod(project(tmp_path, "v:/v", more=GLOBAL, mounted=mounted, as_released=True))["volumes"][0]
+
+
+@pytest.mark.parametrize("as_released", [False, True])
+def test_the_earlier_apply_neither_goes_back_nor_stops_a_server_first(tmp_path: Path, *, as_released: bool) -> None:
+    more = {"restart": "always", "deploy": {"update_config": {"failure_action": "rollback"}}}
+    result = project(tmp_path, "v:/v:ro", more=more, as_released=as_released)
+    stops_first = result.workloads[0].document["spec"].get("strategy") == {"type": "Recreate"}
+    assert (stops_first, all(note.harmless for note in result.notes)) == (not as_released, not as_released)
 
 
 @pytest.mark.parametrize(

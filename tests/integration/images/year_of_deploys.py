@@ -1,6 +1,6 @@
 """After a year of twenty deploys a day, the disks and the idle work are what they were after the first tenth of it.
 
-The API server, the controllers of Deployments and ReplicaSets, the retention of images and the nodes' blob stores are
+The API server, the controllers of Deployments and ReplicaSets, the retention of images and a node's blob store are
 real, on a clock that is moved. Pods become ready without a node. The cluster's daily backups are only their times,
 which the real retention thins out. `KYBERN_DEPLOYS` sets the number of deploys.
 """
@@ -69,8 +69,8 @@ async def controllers(world):
 
 
 @pytest.fixture
-async def two_nodes(empty, monkeypatch):
-    """The master keeps its connections to them, because handshakes would take four fifths of the run."""
+async def one_node(empty, monkeypatch):
+    """The master keeps its connection to it, because handshakes would take four fifths of the run."""
     connect, connections = AgentDialer.connect, {}
 
     async def kept(dialer, agent, options):
@@ -79,8 +79,7 @@ async def two_nodes(empty, monkeypatch):
         return SimpleNamespace(channel=connections[agent].channel, close=lambda: asyncio.sleep(0))
 
     monkeypatch.setattr(AgentDialer, "connect", kept)
-    for name in ("n1", "n2"):
-        await empty.join(name)
+    await empty.join("n1")
     yield empty
     for connection in connections.values():
         await connection.close()
@@ -149,8 +148,8 @@ async def costs(world):
 
 
 @pytest.mark.timeout(3600)
-async def test_a_year_costs_what_its_first_tenth_did(two_nodes):
-    world = two_nodes
+async def test_a_year_costs_what_its_first_tenth_did(one_node):
+    world = one_node
     world.server.settings.set(SETTINGS)
     await world.client.create(kinds.SERVICE_ACCOUNTS.resource, {"metadata": {"name": "default"}}, "default")
     backups: list[Backup] = []

@@ -39,6 +39,8 @@ class User:
     registration: str = ""
     # The users whose removal ends whatever this request makes (`kybern.api.helpers.makers`). Impersonation keeps them.
     makers: tuple[str, ...] = ()
+    # In constrained impersonation: who acts as this user, and the mode. Each request then needs a right of both.
+    deputy: tuple[User, str] | None = None
     # What else ends the credential: objects, its expiry in seconds since the epoch, and for a join token its age.
     anchors: tuple[Anchor, ...] = field(default=(), compare=False)
     expires: float | None = field(default=None, compare=False)

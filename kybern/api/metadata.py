@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors, quantity
+from kybern.api import errors
 from kybern.api.errors import Cause, CauseType
 from kybern.api.kind import Part, Resource
 from kybern.clock import rfc3339
@@ -129,35 +129,6 @@ def reset_status(document: dict[str, Any], resource: Resource) -> None:
             document.pop("status", None)
         else:
             document["status"] = status
-
-
-def qos_class(spec: Mapping[str, Any]) -> str:
-    """`Guaranteed`, `Burstable` or `BestEffort`: how early a pod is killed when its node runs out of memory.
-
-    Guaranteed: every container limits CPU and memory and requests just that. BestEffort: no container says anything.
-    """
-    containers = [*(spec.get("containers") or ()), *(spec.get("initContainers") or ())]
-    if any((spec.get("resources") or {}).values()):
-        # What the pod states as a whole decides alone.
-        containers = [spec]
-    guaranteed = True
-    anything = False
-    for container in containers:
-        resources = container.get("resources") or {}
-        limits, requests = resources.get("limits") or {}, resources.get("requests") or {}
-        for name in ("cpu", "memory"):
-            limit, request = limits.get(name), requests.get(name)
-            anything = anything or _counts(limit) or _counts(request)
-            # A request that is not stated is the limit.
-            if not _counts(limit) or (request not in (None, limit) and quantity.of(request) != quantity.of(limit)):
-                guaranteed = False
-    if not anything:
-        return "BestEffort"
-    return "Guaranteed" if guaranteed else "Burstable"
-
-
-def _counts(value: Any) -> bool:
-    return value not in (None, "0", 0, "")
 
 
 def prepare_update(new: dict[str, Any], old: Mapping[str, Any], *, resource: Resource) -> None:

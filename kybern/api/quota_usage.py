@@ -14,7 +14,7 @@ from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.objects import CONFIG_MAPS, PODS, SECRETS, SERVICES
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
-from kybern.api.metadata import qos_class
+from kybern.api.pod_resources import qos_class
 
 Usage = dict[str, Decimal]
 

@@ -19,6 +19,7 @@ from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER, SELECTED_NODE, VOLUME_HOLD
+from kybern.api.pod_resources import qos_class
 from kybern.api.resources import Resource
 from kybern.backups import saved_claims
 from kybern.backups.cluster_state import Stored, objects_in
@@ -130,7 +131,7 @@ class NewCluster:
             return
         pod.spec.pop("nodeName", None)
         pod.spec.pop("ephemeralContainers", None)
-        pod.document["status"] = {"phase": "Pending", "qosClass": metadata.qos_class(pod.spec)}
+        pod.document["status"] = {"phase": "Pending", "qosClass": qos_class(pod.spec)}
         self._put(pod)
 
     def hold_claims(self, awaited: Mapping[Key, Awaited]) -> None:

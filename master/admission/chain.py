@@ -15,6 +15,7 @@ from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
+from master.admission.plugins.device_claims import DeviceAdminAccess
 from master.admission.plugins.external_ips import ExternalIps
 from master.admission.plugins.limit_ranger import LimitRanger, LimitRangerDefaults
 from master.admission.plugins.made_by import LedgerAdmission, MadeByStamps
@@ -141,6 +142,7 @@ def default_chain(
             PodCertificates(lookup, authorizer),
             PodSecurity(lookup),
             MountableSecrets(lookup),
+            DeviceAdminAccess(lookup),
             ExternalIps(lookup, settings),
             ClusterSettings(lookup, authorizer, settings.current),
             NamespaceGrants(authorizer),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from kybern.api import errors
@@ -35,6 +35,13 @@ class AccessRequest:
     path: str = ""
     # The labels that its label selector requires.
     selected_labels: frozenset[str] = frozenset()
+
+    def of_deputy(self) -> AccessRequest | None:
+        """The right that somebody needs who makes this request in constrained impersonation."""
+        if self.user.deputy is None:
+            return None
+        deputy, mode = self.user.deputy
+        return replace(self, user=deputy, verb=f"impersonate-on:{mode}:{self.verb}")
 
     def denied(self, reason: str = "") -> StatusError:
         """The refusal, in Kubernetes' words."""

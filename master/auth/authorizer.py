@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from kybern.pki import GROUP_ADMINS, GROUP_MASTERS
 from master import audit_annotations
 from master.auth import users
-from master.auth.attributes import ALLOWED, NO_OPINION, AccessRequest, AuthorizationResult
+from master.auth.attributes import ALLOWED, NO_OPINION, AccessRequest, AuthorizationResult, no_opinion
 from master.auth.node_authorizer import NodeAuthorizer
 from master.auth.rbac import RbacAuthorizer
 from master.interface import User
@@ -28,6 +28,8 @@ class Authorizer:
 
     async def decide(self, access: AccessRequest) -> AuthorizationResult:
         """Whether a request may pass, and why."""
+        if (of_deputy := access.of_deputy()) is not None and not (await self.decide(of_deputy)).allowed:
+            return no_opinion(f'"{of_deputy.user.name}" may not {of_deputy.verb}')
         if privileged(access.user):
             return ALLOWED
         result = self.roles.decide(access)
@@ -65,8 +67,10 @@ class Authorizer:
             audit_annotations.add("authorization.k8s.io/reason", result.reason)
         if not result.allowed:
             raise access.denied(result.reason)
-        if (on_grant := ON_GRANT.get()) is not None and not (privileged(access.user) or users.node_name(access.user)):
-            on_grant(access)
+        if (on_grant := ON_GRANT.get()) is not None:
+            for granted in (access, access.of_deputy()):
+                if granted is not None and not (privileged(granted.user) or users.node_name(granted.user)):
+                    on_grant(granted)
 
 
 def privileged(user: User) -> bool:

@@ -17,6 +17,7 @@ from typing import TypeVar
 from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pods import like_docker
+from kybern.api.pod_resources import of_whole_pod
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod, PodSpec
 from kybern.api.types.pods import EmptyDirSource, ImageSource, Volume
@@ -328,7 +329,7 @@ def tmpfs_size(spec: PodSpec, source: EmptyDirSource, node_bytes: int) -> int | 
 
 def _memory_limit(spec: PodSpec) -> int:
     """What a pod's containers may have at once; 0 if one of them has no limit."""
-    if spec.resources is not None and (own := quantity.whole(spec.resources.limits.get("memory"))):
+    if own := quantity.whole(of_whole_pod(spec).limits.get("memory")):
         return own
     running = peak = 0
     for number, container in enumerate((*spec.init_containers, *spec.containers)):

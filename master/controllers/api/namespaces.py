@@ -89,11 +89,6 @@ def status_conditions(left: Remaining) -> list[tuple[str, str, str, str]]:
     ]
 
 
-def _may_run(pod: Object) -> bool:
-    """Whether a pod's containers may still run. If not, it is held by a finalizer, which may wait for its owner."""
-    return not pod.deleting or bool(pod.metadata.deletion_grace_period_seconds)
-
-
 class NamespaceController(Controller):
     """One key is one Namespace; `contents` are the resources that may be in it."""
 
@@ -147,8 +142,8 @@ class NamespaceController(Controller):
                 left[resource] = await self._empty_kind(resource, name, refused)
             except StatusError as error:
                 refused.append(errors.unavailable(f"{resource} cannot be listed: {error}"))
-            if resource == resources.PODS and (resource not in left or any(map(_may_run, left[resource]))):
-                # Running pods still need their policies, secrets and claims.
+            if resource == resources.PODS and (resource not in left or left[resource]):
+                # Pods need their policies, Secrets and claims, and so may whoever holds a pod by a finalizer.
                 break
         else:
             if self._sweep is not None:

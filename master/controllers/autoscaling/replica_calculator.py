@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from typing_extensions import override
 
+from kybern.api.pod_resources import of_whole_pod
 from kybern.api.quantity import canonical, milli, of
 from kybern.api.types import Pod
 from kybern.document import Document
@@ -122,8 +123,8 @@ def requests_of(pods: Iterable[Pod], resource: str, container: str = "") -> dict
 
 
 def _request(pod: Pod, resource: str, container: str) -> int:
-    whole = pod.spec.resources
-    if whole is not None and whole.requests and not container:
+    whole = of_whole_pod(pod.spec)
+    if whole.requests and not container:
         if resource not in whole.requests:
             raise MetricUnavailableError(f"missing pod-level request for {resource} in Pod {pod.name}")
         return milli(whole.requests[resource])

@@ -1,4 +1,7 @@
-"""Keeps deleted claims, volumes and VolumeAttributesClasses while they are in use. Writes their finalizers."""
+"""Keeps deleted claims, volumes and VolumeAttributesClasses while they are in use.
+
+Writes their finalizers, and the condition `Unused` of claims.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ from collections.abc import Iterable
 
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import conditions
 from kybern.api.helpers.volume_binding import attributes_classes
 from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import VOLUME_ATTRIBUTES_CLASSES
@@ -14,12 +18,15 @@ from kybern.api.types import Object, Pod, decode
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.kinds import Kind
+from kybern.clock import rfc3339
 from kybern.key import Key
 from master.controllers.util import indices
 from master.controllers.util.volumes import Item, claims_of
 
 CLAIM_FINALIZER = CLAIM_PROTECTION
 VOLUME_FINALIZER = wellknown.FINALIZER_PV_PROTECTION
+_UNUSED = {"type": "Unused", "status": "True", "reason": "NoPodsUsingPVC"}
+_IN_USE = {"type": "Unused", "status": "False", "reason": "PodUsingPVC"}
 
 
 def uses(pod: Pod, claim: Object) -> bool:
@@ -78,7 +85,23 @@ class ClaimProtectionController(_Protection):
         pods = indices.with_claim(self._pods, key)
         used = claim.deleting and (any(uses(pod, claim) for pod in pods) or await self._used(claim))
         await self._keep(PERSISTENT_VOLUME_CLAIMS, claim, used=used)
+        # A write of the finalizer brings the claim here again, with its new version.
+        if not claim.deleting and self.finalizer in claim.metadata.finalizers:
+            await self._note_use(claim, used=any(not pod.finished for pod in pods))
         return None
+
+    async def _note_use(self, claim: Item, *, used: bool) -> None:
+        before, condition = claim.status.get("conditions") or (), _IN_USE if used else _UNUSED
+        if any(condition.items() <= one.items() for one in before):
+            return
+        status = {"conditions": conditions.with_document(before, condition, rfc3339(self.clock.now()))}
+        patch = {"metadata": {"resourceVersion": claim.metadata.resource_version}, "status": status}
+        try:
+            await self.client.patch(PERSISTENT_VOLUME_CLAIMS, claim.name, patch, claim.namespace, subresource="status")
+        except StatusError as error:
+            # The change that has come first brings the claim here again.
+            if error.reason not in (Reason.NOT_FOUND, Reason.CONFLICT):
+                raise
 
     async def _used(self, claim: Object) -> bool:
         """Check with a live read: the cache may be missing a new pod."""

@@ -11,6 +11,7 @@ from kybern.api.helpers import node_findings
 from kybern.api.helpers.backups import recovery, volume_backups, volume_transfers
 from kybern.api.helpers.checklist import Checklist, Point, PointState
 from kybern.api.helpers.pods import pod_security
+from kybern.api.pod_resources import of_whole_pod
 from kybern.api.types import Deployment, Node, Object, Pod
 from kybern.api.wellknown import ANNOTATION_HELM_RELEASE, LABEL_COMPOSE_PROJECT
 from kybern.backups import consistency
@@ -163,7 +164,7 @@ def _replicas(facts: Facts) -> _Verdict:
 
 
 def _requests_memory(pod: Pod) -> bool:
-    if pod.spec.resources is not None and quantity.whole(pod.spec.resources.requests.get("memory")):
+    if quantity.whole(of_whole_pod(pod.spec).requests.get("memory")):
         return True
     return all(quantity.whole(container.resources.requests.get("memory")) for container in pod.spec.containers)
 

@@ -7,6 +7,7 @@ from typing import Any
 from typing_extensions import override
 
 from kybern.api import resources, wellknown
+from kybern.api.pod_resources import NO_RESOURCE_CLAIMS
 from master.scheduler.plugins.base import BindPlugin, Handle, PreEnqueuePlugin, QueueSortPlugin
 from master.scheduler.pods import PodInfo
 
@@ -49,7 +50,7 @@ class DynamicResources(PreEnqueuePlugin):
     def hold(self, pod: PodInfo) -> tuple[str, str] | None:
         if not pod.pod.spec.resource_claims:
             return None
-        return "Unschedulable", "spec.resourceClaims: dynamic resource allocation is not supported"
+        return "Unschedulable", NO_RESOURCE_CLAIMS
 
 
 class DefaultBinder(BindPlugin):

@@ -1,16 +1,13 @@
-"""Quality of service, and the numbers that the kernel gets for requests and limits."""
+"""The numbers that the kernel gets for requests and limits."""
 
 from __future__ import annotations
 
 from kybern.api import quantity
+from kybern.api.pod_resources import BEST_EFFORT, GUARANTEED, of_whole_pod, qos_class
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import PodSpec
 from kybern.api.types.pods import ResourceRequirements
 from node.runtime.interface import ContainerResources
-
-GUARANTEED = "Guaranteed"
-BURSTABLE = "Burstable"
-BEST_EFFORT = "BestEffort"
 
 _PERIOD_US = 100_000
 # The kernel accepts no shorter quota and no fewer shares.
@@ -21,22 +18,6 @@ _MAX_SHARES = 262_144
 _NODE_CRITICAL_PRIORITY = 2_000_001_000
 
 
-def qos_class(spec: PodSpec) -> str:
-    """The class that requests and limits of all containers make, or those of the pod where it has them."""
-    has_resources = False
-    guaranteed = True
-    containers = (*spec.init_containers, *spec.containers)
-    for resources in [spec.resources] if spec.resources is not None else [c.resources for c in containers]:
-        for name in ("cpu", "memory"):
-            limit = quantity.of(resources.limits.get(name))
-            request = quantity.of(resources.requests.get(name, resources.limits.get(name)))
-            has_resources = has_resources or limit > 0 or request > 0
-            guaranteed = guaranteed and limit > 0 and request == limit
-    if not has_resources:
-        return BEST_EFFORT
-    return GUARANTEED if guaranteed else BURSTABLE
-
-
 def limits_of(spec: PodSpec, container: ContainerSpec, *, capacity: int) -> ContainerResources:
     """What the kernel enforces for a container; `capacity` is the node's memory in bytes."""
     return _limits(effective_resources(spec, container), oom_score_adj(spec, container, capacity))
@@ -44,11 +25,11 @@ def limits_of(spec: PodSpec, container: ContainerSpec, *, capacity: int) -> Cont
 
 def pod_limits(spec: PodSpec) -> ContainerResources | None:
     """What the kernel enforces for all containers together; None for a pod without limits of its own."""
-    if spec.resources is None or not spec.resources.limits:
+    if not (whole := of_whole_pod(spec)).limits:
         return None
     together = sum(quantity.milli(c.resources.requests.get("cpu")) for c in spec.containers)
-    requests = {"cpu": f"{together}m", **spec.resources.requests} if together else spec.resources.requests
-    return _limits(ResourceRequirements(requests=requests, limits=spec.resources.limits), 0)
+    requests = {"cpu": f"{together}m", **whole.requests} if together else whole.requests
+    return _limits(ResourceRequirements(requests=requests, limits=whole.limits), 0)
 
 
 def _limits(resources: ResourceRequirements, score: int) -> ContainerResources:
@@ -69,9 +50,7 @@ def effective_resources(spec: PodSpec, container: ContainerSpec) -> ResourceRequ
 
     A pod's request is shared by the containers that do not have one; each of them may use all of the pod's limit.
     """
-    own, of_pod = container.resources, spec.resources
-    if of_pod is None:
-        return own
+    own, of_pod = container.resources, of_whole_pod(spec)
     requests = dict(own.requests)
     for name in of_pod.requests.keys() - own.requests.keys() - own.limits.keys():
         others = [c.resources.requests.get(name, c.resources.limits.get(name)) for c in spec.containers]

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from kybern.api.helpers import pull_faults, volume_faults
 from kybern.api.helpers.pull_faults import PullFault
+from kybern.api.pod_resources import NO_RESOURCE_CLAIMS
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import EphemeralContainer
@@ -172,6 +173,9 @@ class ActionExecutor:
 
     async def _run_sandbox(self, attempt: int) -> None:
         pod = self._pod()
+        if pod.spec.resource_claims:
+            # The scheduler holds such a pod back, but `nodeName` and other schedulers bypass it.
+            raise ContainerRuntimeError(NO_RESOURCE_CLAIMS, reason="FailedPrepareDynamicResources")
         if attempt:
             self.report("SandboxChanged", "Pod sandbox changed, it will be killed and re-created.")
         hostname = self._kernel_hostname(pod)

@@ -6,11 +6,12 @@ Pure. A container's resources come from a label set at its creation, and later f
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.api import quantity
+from kybern.api.pod_resources import of_whole_pod
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import ContainerStatus, Pod
 from kybern.api.types.pods import ResourceRequirements
@@ -98,11 +99,8 @@ def _resize_of(facts: PodFacts) -> ResizeState:
         and in_progress.observed_generation == facts.pod.metadata.generation
     ):
         return ResizeState(waiting=waiting)
-    requested = {name: sum(_request(spec.resources, name) for spec in _resizable(facts.pod)) for name in _RESOURCES}
-    before = {
-        name: sum(_request(actual_resources(facts, spec), name) for spec in _resizable(facts.pod))
-        for name in _RESOURCES
-    }
+    requested = _totals(facts.pod, lambda spec, name: _request(spec.resources, name))
+    before = _totals(facts.pod, lambda spec, name: _request(actual_resources(facts, spec), name))
     for name in _RESOURCES:
         if requested[name] <= before[name] or facts.room is None:
             continue
@@ -180,14 +178,27 @@ def requests_of(pod: Pod, capacity: Mapping[str, int]) -> Mapping[str, int]:
     pending = pod.condition(PENDING)
     refused = pending is not None and pending.true
     statuses = {s.name: s for s in (*pod.status.container_statuses, *pod.status.init_container_statuses)}
-    total = dict.fromkeys(_RESOURCES, 0)
-    for spec in _resizable(pod):
+
+    def amount(spec: ContainerSpec, name: str) -> int:
         status = statuses.get(spec.name)
-        for name in _RESOURCES:
-            allocated_amount = status.allocated_resources.get(name) if status is not None else None
-            own = 0 if refused and allocated_amount is not None else _request(spec.resources, name)
-            total[name] += max(own if own <= capacity[name] else 0, _amount(name, allocated_amount))
-    return total
+        allocated_amount = status.allocated_resources.get(name) if status is not None else None
+        own = 0 if refused and allocated_amount is not None else _request(spec.resources, name)
+        return max(own if own <= capacity[name] else 0, _amount(name, allocated_amount))
+
+    return _totals(pod, amount)
+
+
+def _totals(pod: Pod, amount: Callable[[ContainerSpec, str], int]) -> dict[str, int]:
+    """The most that a pod requests at any one time, given the `amount` of a resource that each container does."""
+    totals = {}
+    for name in _RESOURCES:
+        sidecars = peak = 0
+        for spec in pod.spec.init_containers:
+            peak = max(peak, sidecars + amount(spec, name))
+            sidecars += amount(spec, name) if is_sidecar(spec) else 0
+        running = sidecars + sum(amount(spec, name) for spec in pod.spec.containers)
+        totals[name] = max(peak, running, _amount(name, of_whole_pod(pod.spec).requests.get(name)))
+    return totals
 
 
 def allocation_without(pod: Pod, pods: Iterable[Pod], allocatable: Mapping[str, str], margin: int) -> NodeAllocation:
@@ -199,7 +210,7 @@ def allocation_without(pod: Pod, pods: Iterable[Pod], allocatable: Mapping[str, 
 
 
 def _resizable(pod: Pod) -> tuple[ContainerSpec, ...]:
-    return (*pod.spec.containers, *(c for c in pod.spec.init_containers if is_sidecar(c)))
+    return (*pod.spec.containers, *pod.spec.init_containers)
 
 
 def _changed(before: ResourceRequirements, after: ResourceRequirements) -> frozenset[str]:

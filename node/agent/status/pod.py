@@ -10,8 +10,8 @@ from typing import Any
 
 from kybern.api.helpers.conditions import transition_time
 from kybern.api.helpers.pods import like_docker
+from kybern.api.pod_resources import qos_class
 from kybern.clock import rfc3339
-from node.agent.containers.qos import qos_class
 from node.agent.state import resize
 from node.agent.state.model import PodFacts, container_key, is_live, is_sidecar
 from node.agent.state.progress import incomplete_init

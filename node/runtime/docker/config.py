@@ -294,13 +294,16 @@ def label_filter(kind: str, **more: str) -> Mapping[str, list[str]]:
 
 
 def update_body(limits: ContainerResources) -> dict[str, Any]:
-    """The body of POST /containers/ID/update. What is zero there stays as it was, so `no limit` is -1."""
+    """The body of POST /containers/ID/update. What is zero there stays as it was.
+
+    So no CPU limit is -1. Docker refuses that value for memory, but a resize never takes a limit away.
+    """
     return {
         "CpuShares": limits.cpu_shares,
         "CpuPeriod": limits.cpu_period_us or 100_000,
         "CpuQuota": limits.cpu_quota_us or -1,
-        "Memory": _memory(limits) or -1,
-        "MemorySwap": _memory(limits) or -1,
+        "Memory": _memory(limits),
+        "MemorySwap": _memory(limits),
     }
 
 

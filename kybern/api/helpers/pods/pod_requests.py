@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from kybern.api import quantity
+from kybern.api.pod_resources import of_whole_pod
 from kybern.api.types import Container, Pod
 
 CPU = "cpu"
@@ -84,9 +85,7 @@ def _larger(pod: Pod, requested: dict[str, int], allocated: Mapping[str, str | i
 
 def _pod_level_requests(pod: Pod, containers: Mapping[str, int]) -> dict[str, int]:
     """Amounts that the pod states for all of its containers; a limit stands for a request that nobody states."""
-    resources = pod.spec.resources
-    if resources is None:
-        return {}
+    resources = of_whole_pod(pod.spec)
     pod_amounts = {n: v for n, v in resources.limits.items() if not containers.get(n)} | resources.requests
     return {n: amount_of(n, v) for n, v in pod_amounts.items() if n in (CPU, MEMORY) or n.startswith("hugepages-")}
 

@@ -13,7 +13,7 @@ from kybern.api.defaults import network as network_defaults
 from kybern.api.defaults import pods as pod_defaults
 from kybern.api.kind import CLIENT_METADATA, STATUS, Kind, Part, Resource, Subresource, proxy
 from kybern.api.kinds.validators import cluster, config, endpoints, pods, services, status, subresources, updates
-from kybern.api.metadata import qos_class
+from kybern.api.pod_resources import qos_class
 from kybern.api.printers.base import NAME, Cell, Column, table
 from kybern.api.syntax import names
 from kybern.document import Document
@@ -117,7 +117,7 @@ SERVICES = Resource(
     delete_returns_object=True, subresources=(STATUS, proxy("ServiceProxyOptions")),
     selectable_fields=("spec.clusterIP", "spec.type"),
     definition=Kind(
-        name=names.label_1035, default=network_defaults.service, validate=services.service,
+        name=names.label, default=network_defaults.service, validate=services.service,
         validate_change=services.service_update, carry_over=network_defaults.carry_over,
         validate_status=services.service_status,
         first_status=lambda _: {"loadBalancer": {}}, fields={"spec.clusterIP": _cluster_ip},

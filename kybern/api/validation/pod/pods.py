@@ -45,6 +45,11 @@ def new_pod(document: Mapping[str, Any], out: Causes) -> None:
         out.append(forbidden("spec.ephemeralContainers", "cannot be set on create"))
     if spec.get("nodeName") and spec.get("schedulingGates"):
         out.append(forbidden("spec.nodeName", "cannot be set while the pod has scheduling gates"))
+    containers_within_pod(spec, out)
+
+
+def containers_within_pod(spec: Mapping[str, Any], out: Causes) -> None:
+    """Reject containers that request more together than their pod, or of which one has a higher limit."""
     if not spec.get("resources"):
         return
     needed, limits = containers_total(spec, "requests"), stated(spec, "limits")

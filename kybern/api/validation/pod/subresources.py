@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.api.field_errors import Causes, forbidden, invalid
-from kybern.api.metadata import qos_class
+from kybern.api.helpers.pods.pod_totals import stated
+from kybern.api.pod_resources import qos_class
 from kybern.api.types.pods import MIRROR
-
-# Set by the node on mirror pods.
+from kybern.api.validation.pod.pods import containers_within_pod
 
 
 def take_ephemeral(result: dict[str, Any], new: Mapping[str, Any]) -> None:
@@ -42,6 +42,9 @@ def validate_ephemeral(new: Mapping[str, Any], old: Mapping[str, Any], out: Caus
 
 def take_resources(result: dict[str, Any], new: Mapping[str, Any]) -> None:
     """Give a pod's containers the amounts of another document, in place."""
+    if whole := (new.get("spec") or {}).get("resources"):
+        # For validation to refuse: a change must not pass for a resize.
+        result.setdefault("spec", {})["resources"] = whole
     for field in ("containers", "initContainers"):
         by_name = {c.get("name"): c for c in (new.get("spec") or {}).get(field) or ()}
         for container in (result.get("spec") or {}).get(field) or ():
@@ -66,8 +69,10 @@ def validate_resources(new: Mapping[str, Any], old: Mapping[str, Any], out: Caus
     if added := [f for f in ("containers", "initContainers") if len(spec.get(f) or ()) != len(before.get(f) or ())]:
         out[:] = [forbidden(f"spec.{field}", "a resize may not add containers") for field in added]
         return
-    if before.get("resources"):
-        out.append(forbidden("spec.resources", "pods with pod-level resources cannot be resized"))
+    if _stated(spec) != _stated(before):
+        out.append(forbidden("spec.resources", "Kybern resizes only containers, within what their pod states"))
+    else:
+        containers_within_pod(spec, out)
     if qos_class(spec) != qos_class(before):
         out.append(invalid("spec", qos_class(spec), "Pod QOS Class may not change as a result of resizing"))
     for field in ("containers", "initContainers"):
@@ -75,8 +80,10 @@ def validate_resources(new: Mapping[str, Any], old: Mapping[str, Any], out: Caus
             _resources(container, then, f"spec.{field}[{index}].resources", out)
             if container.get("resizePolicy") != then.get("resizePolicy"):
                 out.append(forbidden("spec", "only cpu and memory resources are mutable"))
-            if field == "initContainers" and then.get("restartPolicy") != "Always" and container != then:
-                out.append(forbidden("spec", "resources for non-sidecar init containers are immutable"))
+
+
+def _stated(spec: Mapping[str, Any]) -> list[Mapping[str, object]]:
+    return [stated(spec, kind) for kind in ("requests", "limits")]
 
 
 def _resources(container: Mapping[str, Any], old_container: Mapping[str, Any], path: str, out: Causes) -> None:

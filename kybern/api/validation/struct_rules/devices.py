@@ -28,6 +28,16 @@ from kybern.api.validation.pod import scheduling
 _DEVICES = {"deviceClassName": SUBDOMAIN, "allocationMode": among("All", "ExactCount"), "count": between(1)}
 _MAX_EXPRESSION_BYTES = 10 * 1024
 _ATTRIBUTE = matching(r"[^/]+/.+", "must include a domain")
+# What a selector's variable `device` has.
+_DEVICE = {
+    "type": "object",
+    "properties": {
+        "driver": {"type": "string"},
+        "allowMultipleAllocations": {"type": "boolean"},
+        "attributes": {"x-kubernetes-preserve-unknown-fields": True},
+        "capacity": {"x-kubernetes-preserve-unknown-fields": True},
+    },
+}
 
 
 def _selector_expression(text: str, path: str, out: Causes) -> None:
@@ -37,7 +47,7 @@ def _selector_expression(text: str, path: str, out: Causes) -> None:
     from kybern.api import cel  # noqa: PLC0415 - slow, and a command that validates Compose objects does without it
 
     try:
-        cel.compile_expression(text, {"device": None}, "bool")
+        cel.compile_expression(text, {"device": cel.Declared(_DEVICE)}, "bool")
     except cel.CompileError as error:
         out.append(invalid(path, text, f"compilation failed: {error}"))
 
@@ -57,6 +67,27 @@ def _devices(spec: Struct, path: str, out: Causes) -> None:
         for name, capacity in device.get("capacity", {}).items():
             if "requestPolicy" in capacity and not device.get("allowMultipleAllocations"):
                 out.append(forbidden(f"{at}.capacity[{name}].requestPolicy", "requires allowMultipleAllocations"))
+
+
+def _count(request: Struct, path: str, out: Causes) -> None:
+    if request.get("allocationMode") == "All" and request.get("count"):
+        out.append(invalid(f"{path}.count", request["count"], "must not be specified when allocationMode is 'All'"))
+
+
+def _known_requests(claim: Struct, path: str, out: Causes) -> None:
+    known = set()
+    for request in claim.get("requests") or ():
+        name = request.get("name", "")
+        known |= {name, *(f"{name}/{choice.get('name', '')}" for choice in request.get("firstAvailable") or ())}
+    for field in ("constraints", "config"):
+        for index, entry in enumerate(claim.get(field) or ()):
+            out += [
+                invalid(
+                    f"{path}.{field}[{index}].requests[{number}]", name, "must be the name of a request in the claim"
+                )
+                for number, name in enumerate(entry.get("requests") or ())
+                if name not in known
+            ]
 
 
 FIELDS: FieldRules = {
@@ -97,14 +128,15 @@ FIELDS: FieldRules = {
 WHOLE: StructRules = {
     "resource.v1.CounterSet": (needs("counters"),),
     "resource.v1.DeviceAttribute": (not_empty,),
-    "resource.v1.DeviceClaim": (unique_names("requests"),),
+    "resource.v1.DeviceClaim": (unique_names("requests"), _known_requests),
     "resource.v1.DeviceClaimConfiguration": (needs("opaque"),),
     "resource.v1.DeviceClassConfiguration": (needs("opaque"),),
     "resource.v1.DeviceConstraint": (exactly_one("matchAttribute", "distinctAttribute"),),
     "resource.v1.DeviceCounterConsumption": (needs("counterSet", "counters"),),
     "resource.v1.DeviceRequest": (needs("name"), exactly_one("exactly", "firstAvailable")),
     "resource.v1.DeviceSelector": (needs("cel"),),
-    "resource.v1.ExactDeviceRequest": (needs("deviceClassName"),),
+    "resource.v1.DeviceSubRequest": (_count,),
+    "resource.v1.ExactDeviceRequest": (needs("deviceClassName"), _count),
     "resource.v1.OpaqueDeviceConfiguration": (needs("driver"),),
     "resource.v1.ResourceSliceSpec": (
         exactly_one("nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"),

@@ -158,12 +158,14 @@ _SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates", "affinity")
 
 
 def job_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Reject changes to a Job's pod template, except for scheduling constraints while it is suspended."""
+    """Reject changes to a Job's pod template, except for scheduling constraints and resources while it is suspended."""
     now, then = new.get("spec") or {}, old.get("spec") or {}
     for field in _IMMUTABLE_FIELDS:
         before, after = then.get(field), now.get(field)
         if field == "template" and then.get("suspend"):
             before, after = _without_scheduling(before), _without_scheduling(after)
+            if _is_at_rest(old.get("status") or {}):
+                before, after = _without_resources(before), _without_resources(after)
         if field == "completions" and now.get("completionMode") == "Indexed" and after == now.get("parallelism"):
             # An elastic indexed Job changes both together.
             continue
@@ -177,6 +179,21 @@ def _without_scheduling(template: Mapping[str, Any] | None) -> Any:
     if not template:
         return template
     spec = {k: v for k, v in (template.get("spec") or {}).items() if k not in _SCHEDULING}
+    return {"spec": spec}
+
+
+def _is_at_rest(status: Mapping[str, Any]) -> bool:
+    """Whether a suspended Job has no pods, and has either never started or been seen as suspended."""
+    seen = any(c.get("type") == "Suspended" and c.get("status") == "True" for c in status.get("conditions") or ())
+    return not status.get("active") and (seen or not status.get("startTime"))
+
+
+def _without_resources(template: Mapping[str, Any] | None) -> Any:
+    if not template:
+        return template
+    spec = dict(template["spec"])
+    for field in ("containers", "initContainers"):
+        spec[field] = [{**container, "resources": None} for container in spec.get(field) or ()]
     return {"spec": spec}
 
 

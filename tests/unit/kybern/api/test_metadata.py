@@ -20,9 +20,9 @@ from kybern.api.metadata import (
     prepare_create,
     prepare_status_update,
     prepare_update,
-    qos_class,
     splice_resource_version,
 )
+from kybern.api.pod_resources import qos_class
 from kybern.api.resources import Resource
 from kybern.document import Document
 from tests.unit.kybern.api.objects import container, deployment, pod

@@ -14,7 +14,8 @@ from kybern.config.models import Cluster
 from node.agent.api_sources import registry_logins, registry_of
 from node.agent.containers.dns import DnsConfig, hostname_of, hosts_of, kernel_hostname_of, parse_resolv, resolver_of
 from node.agent.containers.env import EnvironmentBuilder, expand, service_variables
-from node.agent.containers.qos import limits_of, oom_score_adj, qos_class
+from kybern.api.pod_resources import qos_class
+from node.agent.containers.qos import limits_of, oom_score_adj
 from node.agent.containers.security_context import check_apparmor, security_of
 from node.agent.state.failures import ActionError
 from node.runtime.interface import ContainerSecurityContext, Image

@@ -1,0 +1,169 @@
+"""What Kubernetes 1.36 and 1.37 allow without a new field, and the claims for devices that it refuses."""
+
+import msgspec
+import pytest
+
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.kinds import rbac
+from kybern.api.kinds.batch import JOBS
+from kybern.api.kinds.resource import RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS
+from kybern.client.interface import PatchType
+from master.auth import users
+from master.interface import User
+from tests.integration.apiserver.api import config_map, node, pod, service
+
+ANN = User("ann", (users.AUTHENTICATED,))
+BOSS = "system:serviceaccount:default:boss"
+IDENTITIES = "authentication.k8s.io"
+
+
+def container(name="main", **resources):
+    return {"name": name, "image": "i", "resources": resources}
+
+
+async def test_a_services_name_may_begin_with_a_digit(api):
+    await api.create(resources.SERVICES, service("2fauth"))
+    with pytest.raises(StatusError, match=r"metadata\.name"):
+        await api.create(resources.SERVICES, service("2fa.auth"))
+
+
+@pytest.mark.parametrize(
+    ("suspend", "status", "may_change"),
+    [
+        (True, {}, True),
+        (True, {"startTime": "2026-01-01T00:00:00Z", "conditions": [{"type": "Suspended", "status": "True"}]}, True),
+        (True, {"startTime": "2026-01-01T00:00:00Z"}, False),
+        (True, {"active": 1}, False),
+        (False, {}, False),
+    ],
+)
+async def test_the_resources_of_a_suspended_job_change_once_it_has_no_pods(api, suspend, status, may_change):
+    template = {"spec": {"restartPolicy": "Never", "containers": [container()]}}
+    await api.create(JOBS, {"metadata": {"name": "j"}, "spec": {"suspend": suspend, "template": template}})
+    await api.patch(JOBS, "j", {"status": status}, subresource="status")
+
+    async def is_accepted(changed):
+        try:
+            await api.patch(JOBS, "j", {"spec": {"template": {"spec": {"containers": [changed]}}}})
+        except StatusError as error:
+            assert "immutable" in str(error)  # noqa: PT017 - the test wants both outcomes
+            return False
+        return True
+
+    assert await is_accepted(container(requests={"cpu": "5m"})) == may_change
+    assert not await is_accepted(container(requests={"cpu": "6m"}) | {"image": "other"})
+
+
+async def resize(api, **spec):
+    return await api.patch(resources.PODS, "a", {"spec": spec}, subresource="resize", type=PatchType.STRATEGIC)
+
+
+async def test_containers_are_resized_within_what_their_pod_states(api):
+    whole = {"requests": {"memory": "64Mi"}, "limits": {"memory": "128Mi"}}
+    own = container(requests={"memory": "16Mi"}, limits={"memory": "32Mi"})
+    await api.create(resources.PODS, pod("a", resources=whole, containers=[own]))
+    resized = await resize(api, containers=[container(limits={"memory": "128Mi"})])
+    assert resized["spec"]["containers"][0]["resources"]["limits"] == {"memory": "128Mi"}
+    for change, text in (
+        ({"containers": [container(limits={"memory": "129Mi"})]}, "less than or equal to pod limits"),
+        ({"containers": [container(requests={"memory": "65Mi"})]}, "aggregate container requests"),
+        ({"resources": {"limits": {"memory": "256Mi"}}}, "resizes only containers"),
+    ):
+        with pytest.raises(StatusError, match=text):
+            await resize(api, **change)
+
+
+async def test_an_init_container_is_resized(api):
+    await api.create(resources.PODS, pod("a", initContainers=[container("i", requests={"cpu": "1"})]))
+    resized = await resize(api, initContainers=[container("i", requests={"cpu": "2"})])
+    assert resized["spec"]["initContainers"][0]["resources"]["requests"] == {"cpu": "2"}
+
+
+def claim(more=None, **exactly):
+    return {"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "x", **exactly}}], **(more or {})}}
+
+
+def selecting(expression):
+    return claim(selectors=[{"cel": {"expression": expression}}])
+
+
+@pytest.mark.parametrize(
+    ("spec", "text"),
+    [
+        (claim(adminAccess=True), "admin-access"),
+        (selecting("device.nope == 1"), "compilation failed"),
+        (claim(allocationMode="All", count=2), "allocationMode is 'All'"),
+        (claim({"constraints": [{"requests": ["other"], "matchAttribute": "a.com/b"}]}), "name of a request"),
+    ],
+)
+async def test_an_invalid_claim_for_devices_is_refused_also_in_a_template(api, spec, text):
+    for resource, own in ((RESOURCE_CLAIMS, spec), (RESOURCE_CLAIM_TEMPLATES, {"spec": spec})):
+        with pytest.raises(StatusError, match=text):
+            await api.create(resource, {"metadata": {"name": "c"}, "spec": own})
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        claim(adminAccess=True),
+        claim(allocationMode="All"),
+        selecting('device.driver == "a.com" && device.attributes["a.com"].model == "x"'),
+        selecting('device.capacity["a.com"].memory.compareTo(quantity("1Gi")) >= 0'),
+        claim({"constraints": [{"requests": ["r"], "matchAttribute": "a.com/b"}]}),
+    ],
+)
+async def test_a_valid_claim_for_devices_is_stored(api, spec):
+    labels = {"resource.kubernetes.io/admin-access": "true"}
+    await api.patch(resources.NAMESPACES, "default", {"metadata": {"labels": labels}})
+    assert (await api.create(RESOURCE_CLAIMS, {"metadata": {"name": "c"}, "spec": spec}))["metadata"]["uid"]
+
+
+async def grant(api, user, *rules):
+    """Each rule is an API group, a resource, a verb, and any names."""
+    name = f"for-{user.rpartition(':')[2]}"
+    documents = [{"apiGroups": [g], "resources": [r], "verbs": [v], "resourceNames": n} for g, r, v, *n in rules]
+    await api.create(rbac.CLUSTER_ROLES, {"metadata": {"name": name}, "rules": documents})
+    binding = {"roleRef": {"kind": "ClusterRole", "name": name}, "subjects": [{"kind": "User", "name": user}]}
+    await api.create(rbac.CLUSTER_ROLE_BINDINGS, {"metadata": {"name": name}, **binding})
+
+
+async def acting(api, deputy=ANN, **headers):
+    pairs = [(f"Impersonate-{name}", value) for name, value in headers.items()]
+    user = await api.server.authenticator.impersonated(deputy, pairs)
+    # An API worker hands the user on to the main process in this form.
+    return api.as_user(msgspec.json.decode(msgspec.json.encode(user), type=User))
+
+
+async def test_a_deputy_may_do_only_what_both_users_may(api):
+    await grant(api, BOSS, ("", "configmaps", "*"))
+    lists = [("", resource, "impersonate-on:serviceaccount:list") for resource in ("configmaps", "secrets")]
+    await grant(api, "ann", (IDENTITIES, "serviceaccounts", "impersonate:serviceaccount", "boss"), *lists)
+    deputy = await acting(api, User=BOSS)
+    await api.create(resources.CONFIG_MAPS, config_map("a"))
+    assert "a" in await deputy.names(resources.CONFIG_MAPS)
+    with pytest.raises(StatusError, match="may not impersonate-on:serviceaccount:create"):
+        await deputy.create(resources.CONFIG_MAPS, config_map("b"))
+    with pytest.raises(StatusError, match='cannot list resource "secrets"'):
+        await deputy.list(resources.SECRETS)
+    for headers in ({"User": f"{BOSS}2"}, {"User": BOSS, "Group": "team"}, {"User": "boss"}):
+        with pytest.raises(StatusError, match="cannot impersonate"):
+            await acting(api, **headers)
+
+
+async def test_a_deputy_cannot_take_a_group_that_bypasses_roles(api):
+    await grant(api, "ann", (IDENTITIES, "*", "impersonate:user-info"))
+    assert "team" in (await acting(api, User="bob", Group="team")).user.groups
+    for headers in ({"Group": "system:masters"}, {"Group": "kybern:masters"}, {"User": BOSS}, {"User": "system:node:a"}):
+        with pytest.raises(StatusError, match="cannot impersonate"):
+            await acting(api, **{"User": "bob", **headers})
+
+
+async def test_a_pod_acts_only_as_its_own_node(api):
+    await api.create(resources.NODES, node("n1"))
+    verbs = (IDENTITIES, "nodes", "impersonate:associated-node"), ("", "nodes", "impersonate-on:associated-node:get")
+    await grant(api, BOSS, *verbs)
+    on_n1 = User(BOSS, extra=(("authentication.kubernetes.io/node-name", ("n1",)),))
+    assert await (await acting(api, on_n1, User="system:node:n1")).get(resources.NODES, "n1")
+    with pytest.raises(StatusError, match="cannot impersonate"):
+        await acting(api, on_n1, User="system:node:n2")

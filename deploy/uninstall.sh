@@ -18,6 +18,8 @@ if [ -x "$PREFIX/bin/kybern" ]; then
   keep=--keep-data
   [ "${1-}" != --purge ] || keep=
   "$PREFIX/bin/kybern" reset --yes $keep || die "something is left (see above); nothing was uninstalled"
+  # Only an installer that can take its change back leaves this file.
+  [ ! -e /etc/docker/.kybern-live-restore ] || "$PREFIX/bin/python" -P -m kybern.host.docker_settings /etc/docker/daemon.json
 elif [ "${1-}" = --purge ] && [ -n "$(ls -A /etc/kybern /var/lib/kybern 2>/dev/null | grep -v '^/.*:$')" ]; then
   [ ! -d $TRASH ] || echo "$TRASH may hold the last copy of a volume." >&2
   die "only the program can tell its files in /etc/kybern and /var/lib/kybern from yours: install it again, or remove them by hand"

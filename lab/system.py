@@ -35,6 +35,8 @@ PACKAGES: dict[str, dict[str, str]] = {
         "ip": "iproute2",
         "nsenter": "util-linux",
         "mount": "mount",
+        # Debian 12 has it in util-linux.
+        "pivot_root": "util-linux-extra",
         "etcdctl": "etcd-client",
         "nft": "nftables",
         "tail": "coreutils",

@@ -21,6 +21,7 @@ from kybern.api import errors
 from kybern.client.http_proxy import proxy_for
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.linux import memory_file
+from kybern.tls_client import context_trusting
 
 _CONNECT_TIMEOUT = 10.0
 _REQUEST_TIMEOUT = 60.0
@@ -42,10 +43,7 @@ def context_of(access: Access) -> ssl.SSLContext:
         KubeconfigError: the certificates are invalid or do not match.
     """
     try:
-        context = ssl.create_default_context(cadata=access.authority.decode() or None)
-        if access.insecure:
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
+        context = context_trusting(access.authority.decode(), insecure_skip_verify=access.insecure)
         if access.certificate:
             with _file(access.certificate) as certificate, _file(access.key) as key:
                 context.load_cert_chain(certificate, key)

@@ -14,6 +14,7 @@ from kybern.api.cel import CompileError
 from kybern.config.loading import load
 from kybern.daemon import StartupError
 from kybern.struct import Frozen
+from kybern.tls_client import context_trusting
 
 _VERSIONS = tuple(f"apiserver.config.k8s.io/{v}" for v in ("v1", "v1beta1", "v1alpha1"))
 _KIND = "AuthenticationConfiguration"
@@ -120,7 +121,7 @@ def _problems(authenticator: JwtAuthenticator) -> Iterator[str]:
         yield "issuer.audiences must name at least one"
     if issuer.certificate_authority:
         try:
-            ssl.create_default_context(cadata=issuer.certificate_authority)
+            context_trusting(issuer.certificate_authority)
         except (ssl.SSLError, ValueError):
             yield "issuer.certificateAuthority is not a certificate in PEM"
     if not (mappings.username.claim or mappings.username.expression):

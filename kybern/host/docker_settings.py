@@ -1,4 +1,4 @@
-"""Finds out whether Docker would still start with `live-restore` in its settings.
+"""Finds out whether Docker would still start with `live-restore` in its settings, and takes that setting back.
 
 A reload accepts settings that the next start refuses, so a mistake would show only after a reboot. The installer uses
 this, so it needs only the standard library of Python 3.10.
@@ -7,15 +7,26 @@ this, so it needs only the standard library of Python 3.10.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shlex
+import stat
+import subprocess
+import sys
+import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+
+from kybern import atomic_file
 
 LIVE_RESTORE = "live-restore"
 # The arguments of `systemctl` whose output `flags_of_unit` reads.
 SHOW_UNIT = ("show", "docker", "--property=ExecStart,Environment,EnvironmentFiles")
+# Beside the settings, this file says that the installer has added `live-restore`, and whether it has created them.
+_NOTE = ".kybern-live-restore"
+_CREATED = "created\n"
+_VALIDATION_TIMEOUT = 30
 
 
 def flags_of_unit(shown: str) -> list[str]:
@@ -51,3 +62,49 @@ def has_swarm_state(settings: Mapping[str, object], flags: Sequence[str]) -> boo
     flag = re.search(r"--data-root[= ](\S+)", " ".join(flags))
     root = flag[1] if flag else str(settings.get("data-root") or "/var/lib/docker")
     return os.path.exists(Path(root, "swarm/docker-state.json"))  # noqa: PTH110 - a dry run may not look into that folder
+
+
+def refusal_of(settings: Mapping[str, object], flags: Sequence[str]) -> str:
+    """Why dockerd would not start with these settings. Empty if it would, or cannot say, as before version 23."""
+    with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+        json.dump(settings, file)
+        file.flush()
+        try:
+            command = ["dockerd", *flags, "--validate", f"--config-file={file.name}"]
+            done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_VALIDATION_TIMEOUT)
+        except (OSError, subprocess.TimeoutExpired):
+            return ""
+    return "" if done.returncode == 0 or "unknown flag: --validate" in done.stderr else done.stderr.strip()
+
+
+def note_change(path: Path) -> None:
+    """Note that `live-restore` is about to be added to the settings at `path`, for `take_back`."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.with_name(_NOTE).write_text("added\n" if path.exists() else _CREATED)
+
+
+def take_back(path: Path) -> None:
+    """Remove `live-restore` from the settings, if the installer has added it. All else in them stays.
+
+    Raises:
+        OSError, ValueError: when the settings cannot be read or written.
+    """
+    note = path.with_name(_NOTE)
+    if not note.exists():
+        return
+    settings = json.loads(path.read_text(encoding="utf-8-sig").strip() or "{}") if path.exists() else {}
+    if isinstance(settings, dict) and settings.get(LIVE_RESTORE) is True:
+        del settings[LIVE_RESTORE]
+        if settings or note.read_text() != _CREATED:
+            text = json.dumps(settings, indent=2) + "\n"
+            atomic_file.write(path.resolve(), text.encode(), mode=stat.S_IMODE(path.stat().st_mode))
+        else:
+            path.unlink()
+    note.unlink()
+
+
+if __name__ == "__main__":
+    try:
+        take_back(Path(sys.argv[1]))
+    except (OSError, ValueError) as error:
+        print(f"{sys.argv[1]} keeps {LIVE_RESTORE}: {error}", file=sys.stderr)

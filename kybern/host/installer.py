@@ -346,18 +346,20 @@ def _install(packages: Sequence[str]) -> None:
     command = ["apt-get", "-qq", "-o", "Dpkg::Use-Pty=0"]
     # One unreachable repository must not stop the installation.
     update_errors = _apt([*command, "-o", "APT::Update::Error-Mode=any", "update"], environment)
-    # Debian 13 has the `docker` command in a package that the engine only recommends.
+    # Debian 13 has the `docker` command, and the builder that it needs, in packages that are only recommended.
     if "docker.io" in packages and "Recommends: docker-cli" in _output_of(
         "env", "LC_ALL=C", "apt-cache", "depends", "docker.io"
     ):
-        packages = [*packages, "docker-cli"]
+        packages = [*packages, "docker-cli", "docker-buildx"]
     install = [*command, "-y", "install", "--no-install-recommends", *packages]
     if errors := _apt(install, environment):
         raise OSError(f"{errors}; before that, `apt-get update` said: {update_errors}" if update_errors else errors)
     if "haproxy" in packages and shutil.which("systemctl"):
         # The package starts a service of its own. The node starts HAProxy itself, and only when it is needed.
         now = ["--now"] if SYSTEMD_RUN_DIR.is_dir() else []
-        subprocess.run(["systemctl", "disable", *now, "haproxy.service"], check=False, capture_output=True)
+        _systemctl_or_note(
+            "HAProxy's own service may hold ports that Ingresses need", "disable", *now, "haproxy.service"
+        )
 
 
 def _apt(command: Sequence[str], environment: Mapping[str, str]) -> str:
@@ -415,11 +417,23 @@ def _write(path: Path, text: str) -> None:
         atomic_file.write(path.resolve(), text.encode(), mode=mode)
 
 
+def _systemctl_or_note(consequence: str, *arguments: str) -> None:
+    """Run systemctl for something without which the installation is still usable, and say so if it fails."""
+    done = subprocess.run(["systemctl", *arguments], check=False, capture_output=True, text=True)
+    if done.returncode != 0:
+        print(f"note: {consequence}: `systemctl {' '.join(arguments)}` said: {done.stderr.strip()}", file=sys.stderr)
+
+
 def _live_restore(host: HostFacts) -> None:
-    _write(DOCKER_SETTINGS, json.dumps({**(host.docker_settings or {}), LIVE_RESTORE: True}, indent=2) + "\n")
-    if host.systemd:
+    before = host.docker_settings or {}
+    if refusal := docker_settings.refusal_of({**before, LIVE_RESTORE: True}, host.docker_flags):
+        print(f"note: pods stop when Docker restarts, since it refuses {LIVE_RESTORE}: {refusal}", file=sys.stderr)
+        return
+    docker_settings.note_change(DOCKER_SETTINGS)
+    _write(DOCKER_SETTINGS, json.dumps({**before, LIVE_RESTORE: True}, indent=2) + "\n")
+    if host.systemd and _output_of("systemctl", "is-active", "docker") == "active":
         # This setting needs only a reload.
-        subprocess.run(["systemctl", "reload", "docker"], check=False, capture_output=True)
+        _systemctl_or_note(f"{LIVE_RESTORE} is off until Docker restarts", "reload", "docker")
 
 
 def _configure_networkd(source: Path) -> None:
@@ -428,7 +442,7 @@ def _configure_networkd(source: Path) -> None:
         _write(path, (source / path.name).read_text())
     if stale:
         # It reads its settings only when it starts, and keeps addresses and links meanwhile.
-        subprocess.run(["systemctl", "try-restart", "systemd-networkd"], check=False, capture_output=True)
+        _systemctl_or_note("systemd-networkd may remove the pods' routes", "try-restart", "systemd-networkd")
 
 
 def _link(paths: InstallPaths) -> None:
@@ -448,7 +462,7 @@ def _units(paths: InstallPaths, units: Path, host: HostFacts) -> None:
     if host.systemd:
         subprocess.run(["systemctl", "daemon-reload"], check=True)
         if host.member:
-            subprocess.run(["systemctl", "enable", "--now", f"{RENEWAL_UNIT}.timer"], check=False, capture_output=True)
+            _systemctl_or_note("the certificates are not renewed", "enable", "--now", f"{RENEWAL_UNIT}.timer")
 
 
 def unit_for(unit: str, prefix: Path, python: Path) -> str:

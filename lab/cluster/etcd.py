@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import http.client
-import ssl
 import threading
 
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
+from kybern.tls_client import context_trusting
 from lab.cluster.state import Lab
 
 # Seconds that it may take to answer.
@@ -63,7 +63,7 @@ def is_ready(lab: Lab, host: str) -> bool:
     Uses HTTPS because this runs in several threads, which grpc.aio does not support.
     """
     files = lab.admin_files()
-    context = ssl.create_default_context(cafile=str(files["store-ca"]))
+    context = context_trusting(files["store-ca"].read_text())
     context.load_cert_chain(files["store-cert"], files["store-key"])
     address, _, port = config_of(lab, host).client_address.rpartition(":")
     connection = http.client.HTTPSConnection(address, int(port), timeout=_HEALTH_TIMEOUT, context=context)

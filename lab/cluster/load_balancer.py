@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import ssl
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,6 +25,7 @@ from kybern import daemon
 from kybern.daemon import Daemon, StartupError
 from kybern.process import logs
 from kybern.tasks import spawn
+from kybern.tls_client import context_trusting
 
 log = logging.getLogger(__name__)
 
@@ -97,7 +97,7 @@ class Balancer:
         self._config = config
         self.backends = [Backend(name) for name in config.backends]
         self._connections = _Connections()
-        self._context = ssl.create_default_context(cafile=str(config.ca))
+        self._context = context_trusting(config.ca.read_text())
         self._context.load_cert_chain(config.cert, config.key)
 
     async def run(self, daemon: Daemon) -> None:

@@ -26,7 +26,7 @@ from kybern.config.authentication import ClaimOrExpression, JwtAuthenticator
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.problems import problems
 from kybern.tasks import spawn
-from kybern.tls import context_trusting
+from kybern.tls_client import context_trusting
 from master.auth.users import AUTHENTICATED
 from master.interface import User
 

@@ -36,6 +36,7 @@ from kybern.rpc.errors import abort
 from kybern.rpc.revocations import RevokedCertificates
 from kybern.rpc.server import RpcServer
 from kybern.struct import replace
+from kybern.tls_client import context_trusting
 from kybern.version import version
 from master.apiserver.server import ApiServer
 from master.auth.revocation import enforced
@@ -251,7 +252,7 @@ _NO_REPORT = MasterReport("", ready=False)
 async def has_expired(host: str, port: int, ca: Path) -> bool:
     """Whether a server shows a certificate of this CA that has expired. gRPC only says that a handshake has failed."""
     try:
-        context = ssl.create_default_context(cafile=ca)
+        context = context_trusting(await asyncio.to_thread(ca.read_text))
         context.check_hostname = False
         context.set_alpn_protocols(["h2"])
         async with asyncio.timeout(_HANDSHAKE_TIMEOUT):

@@ -12,6 +12,7 @@ from kybern.api.types.base import decode
 from kybern.config.models import ImageRegistry
 from kybern.config.rules.registries import ANY_REGISTRY
 from kybern.pb.v1 import images_pb2 as pb
+from kybern.tls_client import context_trusting
 from master.storage.lookup import Lookup
 
 _NAMESPACE = "kube-system"
@@ -49,7 +50,8 @@ async def _endpoint(url: str, registry: ImageRegistry, lookup: Lookup) -> pb.Reg
         entry = await lookup.get(resources.SECRETS, _NAMESPACE, name)
         try:
             ca = base64.b64decode(decode(entry.raw, Secret).data.get("ca.crt", "")).decode() if entry else ""
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=ca)
+            # An empty text would stand for the host's CAs.
+            context_trusting(ca or "none")
             endpoint.ca = ca
         except (ValueError, TypeError, ssl.SSLError):
             endpoint.problem = f"ca_secret: there is no Secret {_NAMESPACE}/{name} with PEM certificates in ca.crt"

@@ -23,7 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from typing_extensions import override
 
 from kybern.config.models import Tls
-from kybern.tls import context_trusting
+from kybern.tls_client import context_trusting
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from kybern.api.helpers.pull_faults import PullFault
 from kybern.client.host_proxy import proxy_for
 from kybern.images.manifests import CHUNK_BYTES, INDEX_TYPES, MANIFEST_TYPES, digest_of
 from kybern.images.references import Reference
-from kybern.tls import context_trusting
+from kybern.tls_client import context_trusting
 from node.images.failures import PullError, pull_error
 
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=10.0, connect=20.0, sock_read=60.0)

@@ -526,6 +526,12 @@
   lines: ['^PATCH Pod resize\.invalid: .* != "\[\]"$']
   diverges: true
 
+- subject: The condition `Unused`
+  cause: version
+  kybern: A claim says whether a pod uses it, and since when.
+  reason: 1.34 has no such condition.
+  lines: ['\.status\.conditions(\.Unused)?: (\{"Unused": )?\{[^{}]*"type": "Unused"\}\}? != null$']
+
 - subject: Suspended Jobs
   cause: version
   kybern: A suspended Job has no `startTime`.
@@ -631,9 +637,9 @@
 
 - subject: Validation of devices
   cause: open
-  kybern: Accepts `adminAccess` in any namespace, and unknown counter sets.
-  reason: Claims are not allocated, so neither has an effect.
-  lines: ['^\w+ Resource\w+ .*(adminAccess=True|\.consumesCounters.*)\.code: 20\d != 422$']
+  kybern: Accepts unknown counter sets.
+  reason: Claims are not allocated, so they have no effect.
+  lines: ['^\w+ Resource\w+ .*(\.consumesCounters.*)\.code: 20\d != 422$']
   whole_step: true
 
 - subject: Removing a whole status

@@ -201,7 +201,7 @@ def lister(kubeconfig: Path, context_name: str) -> Lister:
     }
     context = entries["context"].get(context_name) or entries["context"][document["current-context"]]
     cluster, user = entries["cluster"][context["cluster"]], entries["user"][context["user"]]
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # noqa: TID251 - this file runs beside any version of Kybern
     tls.load_verify_locations(cadata=base64.b64decode(cluster["certificate-authority-data"]).decode())
     with tempfile.NamedTemporaryFile(buffering=0) as file:
         file.write(b"\n".join(base64.b64decode(user[f"client-{part}-data"]) for part in ("certificate", "key")))

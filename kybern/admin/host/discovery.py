@@ -17,6 +17,7 @@ from kybern.config.addresses import split
 from kybern.errors import UserError
 from kybern.pb.v1 import joining_pb2, joining_pb2_grpc
 from kybern.rpc.credentials import DIRECT_OPTIONS
+from kybern.tls_client import context_trusting
 
 JOIN_PORT = 6445
 _CONNECT_TIMEOUT = 10.0
@@ -77,11 +78,9 @@ def fetch_ca(master: str, ca_fingerprint: str) -> bytes:
     Raises:
         UserError: when the master cannot be reached, or is of another cluster.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
     # There is nothing to verify against yet, and no data is sent on this connection.
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
+    context = context_trusting("", insecure_skip_verify=True)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.set_alpn_protocols(["h2"])
     try:
         with (

@@ -42,6 +42,9 @@ _WORDINGS: tuple[tuple[Reason, str], ...] = (
     ("CAUntrusted", r"x509: |certificate verify failed|failed to verify certificate"),
     ("WithoutTLS", r"HTTP response to HTTPS client"),
     ("RateLimited", r"too ?many ?requests|(?<!\S)429(?!\w)"),
+    # With containerd's image store, Docker passes a registry's message on without its code.
+    ("RateLimited", r"rate limit|rate exceeded|quota exceeded"),
+    ("Denied", r"unauthenticated|incorrect username|token (?:has |is )?expired"),
     ("Denied", r"unauthorized|denied|no basic auth|authentication required|forbidden|authorization failed"),
     ("Denied", r"(?<!\S)40[13](?!\w)"),
     ("PlatformMissing", r"no matching manifest|no match for platform"),

@@ -10,6 +10,7 @@ from ipaddress import ip_network
 from kybern.api.syntax import names
 from kybern.config.models import Acme, AcmeDns, ClusterIngress
 from kybern.config.rules.dns import name_server
+from kybern.tls_client import context_trusting
 
 MAX_BALANCER_RANGES = 1000
 MAX_DNS_DOMAINS = 200
@@ -65,7 +66,7 @@ def check_acme(acme: Acme, named: Callable[[str], str]) -> None:
         raise ValueError(f"{named('acme.ca')} holds a private key: give only certificates")
     try:
         if acme.ca:
-            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=acme.ca)
+            context_trusting(acme.ca)
     except (ssl.SSLError, TypeError, ValueError) as error:
         raise ValueError(f"{named('acme.ca')} must be the text of PEM certificates, not a file's name") from error
     _check_dns(acme.dns, lambda field: named(f"acme.dns.{field}"))

@@ -69,6 +69,9 @@ class TokenIssuer:
             self._bound_object(target, reference),
         )
         subject = await self._subject(user, target, reference, account, bound)
+        if (uid := (request.get("metadata") or {}).get("uid")) and uid != subject.account.uid:
+            text = f"the UID in the token request ({uid}) does not match that of the service account"
+            raise errors.conflict("serviceaccounts", "", target.name, text)
         if node_name(user):
             assert bound is not None  # noqa: S101 - a node's subject has a pod
             await self._check_audiences(user, target, bound, spec.get("audiences") or [""])

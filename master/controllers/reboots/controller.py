@@ -82,9 +82,10 @@ class _Timers:
     since: float
     # Since when the drain has waited for nothing but refused evictions.
     refused_since: float = math.inf
-    # When the machine is to be told to reboot; never again once it has answered.
+    # When the machine is to be told to reboot; never again once its command has printed nothing.
     order_at: float = -math.inf
     reply: str = ""
+    is_refused: bool = False
 
 
 class RebootController(Controller):
@@ -272,7 +273,9 @@ class RebootController(Controller):
         note = await self._tend_pods(now)
         needs_order, reply = self.clock.monotonic() >= self._timers.order_at, self._timers.reply
         exists = machine is not None
-        progress = turns.Progress(self._elapsed, self._timeout, exists, pods, workloads, note, needs_order, reply)
+        progress = turns.Progress(
+            self._elapsed, self._timeout, exists, pods, workloads, note, needs_order, reply, self._timers.is_refused
+        )
         after = turns.step(now, progress)
         return after, (machine, target.boot_id) if machine is not None and after.turn.orders > run.turn.orders else None
 
@@ -333,6 +336,9 @@ class RebootController(Controller):
     async def _order(self, access: MachineAccess, machine: Machine, boot_id: str) -> None:
         timers = self._timers
         try:
-            timers.order_at, timers.reply = math.inf, sentence(await access.reboot(machine, boot_id))
+            timers.reply = sentence(await access.reboot(machine, boot_id))
+            # systemctl prints nothing if it succeeds. It refuses, for example, while apt installs packages.
+            timers.is_refused = bool(timers.reply)
         except StatusError as error:
-            timers.order_at, timers.reply = self.clock.monotonic() + _ORDER_INTERVAL, sentence(error.message)
+            timers.reply, timers.is_refused = sentence(error.message), False
+        timers.order_at = self.clock.monotonic() + _ORDER_INTERVAL if timers.reply else math.inf

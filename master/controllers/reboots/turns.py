@@ -37,6 +37,8 @@ class Progress:
     # Whether an order is needed, as far as this leader knows, and what the machine has said to the last.
     needs_order: bool = True
     reply: str = ""
+    # Whether the machine has refused the last order. It is asked again until the turn's time is over.
+    is_refused: bool = False
 
 
 def marks_of(run: Run) -> frozenset[str]:
@@ -57,7 +59,8 @@ def may_disrupt(now: Situation) -> bool:
 def step(now: Situation, progress: Progress) -> Run:
     """The run, at most one phase further. If its turn has one more of `orders`, the machine is to get that."""
     run = _advance(now, progress)
-    is_due = run.turn.phase is Phase.REBOOTING and progress.needs_order and run.turn.orders < _MAX_ORDERS
+    may_repeat = run.turn.orders < _MAX_ORDERS or progress.is_refused
+    is_due = run.turn.phase is Phase.REBOOTING and progress.needs_order and may_repeat
     if is_due and not run.stopped and may_disrupt(now):
         return replace(run, turn=replace(run.turn, orders=run.turn.orders + 1))
     return run

@@ -24,6 +24,7 @@ from yarl import URL
 
 from kybern.api.errors import Reason, StatusError, bad_request
 from kybern.api.resources import PODS
+from kybern.tls_client import context_trusting
 from master.interface import Backend, Handlers, Target
 from master.rest.http.connection import Sessions
 from master.rest.http.upgrades import PROTOCOLS, WEBSOCKET, offered
@@ -347,10 +348,7 @@ class SocketConnector(aiohttp.BaseConnector):
 
 def _context() -> ssl.SSLContext:
     """TLS without verification, as in Kubernetes: no known CA signs the certificates of pods."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
+    return context_trusting("", insecure_skip_verify=True)
 
 
 def rewrite_links(page: bytes, base: str) -> bytes:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TypeAlias
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
+from kybern.tls_client import context_trusting
 from node.serving.portforward import dial
 
 # As much as a kubelet reads.
@@ -208,7 +209,4 @@ async def _read_at_most(reader: asyncio.StreamReader, limit: int) -> bytes:
 @functools.cache
 def _insecure_context() -> ssl.SSLContext:
     """Like the kubelet, probes do not verify certificates."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    return context
+    return context_trusting("", insecure_skip_verify=True)

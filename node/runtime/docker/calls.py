@@ -6,7 +6,7 @@ import contextlib
 from typing import Any
 
 from docker import APIClient
-from docker.errors import APIError
+from docker.errors import APIError, NotFound
 
 from node.runtime import pause
 
@@ -64,7 +64,9 @@ def remove_image(client: APIClient, image_id: str) -> None:
         return
     # By name, one after the other: the engine refuses an id with several names, and force would take one in use.
     for name in inspected.get("RepoTags") or (image_id,):
-        client.remove_image(name)
+        # With containerd's image store, the names include digests, which go together with the last tag.
+        with contextlib.suppress(NotFound):
+            client.remove_image(name)
 
 
 def create_exec(client: APIClient, container_id: str, command: list[str], tty: bool, stdin: bool) -> str:

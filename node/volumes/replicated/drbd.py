@@ -9,6 +9,7 @@ import asyncio
 import errno
 import os
 import re
+import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
@@ -31,6 +32,8 @@ REMOVAL_TIMEOUT = 120.0
 _HELPER = "/sys/module/drbd/parameters/usermode_helper"
 _NO_HELPER = "/bin/true"
 _DEVICE = re.compile(r"^ *(\d+): cs:(\w+)(?: ro:(\w+)/(\w+) ds:(\w+)/(\w+) . (\S+)\n.* oos:(\d+))?", re.M)
+# Reads a device's first block past the page cache. That needs an aligned buffer, which the dd of uutils lacks.
+DIRECT_READ = "import mmap, os, sys; os.readv(os.open(sys.argv[1], os.O_RDONLY | os.O_DIRECT), [mmap.mmap(-1, 4096)])"
 # A device that is not frozen and expects nothing of its peer (pe), but has requests (ap). dw and dr count finished KiB.
 _BUSY = re.compile(r" r\S+\n.* (dw:\d+ dr:\d+) .* pe:0 .* ap:[1-9]")
 _DAMAGE = re.compile(r"No valid meta.data|device too small|smaller than requested")
@@ -140,8 +143,8 @@ class Device:
             await self.wait_for_disk()
             # The counters of an idle disk do not show that it hangs. The metadata's first block is never a hole.
             for loop in self._loops[-1:]:
-                read = (f"if=/dev/{loop}", "of=/dev/null", "bs=4096", "count=1", "iflag=direct")
-                await self._host.run("dd", *read, check=False)
+                # A disk that answers with an error does not hang either, and drbdsetup must be able to detach it.
+                await self._host.run(sys.executable, "-I", "-S", "-c", DIRECT_READ, f"/dev/{loop}", check=False)
         await self._wait_for_requests()
         return await self._host.run("drbdsetup", *words, check=check)
 

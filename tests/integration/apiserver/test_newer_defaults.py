@@ -5,7 +5,7 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.kinds import rbac
+from kybern.api.kinds import admissionregistration, authentication, rbac
 from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.resource import RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS
 from kybern.client.interface import PatchType
@@ -41,13 +41,13 @@ async def test_a_services_name_may_begin_with_a_digit(api):
 async def test_the_resources_of_a_suspended_job_change_once_it_has_no_pods(api, suspend, status, may_change):
     template = {"spec": {"restartPolicy": "Never", "containers": [container()]}}
     await api.create(JOBS, {"metadata": {"name": "j"}, "spec": {"suspend": suspend, "template": template}})
-    await api.patch(JOBS, "j", {"status": status}, subresource="status")
+    await api.patch(JOBS, "j", {"status": status}, sub="status")
 
     async def is_accepted(changed):
         try:
             await api.patch(JOBS, "j", {"spec": {"template": {"spec": {"containers": [changed]}}}})
         except StatusError as error:
-            assert "immutable" in str(error)  # noqa: PT017 - the test wants both outcomes
+            assert "immutable" in str(error)
             return False
         return True
 
@@ -56,7 +56,7 @@ async def test_the_resources_of_a_suspended_job_change_once_it_has_no_pods(api, 
 
 
 async def resize(api, **spec):
-    return await api.patch(resources.PODS, "a", {"spec": spec}, subresource="resize", type=PatchType.STRATEGIC)
+    return await api.patch(resources.PODS, "a", {"spec": spec}, sub="resize", kind=PatchType.STRATEGIC)
 
 
 async def test_containers_are_resized_within_what_their_pod_states(api):
@@ -154,7 +154,12 @@ async def test_a_deputy_may_do_only_what_both_users_may(api):
 async def test_a_deputy_cannot_take_a_group_that_bypasses_roles(api):
     await grant(api, "ann", (IDENTITIES, "*", "impersonate:user-info"))
     assert "team" in (await acting(api, User="bob", Group="team")).user.groups
-    for headers in ({"Group": "system:masters"}, {"Group": "kybern:masters"}, {"User": BOSS}, {"User": "system:node:a"}):
+    for headers in (
+        {"Group": "system:masters"},
+        {"Group": "kybern:masters"},
+        {"User": BOSS},
+        {"User": "system:node:a"},
+    ):
         with pytest.raises(StatusError, match="cannot impersonate"):
             await acting(api, **{"User": "bob", **headers})
 
@@ -167,3 +172,46 @@ async def test_a_pod_acts_only_as_its_own_node(api):
     assert await (await acting(api, on_n1, User="system:node:n1")).get(resources.NODES, "n1")
     with pytest.raises(StatusError, match="cannot impersonate"):
         await acting(api, on_n1, User="system:node:n2")
+
+
+async def test_a_token_request_may_name_the_uid_of_its_account(api):
+    uid = (await api.get(resources.SERVICE_ACCOUNTS, "default"))["metadata"]["uid"]
+    assert await api.post(resources.SERVICE_ACCOUNTS, "default", "token", {"metadata": {"uid": uid}, "spec": {}})
+    with pytest.raises(StatusError, match="UID") as refusal:
+        await api.post(resources.SERVICE_ACCOUNTS, "default", "token", {"metadata": {"uid": "1"}, "spec": {}})
+    assert refusal.value.code == 409
+
+
+async def test_a_pods_token_names_the_pod_and_its_node(api):
+    await api.create(resources.NODES, node("n1"))
+    await api.create(resources.PODS, pod("a", nodeName="n1"))
+    bound = {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "a"}}
+    token = (await api.post(resources.SERVICE_ACCOUNTS, "default", "token", {"spec": bound}))["status"]["token"]
+    extra = (await api.create(authentication.TOKEN_REVIEWS, {"spec": {"token": token}}))["status"]["user"]["extra"]
+    assert [extra[f"authentication.kubernetes.io/{kind}-name"] for kind in ("pod", "node")] == [["a"], ["n1"]]
+
+
+async def test_a_binding_clears_the_nomination_and_copies_the_nodes_topology(api):
+    zone = {"topology.kubernetes.io/zone": "east"}
+    await api.create(resources.NODES, {"metadata": {"name": "n1", "labels": zone}})
+    await api.create(resources.PODS, pod("a"))
+    await api.patch(resources.PODS, "a", {"status": {"nominatedNodeName": "n1"}}, sub="status")
+    await api.post(resources.PODS, "a", "binding", {"metadata": {"name": "a"}, "target": {"name": "n1"}})
+    bound = await api.get(resources.PODS, "a")
+    assert zone.items() <= bound["metadata"]["labels"].items()
+    assert "nominatedNodeName" not in bound["status"]
+
+
+async def test_no_webhook_is_asked_about_a_review(api):
+    webhook = {
+        "name": "all.example.com",
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "clientConfig": {"service": {"name": "missing", "namespace": "default"}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE"]}],
+    }
+    configuration = {"metadata": {"name": "all"}, "webhooks": [webhook]}
+    await api.create(admissionregistration.VALIDATING_WEBHOOKS, configuration)
+    with pytest.raises(StatusError, match="failed calling webhook"):
+        await api.create(resources.CONFIG_MAPS, config_map("a"))
+    assert (await api.create(authentication.SELF_SUBJECT_REVIEWS, {}))["status"]["userInfo"]

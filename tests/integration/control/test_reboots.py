@@ -292,3 +292,20 @@ async def test_a_node_with_the_name_of_a_master_may_be_another_machine() -> None
         await cluster.command("reboot")
         await cluster.command("reboot", "node/n1")
         assert (cluster.rebooted, cluster.marked) == (["node/n1", "n2", "n1", "node/n1"], [])
+
+
+@virtual
+async def test_a_reboot_that_systemd_refuses_for_minutes_is_ordered_until_it_happens():
+    async with site(2, ("n1",)) as cluster, cluster.leading():
+        reboot, orders = cluster.reboot, []
+
+        async def refusing(machine, boot_id):
+            orders.append(machine)
+            return (
+                "Operation denied due to active block inhibitor" if len(orders) <= 5 else await reboot(machine, boot_id)
+            )
+
+        cluster.reboot = refusing  # type: ignore[method-assign]
+        await cluster.begin("n2")
+        await asyncio.sleep(900)
+        assert (len(orders), len(cluster.rebooted), list(cluster.marked)) == (6, 1, [])

@@ -16,7 +16,8 @@ from kybern.api import errors
 from kybern.api.resources import Resource
 from kybern.client.fake import FakeClient
 from kybern.clock import SystemClock
-from kybern.tls import client_context, context_trusting
+from kybern.tls import client_context
+from kybern.tls_client import context_trusting
 from node.runtime.fake.runtime import FakeRuntime
 from node.serving.auth import ALLOWED_TTL
 from tests.integration.node_agent.serving import POD, Agent, run, serve

@@ -28,14 +28,16 @@ from kybern.api.validation.pod import scheduling
 _DEVICES = {"deviceClassName": SUBDOMAIN, "allocationMode": among("All", "ExactCount"), "count": between(1)}
 _MAX_EXPRESSION_BYTES = 10 * 1024
 _ATTRIBUTE = matching(r"[^/]+/.+", "must include a domain")
+# `int-or-string` is how a schema says that a value may have any type.
+_BY_DOMAIN_AND_NAME = {"type": "object", "additionalProperties": {"x-kubernetes-int-or-string": True}}
 # What a selector's variable `device` has.
 _DEVICE = {
     "type": "object",
     "properties": {
         "driver": {"type": "string"},
         "allowMultipleAllocations": {"type": "boolean"},
-        "attributes": {"x-kubernetes-preserve-unknown-fields": True},
-        "capacity": {"x-kubernetes-preserve-unknown-fields": True},
+        "attributes": _BY_DOMAIN_AND_NAME,
+        "capacity": _BY_DOMAIN_AND_NAME,
     },
 }
 

@@ -96,7 +96,7 @@ def test_annotations_may_be_large_but_not_too_large() -> None:
     [
         (resources.NAMESPACES, "a.b", False),
         (resources.NAMESPACES, "1a", True),
-        (resources.SERVICES, "1a", False),
+        (resources.SERVICES, "1a", True),
         (resources.SERVICES, "a1", True),
         (resources.PODS, "a.b", True),
     ],

@@ -1,11 +1,12 @@
 """When the installer switches Docker's `live-restore` on, and when Docker would not start with it."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from kybern.host import docker_settings
+from kybern.host import docker_settings, installer
 from kybern.host.installer import HostFacts, InstallPaths, plan, preflight_checks
 
 
@@ -55,3 +56,41 @@ def test_flags_are_read_from_the_unit_with_its_variables(tmp_path):
     )
     assert docker_settings.flags_of_unit(shown) == ["-H", "fd://", "--live-restore", "--debug", "--ipv6"]
     assert docker_settings.flags_of_unit("") == []
+
+
+@pytest.mark.parametrize(
+    ("before", "edited", "after"),
+    [
+        (None, {}, None),
+        ("{}", {}, {}),
+        (None, {"debug": True}, {"debug": True}),
+        ("{}", {"live-restore": False}, {"live-restore": False}),
+    ],
+)
+def test_uninstalling_takes_back_only_what_the_installer_has_added(tmp_path, monkeypatch, before, edited, after):
+    monkeypatch.setattr(installer, "DOCKER_SETTINGS", path := tmp_path / "daemon.json")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    if before is not None:
+        path.write_text(before)
+    installer._live_restore(HostFacts(systemd=False))
+    path.write_text(json.dumps(json.loads(path.read_text()) | edited))
+    docker_settings.take_back(path)
+    assert {file.name: json.loads(file.read_text()) for file in tmp_path.iterdir()} == (
+        {} if after is None else {path.name: after}
+    )
+
+
+def test_uninstalling_leaves_the_users_own_live_restore(tmp_path):
+    (path := tmp_path / "daemon.json").write_text('{"live-restore": true}')
+    docker_settings.take_back(path)
+    assert path.read_text() == '{"live-restore": true}'
+
+
+@pytest.mark.parametrize(("said", "is_written"), [("unknown flag: --validate", True), ("conflicting options", False)])
+def test_settings_that_docker_refuses_are_not_written(tmp_path, monkeypatch, capsys, said, is_written):
+    (dockerd := tmp_path / "dockerd").write_text(f"#!/bin/sh\necho '{said}' >&2; exit 1\n")
+    dockerd.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(installer, "DOCKER_SETTINGS", path := tmp_path / "daemon.json")
+    installer._live_restore(HostFacts(systemd=False))
+    assert (path.exists(), said in capsys.readouterr().err) == (is_written, not is_written)

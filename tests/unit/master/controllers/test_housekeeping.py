@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from kybern.api import resources
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.client.interface import Propagation
@@ -195,5 +196,34 @@ def test_pod_gc_deletes_unscheduled_terminating_pods() -> None:
             lost = {"metadata": {"name": "p", "namespace": NAMESPACE, "deletionTimestamp": "2026-01-01T00:00:00Z"}}
             world.client.put(resources.PODS, {**lost, "spec": {"containers": []}})
             await world.until(lambda: not world.client.all(resources.PODS))
+
+    run_virtual(main())
+
+
+def test_a_claim_says_since_when_no_pod_uses_it() -> None:
+    async def main() -> None:
+        world = World()
+
+        async def becomes(status: str) -> Document:
+            def condition() -> Document:
+                claim = world.client.read(PERSISTENT_VOLUME_CLAIMS, "data", NAMESPACE) or {}
+                return next(iter(claim.get("status", {}).get("conditions", ())), {})
+
+            await world.until(lambda: condition().get("status") == status)
+            return condition()
+
+        async with world.leading():
+            spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}
+            await world.client.create(PERSISTENT_VOLUME_CLAIMS, {"metadata": {"name": "data"}, "spec": spec}, NAMESPACE)
+            first = await becomes("True")
+            volumes = [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]
+            pod = {"metadata": {"name": "a"}, "spec": {"volumes": volumes, "containers": [{"name": "c", "image": "i"}]}}
+            await world.client.create(resources.PODS, pod, NAMESPACE)
+            assert (await becomes("False"))["reason"] == "PodUsingPVC"
+            await asyncio.sleep(10)
+            await world.client.delete(resources.PODS, "a", NAMESPACE)
+            last = await becomes("True")
+            assert (last["type"], last["reason"]) == ("Unused", "NoPodsUsingPVC")
+            assert last["lastTransitionTime"] > first["lastTransitionTime"]
 
     run_virtual(main())

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.command import CommandError, CommandResult
+from node.volumes.replicated.drbd import DIRECT_READ
 from node.volumes.replicated.protocol import Action, Disk, Link
 from tests.property.node.replication import kernel
 from tests.property.node.replication.kernel import Pair, Side
@@ -187,7 +188,7 @@ class FakeMachine:
             await asyncio.sleep(1)
             while self.sides[words[-1].removesuffix("/mount")].frozen:  # noqa: ASYNC110
                 await asyncio.sleep(1)
-        while words[0] == "dd" and self.idle_disk_hangs:  # noqa: ASYNC110
+        while DIRECT_READ in words and self.idle_disk_hangs:  # noqa: ASYNC110
             await asyncio.sleep(1)
         if words[1] == "secondary" and (self.holder or self.devices[int(words[2])].has_filter):
             raise CommandError(errno.EIO, "State change failed: (-12) Device is held open by someone")

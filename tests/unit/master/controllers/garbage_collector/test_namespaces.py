@@ -57,7 +57,7 @@ def test_namespace_deletion_spares_other_namespaces_and_finalizers() -> None:
     run_virtual(scenario())
 
 
-def test_namespace_deletion_keeps_secrets_while_a_pod_may_run() -> None:
+def test_namespace_deletion_keeps_secrets_until_the_pods_are_gone() -> None:
     async def scenario() -> None:
         world = await deleted_shop()
         metadata = {"name": "p", "namespace": "shop", "finalizers": ["example.com/a"]}
@@ -70,7 +70,10 @@ def test_namespace_deletion_keeps_secrets_while_a_pod_may_run() -> None:
                 assert with_secrets(world) == ["default", "shop"]
             await world.client.delete(PODS, "p", "shop", grace_seconds=0)
             assert await controller.reconcile(SHOP)
-        assert (with_secrets(world), finalizers_of_shop(world)) == (["default"], ["kubernetes"])
+            assert with_secrets(world) == ["default", "shop"]
+            world.client.put(PODS, {"metadata": {"name": "p", "namespace": "shop"}})
+            await controller.reconcile(SHOP)
+        assert (with_secrets(world), finalizers_of_shop(world)) == (["default"], [])
 
     run_virtual(scenario())
 

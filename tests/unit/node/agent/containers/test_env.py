@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from kybern.api.pod_resources import qos_class
 from kybern.api.types import ConfigMap, Pod, PodSpec, Secret, Service
 from kybern.config.models import Cluster
 from node.agent.api_sources import registry_logins, registry_of
 from node.agent.containers.dns import DnsConfig, hostname_of, hosts_of, kernel_hostname_of, parse_resolv, resolver_of
 from node.agent.containers.env import EnvironmentBuilder, expand, service_variables
-from kybern.api.pod_resources import qos_class
 from node.agent.containers.qos import limits_of, oom_score_adj
 from node.agent.containers.security_context import check_apparmor, security_of
 from node.agent.state.failures import ActionError
@@ -370,3 +370,11 @@ def test_registry_credentials() -> None:
     assert registry_logins(broken) == {}
     assert registry_logins(msgspec.convert({"type": "Opaque", "data": data}, Secret)) == {}
     assert registry_of("registry-1.docker.io") == "docker.io"
+
+
+def test_empty_resources_of_a_pod_leave_its_class_to_the_containers():
+    container = {"name": "c", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}}}
+    document = {"resources": {"limits": {}}, "containers": [container]}
+    spec = msgspec.convert(document, PodSpec)
+    assert (qos_class(document), qos_class(spec)) == ("Guaranteed", "Guaranteed")
+    assert oom_score_adj(spec, spec.containers[0], 1 << 32) == -997

@@ -212,6 +212,7 @@ async def test_no_webhook_is_asked_about_a_review(api):
     }
     configuration = {"metadata": {"name": "all"}, "webhooks": [webhook]}
     await api.create(admissionregistration.VALIDATING_WEBHOOKS, configuration)
+    await api.server.lookup.catch_up()
     with pytest.raises(StatusError, match="failed calling webhook"):
         await api.create(resources.CONFIG_MAPS, config_map("a"))
     assert (await api.create(authentication.SELF_SUBJECT_REVIEWS, {}))["status"]["userInfo"]

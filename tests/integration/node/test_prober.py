@@ -19,6 +19,7 @@ from kybern.clock import SystemClock
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import ProbeResult
 from node.runtime.fake.runtime import FakeRuntime
+from node.runtime.interface import DeadlineError
 from tests.ports import free_port
 
 
@@ -167,3 +168,13 @@ async def test_lifecycle_hooks(prober: NetworkProber, port: int) -> None:
     assert (await run(sleep={"seconds": 0})).ok
     assert not (await run(0.05, sleep={"seconds": 30})).ok
     assert not (await run(exec={"command": ["x"]})).ok
+
+
+async def test_a_command_gets_the_probes_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def exec_sync(container_id: str, command: list[str], timeout: float, **_: object) -> None:
+        raise DeadlineError(f"after {timeout:g} s")
+
+    monkeypatch.setattr(runtime := FakeRuntime(SystemClock()), "exec_sync", exec_sync)
+    result = await ask(NetworkProber(runtime), 0, exec={"command": ["sleep", "9"]}, timeoutSeconds=7)
+    assert not result.ok
+    assert "7 s" in result.message

@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 
 from kybern.api import resources
+from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.clock import run_virtual
 from tests.unit.master.cluster import NAMESPACE, World, deployment, image_patch
 
@@ -171,5 +172,29 @@ def test_deployment_deletion_cascades() -> None:
             await world.client.delete(resources.DEPLOYMENTS, "web", NAMESPACE)
             await world.until(lambda: not world.client.all(resources.REPLICA_SETS))
             await world.until(lambda: not world.client.all(resources.PODS))
+
+    run_virtual(main())
+
+
+def test_a_stateful_set_replaces_as_many_pods_at_once_as_may_be_unavailable() -> None:
+    async def main() -> None:
+        world = World()
+        document = deployment(replicas=4)
+        strategy = {"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 2}}
+        spec = {key: document["spec"][key] for key in ("replicas", "selector", "template")}
+        spec |= {"updateStrategy": strategy, "podManagementPolicy": "Parallel"}
+        async with world.running():
+            await world.client.create(STATEFUL_SETS, {"metadata": {"name": "web"}, "spec": spec}, NAMESPACE)
+            await world.until(lambda: len(world.ready(app="web")) == 4)
+            old, counts = {pod["metadata"]["uid"] for pod in world.pods(app="web")}, set()
+
+            def is_replaced() -> bool:
+                ready = [pod for pod in world.ready(app="web") if "deletionTimestamp" not in pod["metadata"]]
+                counts.add(len(ready))
+                return len({pod["metadata"]["uid"] for pod in ready} - old) == 4
+
+            await world.client.patch(STATEFUL_SETS, "web", image_patch("v2"), NAMESPACE)
+            await world.until(is_replaced)
+        assert min(counts) == 2
 
     run_virtual(main())

@@ -35,3 +35,15 @@ jobs:
       - run: >
           docker run --privileged --cgroupns=host --volume "$PWD:/src" --volume /tmp --volume /var/lib --workdir /src debian:12
           sh -c 'apt-get update && apt-get install --yes git make python3 && chown -R root /src && bash .ci/run'
+
+  # The part of Kybern that runs on a user's computer, with that system's own tar and Python.
+  client:
+    strategy:
+      matrix:
+        os: [macos-15, ubuntu-24.04, ubuntu-26.04]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+      - run: python3 -m venv .venv && .venv/bin/pip install --constraint constraints.txt --editable '.[dev]'
+      - run: .venv/bin/pytest tests/unit/kybern/admin/compose tests/unit/kybern/admin/volumes

@@ -82,6 +82,10 @@ def unless_gone() -> Iterator[None]:
             raise
 
 
+class _VolumeDeletedError(BackupError):
+    """A volume has been deleted since it was read."""
+
+
 class Switching:
     """Begins, commits and aborts the switch of PersistentVolumes to new directories, and removes the unused ones.
 
@@ -111,7 +115,7 @@ class Switching:
         """Patch a volume, on condition that it is still as `change` saw it."""
         for attempts_left in reversed(range(_MAX_CONFLICTS)):
             if (volume := await self.find(name)) is None:
-                raise BackupError(f"volume {name} was deleted meanwhile")
+                raise _VolumeDeletedError(f"volume {name} was deleted meanwhile")
             patch = change(volume)
             patch["metadata"] |= {"uid": volume.uid, "resourceVersion": volume.metadata.resource_version}
             try:
@@ -180,6 +184,12 @@ class Switching:
 
         Returns False while the outcome is unknown because a node does not answer.
         """
+        while True:
+            # Each further attempt has one volume less.
+            with contextlib.suppress(_VolumeDeletedError):
+                return await self._end(name)
+
+    async def _end(self, name: str) -> bool:
         if (volume := await self.find(name)) is None or (own := transfer_in(volume)) is None or own.ended:
             self._begun.pop(name, None)
             return True

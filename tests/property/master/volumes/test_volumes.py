@@ -33,6 +33,6 @@ def test_a_fault_that_no_longer_fits_the_code_is_an_error(function, right):
         plants.search(plants.Plant(function, right, "", mixtures.RETENTION, "backup removed early"))
 
 
-@pytest.mark.parametrize("seed", [1369, 2988, 4736, 5370, 5874, 6516, 6840])
+@pytest.mark.parametrize("seed", [1369, 2988, 4736, 5370, 5874, 6516, 6840, 9769])
 def test_a_run_that_has_found_a_fault_passes(seed):
     assert scenario.play(seed).effects["row committed"]

@@ -131,7 +131,7 @@ class ReplicatedVolumeController(Controller):
                 record, self._situation(record, users)
             ):
                 record = record.swapped(Standing.STALE)
-            record, wait = self._with_peer(key, self._with_size(record, claim), pods)
+            record, wait = self._with_peer(key, self._with_size(record, claim), self._future_users(volume))
             # Without a primary that works, an older copy may be the best that is left.
             keep = not (record.whole or record.blank or self._has_sound_primary(record))
             move = planning.move_for(record, self._situation(record, users))
@@ -198,7 +198,9 @@ class ReplicatedVolumeController(Controller):
             load.update(dict.fromkeys(other.nodes, other.size))
         nodes = {node.name: node for node in self._nodes.all()}
         candidates = (node for node in nodes.values() if kind is None or allows(kind, node))
-        siblings = filter(None, (sibling for pod in pods for _, sibling in self._volumes_of(pod)))
+        claims = {claim for pod in pods for claim in claims_of(pod)}
+        others = (volume for volume in self._volumes.indexed(_REPLICATED, "") if self._claim_for(volume) in claims)
+        siblings = filter(None, map(replication.of_volume, others))
         tried = [name for name in self._tried.get(key, ()) if name != record.peer]
         if not (chosen := planning.choose_peer(record, nodes, candidates, pods, siblings, load, tried)):
             return record, None
@@ -209,6 +211,17 @@ class ReplicatedVolumeController(Controller):
         copies = {node: identity for node, identity in record.copies.items() if node in (record.primary, *retired)}
         new = replace(record, peer=chosen, standing=Standing.STALE, waiting=False)
         return replace(new, retired=retired, faults=faults, copies=copies), None
+
+    def _claim_for(self, volume: Item) -> Key | None:
+        """Return the key of the claim that a volume is reserved for, which may not be bound to it yet."""
+        owner = volume.spec.get("claimRef") or {}
+        claim = self._claims.get(Key(owner.get("namespace", ""), owner.get("name", "")))
+        return claim.key if claim is not None and volume_binding.is_reserved_for(volume, claim) else None
+
+    def _future_users(self, volume: Item) -> list[Pod]:
+        """Return the pods that use a volume or wait for it. A new volume gets its peer before its claim is bound."""
+        claim = self._claim_for(volume)
+        return [pod for pod in indices.with_claim(self._pods, claim) if not pod.finished] if claim is not None else []
 
     def _volumes_of(self, pod: Pod) -> Iterator[tuple[Item | None, Replication | None]]:
         """Yield each claim of a pod with its replication record, which is None if the claim is not replicated."""

@@ -16,6 +16,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUM
 from kybern.api.resources import CONFIG_MAPS, NODES, PODS
 from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import consistency, schedule
+from kybern.clock import is_from_the_future
 from kybern.config.models import NEW_LEFTOVER_DAYS, VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
@@ -222,11 +223,11 @@ def _has_data(volume: AnyObject) -> bool:
 
 
 def _last_good(last: LastBackup | None, now: datetime) -> str:
-    return (
-        f"The last good backup is {ago(last.succeeded, now)} old"
-        if last and last.succeeded
-        else "No backup has succeeded"
-    )
+    if last is None or last.succeeded is None:
+        return "No backup has succeeded"
+    if is_from_the_future(last.succeeded, now):
+        return f"The last good backup is dated {last.succeeded:%Y-%m-%d %H:%M} UTC, so a clock was wrong"
+    return f"The last good backup is {ago(last.succeeded, now)} old"
 
 
 def _failed(claim: AnyObject, now: datetime) -> Finding | None:
@@ -260,8 +261,10 @@ def _overdue(claim: AnyObject, status: Status, now: datetime) -> Finding | None:
         return interrupted
     if (due := schedule.overdue_since(claim, status.schedule, status.destination, status.since, now)) is None:
         return None
-    good = _last_good(volume_backups.last_backup(claim.metadata.annotations), now)
-    cause = f"The claim's backup was due {ago(due, now)} ago, and still runs or waits behind other work. {good}."
+    last = volume_backups.last_backup(claim.metadata.annotations)
+    # Nobody knows since when a backup is due whose predecessor lies ahead.
+    when = "is due" if last and is_from_the_future(last.attempted, now) else f"was due {ago(due, now)} ago"
+    cause = f"The claim's backup {when}, and still runs or waits behind other work. {_last_good(last, now)}."
     step = Next("Look for a slow hook, backup or restore in the namespace", kubectl(claim.namespace, "describe", "pvc"))
     return Finding(reasons.BACKUP_OVERDUE, cause, step, ref(claim, "PersistentVolumeClaim"), severity=Severity.WARNING)
 

@@ -56,10 +56,14 @@ def configure(rig, **fields):
     rig.settings.set(msgspec.structs.replace(current, volume_backup=changed))
 
 
-def reasons(rig, later=timedelta()):
+def found(rig, later):
     claims, volumes = ([msgspec.convert(one, AnyObject)] for one in (rig.claim(), rig.volume()))
     settings = rig.settings.current.volume_backup
-    return [finding.reason for finding in findings(state(rig), claims, volumes, settings, rig.clock.now() + later)]
+    return findings(state(rig), claims, volumes, settings, rig.clock.now() + later)
+
+
+def reasons(rig, later=timedelta()):
+    return [finding.reason for finding in found(rig, later)]
 
 
 def writes(rig):
@@ -315,6 +319,18 @@ async def test_a_backup_that_does_not_come_is_overdue(rig):
     configure(rig, schedule="@every 1h")
     await asyncio.sleep(5)
     assert (reasons(rig, timedelta(hours=1.5)), reasons(rig, timedelta(hours=2.5))) == ([], ["BackupOverdue"])
+
+
+@with_database
+async def test_a_backup_under_a_clock_that_was_ahead_is_not_called_new(rig):
+    await rig.run("backup")
+    configure(rig, schedule="@every 1h")
+    await asyncio.sleep(5)
+    ahead = rig.clock.now() + timedelta(days=30)
+    last = msgspec.structs.replace(rig.last_backup(), attempted=ahead, succeeded=ahead)
+    await rig.annotate(volume_backups.LAST_BACKUP, volume_backups.encode(last))
+    (finding,) = found(rig, timedelta(hours=7))
+    assert "so a clock was wrong" in finding.cause and " ago" not in finding.cause
 
 
 @pytest.mark.parametrize("scheduled", [False, True])

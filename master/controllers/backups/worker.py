@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 
 from kybern.api.helpers.backups.volume_backups import MAX_STARTS, SCHEDULE, unfinished_backup
@@ -16,6 +16,7 @@ from kybern.backups.errors import BackupError
 from kybern.client.fenced import LeadershipLostError
 from kybern.client.informer import Informer
 from kybern.config.rules.volume_backup import NEVER, schedule_problem
+from kybern.key import Key
 from master.controllers.backups import planning
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
@@ -25,6 +26,9 @@ from master.controllers.util.volumes import Item
 
 _NEXT_STEP_DELAY = 0.01
 _CLEANUP_INTERVAL = 30.0
+# Seconds for which a scheduled backup waits for its node. After a power cut, a master may be up before the nodes.
+_NODE_TIMEOUT = 300.0
+_NODE_INTERVAL = timedelta(seconds=5)
 
 
 class NamespaceWorker:
@@ -41,6 +45,8 @@ class NamespaceWorker:
         self._maintenance = Maintenance(backups, state)
         # By namespace, the kind of work that it has had last.
         self._last: dict[str, int] = {}
+        # By node, the monotonic time at which it was first found not ready.
+        self._awaited: dict[str, float] = {}
 
     async def step(self, name: str) -> float | None:
         """Run at most one operation in a repository, and return the seconds until the next operation may be due."""
@@ -102,10 +108,19 @@ class NamespaceWorker:
             directory = planning.directory_of(volume)
             due = schedule.next_backup(claim, settings.schedule, settings.destination, now)
             if directory is not None and directory.identity and due is not None:
-                waiting.append((due, claim))
+                is_put_off = self._awaits(directory.node) and due <= now
+                waiting.append((now + _NODE_INTERVAL if is_put_off else due, claim))
         # A drill would only record failures.
         drill = self._backups.controller.context.settings.current.drill
         return None if drill else min(waiting, key=lambda entry: entry[0], default=None)
+
+    def _awaits(self, name: str) -> bool:
+        """Whether a backup that is due still waits for a node that is not ready, instead of failing."""
+        node, now = self._caches.nodes.get(Key("", name)), self._clock.monotonic()
+        if node is None or node.ready:
+            self._awaited.pop(name, None)
+            return False
+        return now - self._awaited.setdefault(name, now) < _NODE_TIMEOUT
 
     async def _run_scheduled_backup(self, claim: Item) -> None:
         """Run a claim's scheduled backup. A failure or an invalid schedule is recorded on the claim, and not raised."""

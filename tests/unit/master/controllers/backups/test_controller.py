@@ -232,6 +232,17 @@ async def test_a_bucket_is_never_opened_without_credentials(rig):
 
 
 @with_database
+async def test_a_scheduled_backup_waits_for_a_node_that_is_booting(rig):
+    await rig.lose(node := rig.node())
+    await rig.annotate(volume_backups.SCHEDULE, "@every 1m")
+    await asyncio.sleep(70)
+    assert rig.last_backup() is None
+    rig.agents.down.remove(node)
+    await rig.until(lambda: rig.last_backup() is not None)
+    assert not rig.last_backup().error
+
+
+@with_database
 async def test_the_schedule_backs_up_retries_and_keeps_the_last_success(rig):
     rig.agents.renew = 4
     rig.failing[Step.BACK_UP] = "the pre-hook failed"

@@ -14,7 +14,7 @@ from kybern.struct import Frozen
 IMAGES_PATH = "/kybern/v1/images"
 MISSING_PATH = f"{IMAGES_PATH}/missing"
 BLOB_PATH = f"{IMAGES_PATH}/blob"
-# With a number, an annotation of a Compose workload. It keeps the image that `kybern compose up --rollback` needs.
+# With a number, an annotation of a Compose workload or history. It keeps an image that a rollback needs.
 PREVIOUS_IMAGE = "compose.kybern.io/previous-image."
 
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"

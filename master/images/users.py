@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from kybern.api.kinds import apps, batch
 from kybern.api.kinds.core.workloads import REPLICATION_CONTROLLERS
-from kybern.api.resources import PODS
+from kybern.api.resources import PODS, SECRETS
 from kybern.api.types.base import Object, decode
 from kybern.findings import Ref
 from kybern.images import references
@@ -30,7 +30,7 @@ _BATCH = 500
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """An object names an image. `dependent`: it has a controller, which people know it by."""
+    """An object names an image. `dependent`: people know it by another object, such as its controller."""
 
     user: Ref
     image: Reference
@@ -51,14 +51,17 @@ async def uses_of(lookup: Lookup, needles: frozenset[str]) -> list[Use]:
     await lookup.catch_up()
     wanted = re.compile("|".join(map(re.escape, needles)).encode())
     uses = []
-    for resource in _WORKLOADS:
-        for number, entry in enumerate(list(lookup.complete(resource)), 1):
+    for resource in (*_WORKLOADS, SECRETS):
+        # After `kybern compose down`, only a project's history names its images. One that is unreadable needs none.
+        histories = (entry for entry in lookup.all(SECRETS) if entry.name.startswith("compose."))
+        for number, entry in enumerate(list(histories if resource is SECRETS else lookup.complete(resource)), 1):
             if number % _BATCH == 0:
                 await asyncio.sleep(0)
             if texts := wanted.search(entry.raw) and set(filter(wanted.search, _IMAGE.findall(entry.raw))):
                 workload = decode(entry.raw, Object)
                 user = Ref(resource.kind, workload.name, workload.namespace)
+                dependent = workload.controller is not None or resource is SECRETS
                 for text in texts:
                     with contextlib.suppress(ValueError):
-                        uses.append(Use(user, references.parse(text.decode()), workload.controller is not None))
+                        uses.append(Use(user, references.parse(text.decode()), dependent))
     return uses

@@ -1,10 +1,16 @@
 """Images that workloads name: they outlive their tag, and removing them warns."""
 
+from unittest.mock import Mock
+
 import pytest
 
+from kybern.admin.compose.applying.history import History, Revision
 from kybern.admin.compose.applying.pinning import keeping_images
+from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import Uploads
-from kybern.api.resources import DEPLOYMENTS
+from kybern.admin.compose.converting import Workload
+from kybern.admin.compose.mounted import Record
+from kybern.api.resources import DEPLOYMENTS, SECRETS
 from kybern.images import push as client
 from kybern.images.manifests import UNUSED_TIMEOUT
 from kybern.images.references import parse
@@ -41,6 +47,19 @@ async def test_an_image_stays_for_the_rollback_of_a_compose_project(world):
     )
     await world.push(saved("app:1", TWO))
     assert f"app@{digest}" in await world.copies()
+
+
+async def test_an_image_stays_for_the_rollback_of_a_compose_project_that_is_down(world):
+    async def create(document, **_options):
+        await world.client.create(SECRETS, document, "default")
+
+    digest = (await world.push(saved("localhost/default/app:1", ONE))).digest
+    pod = {"containers": [{"name": "app", "image": f"localhost/default/app:1@{digest}"}]}
+    workload = Workload({"kind": "Job", "metadata": {"name": "app"}, "spec": {"template": {"spec": pod}}}, {})
+    history = History(Mock(project="shop", namespace="default", apply=create), State("shop", {}, {}))
+    await history.begin(Revision([], [workload], Record(), []), {})
+    await world.push(saved("localhost/default/app:1", TWO))
+    assert f"localhost/default/app@{digest}" in await world.copies()
 
 
 async def test_the_same_digest_in_another_repository_keeps_nothing(world):

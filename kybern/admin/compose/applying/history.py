@@ -11,6 +11,7 @@ from typing import Literal, TypeVar
 import msgspec
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.applying import pinning
 from kybern.admin.compose.applying.objects import CLAIM, KINDS, ObjectName, ProjectClient, containers_of, name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.applying.unchanged import Stamp
@@ -21,6 +22,7 @@ from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
 from kybern.api.syntax import names
 from kybern.document import Document
+from kybern.images.manifests import PREVIOUS_IMAGE
 
 T = TypeVar("T")
 
@@ -196,6 +198,10 @@ class History:
     async def _write(self, data: dict[str, bytes], *, current: bool) -> None:
         document = content_object(*self._name("current" if current else "previous"), data)
         document["metadata"]["labels"] = {naming.PROJECT: self._client.project, ROLE: RECORD}
+        workloads = revision.workloads if (revision := _unpack(data.get("revision", b""))) else ()
+        built = pinning.built_images((each.document for each in workloads), self._client.namespace)
+        if images := sorted({image for image in built.values() if "@" in image}):
+            document["metadata"]["annotations"] = {f"{PREVIOUS_IMAGE}{n}": image for n, image in enumerate(images)}
         await self._client.apply(document, force=True)
         self._current, self._previous = (data, self._previous) if current else (self._current, data)
 

@@ -123,24 +123,40 @@ class Shop(Tenants):
             with_data = edit == self.change_image
             await edit()
             await asyncio.sleep(self._rng.choice([0, 3]))
+        await self._go_back(with_data=with_data)
 
+    async def undo_update(self):
+        """An update is undone with the data, perhaps with a `down` before or after it."""
+        await self.apply_again()
+        await asyncio.sleep(3)
+        for step in self._rng.sample([self.change_image, self.down], self._rng.choice([1, 2, 2])):
+            await step()
+            await asyncio.sleep(self._rng.choice([0, 3]))
+        await self._go_back(with_data=True)
+
+    async def down(self):
+        await self.take_down(like_down=True)
+
+    async def _go_back(self, *, with_data):
         async def command(api):
             await Applier(ProjectClient(api, PROJECT, PROJECT), options, TerminalOutput(all_notes=True)).roll_back()
 
         options = ApplyOptions(restore=with_data)
         outcome = await self.terminal.run(f"compose up --rollback {with_data=}", command)
-        self._history.effects["compose: rolled back"] += outcome.has_succeeded
+        self._history.effects[f"compose: rolled back{' with data' if with_data else ''}"] += outcome.has_succeeded
 
-    async def take_down(self):
+    async def take_down(self, *, like_down=False):
         if volumes := self._rng.random() < 0.5:
             for claim in self._claims().values():
                 self._rig.ledger.delete(claim["uid"])
 
         async def command(api):
             client = ProjectClient(api, PROJECT, PROJECT)
-            await delete_project(client, volumes=volumes, report=tell, project=self._file.project())
+            await delete_project(
+                client, volumes=volumes, report=tell, project=self._file.project(), like_down=like_down
+            )
 
-        outcome = await self.terminal.run(f"delete --compose {volumes=}", command)
+        outcome = await self.terminal.run(f"delete --compose {volumes=} {like_down=}", command)
         self._history.effects["compose: deleted with volumes" if volumes else "compose: deleted"] += (
             outcome.has_succeeded
         )

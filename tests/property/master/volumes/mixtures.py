@@ -131,6 +131,8 @@ REPLICAS = Mixture("replicas", Actions, lambda _: Traits(disks_fill=True), _one_
 TRASH = Mixture("trash", Tenants, _for_trash, _two_tenants, 5, _TRASH)
 RETENTION = Mixture("retention", Tenants, _for_retention, _busy_database, 7, _RETENTION)
 COMPOSE = Mixture("compose", Shop, _for_compose, _moved_project, 5, _COMPOSE)
+# It has no turn, because that would give the seeds that have found faults other stories.
+UPDATES = Mixture("updates", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.undo_update: 12, Shop.down: 3})
 
 # The seeds take turns at these.
 TURNS = (TRASH, RETENTION, COMPOSE, EVERYTHING, TRASH, RETENTION, COMPOSE, TRANSFERS, TRASH, RETENTION, TRASH, REPLICAS)

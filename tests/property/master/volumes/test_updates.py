@@ -18,7 +18,7 @@ from kybern.errors import UserError
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.compose import PROJECT, File
 from tests.property.master.volumes.ledger import Container, rows_in
-from tests.property.master.volumes.mixtures import COMPOSE
+from tests.property.master.volumes.mixtures import COMPOSE, UPDATES
 
 OLD, NEW = File(version=1), File(version=2)
 
@@ -270,3 +270,8 @@ def test_the_way_back_outlasts_down(steps, monkeypatch):
         assert (before - rows, rows & story.migrated()) == (set(), set())
 
     scenario.play(0, script, COMPOSE)
+
+
+@pytest.mark.slow
+def test_updates_are_undone_among_other_edits_and_faults():
+    assert sum(scenario.play(seed, None, UPDATES).effects["compose: rolled back with data"] for seed in range(40)) > 5

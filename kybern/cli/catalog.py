@@ -30,6 +30,7 @@ SUBCOMMANDS = {
         "stop": ("compose", "stop"),
         "start": ("compose", "start"),
         "restart": ("compose", "restart"),
+        "rm": ("compose", "rm"),
         "pull": ("compose_up", "pull_images"),
         "build": ("compose_up", "build"),
         "config": ("compose_view", "config"),

@@ -22,7 +22,6 @@ REFUSED = {
         **dict.fromkeys(("pause", "unpause"), f"{_NO_SIGNALS}; use `kybern compose stop` and `start`"),
         "port": "a published port answers on every node; `kybern compose ps` shows the ports",
         **dict.fromkeys(("publish", "push"), _BY_DOCKER),
-        "rm": "a stopped service has no container; `kybern compose down SERVICE` removes the service",
         "scale": "use `kybern compose up -d --scale SERVICE=NUMBER`",
         "stats": "use `kubectl top pods`",
         "top": "use `kybern compose exec SERVICE ps`",
@@ -40,7 +39,6 @@ REFUSED = {
         ),
         "--menu": "there is no menu",
     },
-    "kybern compose down": {"--rmi": "nodes remove unused images by themselves; see also `kybern image remove`"},
     "kybern compose exec": {"--privileged": "a process cannot have more privileges than its container"},
     "kybern compose run": {
         **dict.fromkeys(("--publish", "-p"), f"{_NO_PORTS}, or --service-ports"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -26,7 +26,7 @@ from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.errors import UserError
 from kybern.version import version as kybern_version
 
-compose = typer.Typer(no_args_is_help=True)
+compose = typer.Typer(invoke_without_command=True)
 
 
 @compose.callback()
@@ -62,6 +62,10 @@ def select(
 
     The options below come before the verb.
     """
+    if ctx.invoked_subcommand is None:
+        # Installers run it without a verb to see whether Compose is there, so this is no error.
+        typer.echo(ctx.get_help())
+        return
     if Path("-") in (file or ()):
         raise UserError("-f - cannot work: the file is read more than once", "save it, and name it with -f FILE")
     if project_directory is not None and not project_directory.is_dir():
@@ -100,6 +104,7 @@ def down(
         ),
     ] = False,
     timeout: GraceOption = None,
+    rmi: Annotated[Literal["local", "all"] | None, typer.Option(hidden=True)] = None,
 ) -> None:
     """Stop and remove services, and keep their volumes.
 
@@ -117,6 +122,26 @@ def down(
             scope, volumes=volumes, orphans=remove_orphans, grace=timeout, all_data=all_data
         ),
     )
+    if rmi:
+        typer.echo("warning: --rmi has no effect: nodes remove unused images; see also `kybern image remove`", err=True)
+
+
+def rm(
+    ctx: typer.Context,
+    services: ServicesArgument = None,
+    stops: Annotated[bool, typer.Option("--stop", "-s", help="Stop the services first.")] = False,
+    volumes: Annotated[bool, typer.Option("--volumes", "-v", hidden=True)] = False,
+    # No data is lost, so nothing is asked.
+    _force: Annotated[bool, typer.Option("--force", "-f", hidden=True)] = False,
+) -> None:
+    """Remove services that are stopped or have ended, and keep their volumes."""
+    selection = selection_of(ctx, changes=True)
+    name, scope = selection.scope(services)
+    from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
+
+    selection.act(name, lambda *on: Lifecycle(*on).remove(scope, stop=stops))
+    if volumes:
+        typer.echo("warning: anonymous volumes stay too; `kybern compose down -v SERVICE` deletes volumes", err=True)
 
 
 def stop(ctx: typer.Context, services: ServicesArgument = None, timeout: GraceOption = None) -> None:

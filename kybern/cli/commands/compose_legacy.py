@@ -110,7 +110,9 @@ def apply(
     options = compose_applying.with_way_back(
         options, rollback=rollback, with_data=with_data, atomic=atomic, no_backup=no_backup
     )
-    choices = Choices(mount or (), skip_mount or (), folders_on, https or (), route_labels, volume_size, no_build)
+    choices = Choices(
+        mount or (), skip_mount or (), folders_on, https or (), route_labels, volume_size, no_build, build=True
+    )
     selection = Selection(
         compose or (), project_name, profile or (), env_file or (), None, namespace, context, kubeconfig, folder
     )

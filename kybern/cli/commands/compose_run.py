@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kybern.cli.util.compose_applying import (
+    BuildOption,
     Choices,
     FoldersOnOption,
     MountOption,
@@ -99,7 +100,9 @@ def run_service(
     workdir: WorkdirOption = "",
     volume: Annotated[
         list[str] | None,
-        typer.Option("--volume", "-v", metavar="VOLUME:PATH", help="Also mount this volume of the project."),
+        typer.Option(
+            "--volume", "-v", metavar="SOURCE:PATH", help="Also mount a volume of the project, or a copy of a folder."
+        ),
     ] = None,
     label: Annotated[
         list[str] | None, typer.Option("--label", "-l", metavar="NAME=VALUE", help="Give the pod an annotation.")
@@ -117,6 +120,7 @@ def run_service(
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Do not report the steps before the command.")] = False,
     remove_orphans: OrphansOption = False,
     pull: PullOption = "policy",
+    build: BuildOption = False,
     no_build: NoBuildOption = False,
     mount: MountOption = None,
     skip_mount: SkipMountOption = None,
@@ -163,6 +167,10 @@ def run_service(
         remove,
     )
     running.check(run)
+    if detach and run.paths:
+        raise UserError(
+            "--volume with a path of this computer cannot be combined with --detach: nobody would copy it back"
+        )
     options = ApplyOptions(
         prune=remove_orphans,
         with_data=not no_data,
@@ -172,7 +180,7 @@ def run_service(
         pull="" if pull == "policy" else pull,
         like_up=True,
     )
-    settings = Choices(mount or (), skip_mount or (), folders_on, no_build=no_build).settings(project)
+    settings = Choices(mount or (), skip_mount or (), folders_on, no_build=no_build, build=build).settings(project)
 
     async def work(client: ProjectClient, output: TerminalOutput) -> tuple[str, int]:
         # A script that is terminated takes its command with it, as Ctrl-C does.

@@ -11,6 +11,7 @@ import typer
 from kybern.cli.util.compose_applying import (
     AllNotesOption,
     AtomicOption,
+    BuildOption,
     Choices,
     CopyAgainOption,
     FoldersOnOption,
@@ -65,6 +66,7 @@ def up(
     output: OutputOption = "table",
     remove_orphans: OrphansOption = False,
     no_deps: NoDepsOption = False,
+    build: BuildOption = False,
     no_build: NoBuildOption = False,
     pull: PullOption = "policy",
     force_recreate: Annotated[bool, typer.Option("--force-recreate", help="Replace unchanged pods too.")] = False,
@@ -161,7 +163,9 @@ def up(
         like_up=True,
     )
     options = with_way_back(options, rollback=rollback, with_data=with_data, atomic=atomic, no_backup=no_backup)
-    choices = Choices(mount or (), skip_mount or (), folders_on, https or (), route_labels, volume_size, no_build)
+    choices = Choices(
+        mount or (), skip_mount or (), folders_on, https or (), route_labels, volume_size, no_build, build
+    )
     if rollback:
         roll_back(selection, options, choices, output, all_notes=all_notes)
         return
@@ -203,32 +207,42 @@ def pull_images(
         bool, typer.Option("--ignore-pull-failures", help="Pull what can be pulled, and warn of the rest.")
     ] = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only warnings and errors.")] = False,
-    # Images that are built are never pulled, and the nodes set the pace.
-    _needless: Annotated[bool, typer.Option("--ignore-buildable", "--parallel", "--no-parallel", hidden=True)] = False,
+    ignore_buildable: Annotated[
+        bool, typer.Option("--ignore-buildable", help="Leave out services with `build:`.")
+    ] = False,
+    # The nodes set the pace.
+    _needless: Annotated[bool, typer.Option("--parallel", "--no-parallel", hidden=True)] = False,
 ) -> None:
     """Look up what the services' tags stand for, and have the next `up` use those images.
 
-    No running service changes. Images that are built or pushed are not pulled.
+    No running service changes. A service with `build:` whose `image:` is pulled runs that until `build` or
+    `up --build`.
     """
     selection = selection_of(ctx, changes=True)
     project = selection.project(services or ())
     from kybern.admin.compose.apply import Applier, ApplyOptions  # noqa: PLC0415 - slow
+    from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
     from kybern.admin.compose.verbs import running, selecting  # noqa: PLC0415
 
     names = list(services or project.services)
     names = selecting.with_dependencies(project, names) if include_deps else names
-    settings = Choices().settings(project)
+    buildable = [name for name in names if may_be_published(project.services[name])]
+    names = [name for name in names if name not in buildable]
+    # One pull records all of its images or none.
+    groups = [[name] for name in names] if ignore_failures or not names else [names]
+    groups += [] if ignore_buildable else [[name] for name in buildable]
 
     async def work(client: ProjectClient, output: TerminalOutput) -> None:
-        # One pull records all of its images or none.
-        for group in [[name] for name in names] if ignore_failures else [names]:
+        for group in groups:
+            can_build = group[0] in buildable
+            settings = Choices(no_build=can_build).settings(project)
             applier = Applier(client, ApplyOptions(services=group, like_up=True), running.Steps(output, quiet=quiet))
             try:
                 await applier.pull(project, settings, selection.namespace)
             except UserError as error:
-                if not ignore_failures:
+                if not (ignore_failures or can_build):
                     raise
-                output.line(f"warning: {error}")
+                output.line(f"warning: {group[0]} is not pulled: {error}")
 
     selection.act(project.name, work)
 
@@ -248,7 +262,9 @@ def build(
     selection = selection_of(ctx, changes=True)
     project = selection.project(services or ())
     from kybern.admin.compose import building  # noqa: PLC0415 - slow
+    from kybern.admin.compose.applying.registry_images import forget_pulled  # noqa: PLC0415
     from kybern.admin.compose.converting import convert  # noqa: PLC0415
+    from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.admin.compose.verbs import selecting  # noqa: PLC0415
     from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
@@ -261,6 +277,11 @@ def build(
     flags = [flag for flag, is_given in (("--no-cache", no_cache), ("--pull", pull), ("--quiet", quiet)) if is_given]
     chosen = [replace(each, arguments=(*flags, *each.arguments)) for name, each in builds.items() if name in needed]
     building.build_images(chosen, lambda line: None if quiet else typer.echo(line))
+    definitions = (project.services[each.service] for each in chosen)
+    if (
+        tags := [str(each["image"]).strip() for each in definitions if may_be_published(each)]
+    ) and selection.has_cluster:
+        selection.act(project.name, lambda client, _: forget_pulled(client, tags))
 
 
 def _exclusive(option: str, is_given: bool, other: str, is_other_given: bool) -> None:

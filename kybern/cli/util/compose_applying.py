@@ -119,8 +119,9 @@ OrphansOption = Annotated[
 PullOption = Annotated[
     Literal["policy", "always", "missing", "never"], typer.Option("--pull", help="Takes the place of `pull_policy`.")
 ]
-# Services with `build:` are built each time, and the others are about Docker's display.
-NeedlessOption = Annotated[bool, typer.Option("--build", "--quiet-pull", "--quiet-build", hidden=True)]
+BuildOption = Annotated[bool, typer.Option("--build", help="Build also where the project has pulled the `image:`.")]
+# These are about Docker's display.
+NeedlessOption = Annotated[bool, typer.Option("--quiet-pull", "--quiet-build", hidden=True)]
 
 
 @dataclass(frozen=True)
@@ -134,6 +135,7 @@ class Choices:
     route_labels: bool | None = None
     volume_size: str = "10Gi"
     no_build: bool = False
+    build: bool = False
 
     def settings(self, project: Project, *, builds: bool = True) -> ConvertOptions:
         """The converter's options. Raises UserError."""
@@ -154,6 +156,7 @@ class Choices:
             skipped=frozenset(absolute_path(path, project.folder) for path in self.skip_mount),
             chosen=compose_project.mount_choices(self.mount, project.folder),
             build=builds and not self.no_build and (building.has_docker() or not named),
+            prefers_pulled=not self.build,
         )
 
 
@@ -189,7 +192,7 @@ def roll_back(selection: Selection, options: ApplyOptions, choices: Choices, out
     if (
         output != "table"
         or options.renames
-        or replace(choices, volume_size="", no_build=False) != Choices(volume_size="")
+        or replace(choices, volume_size="", no_build=False, build=False) != Choices(volume_size="")
     ):
         raise UserError(
             "--rollback repeats an earlier apply, so it takes no -o and no options for mounts, hosts or names"

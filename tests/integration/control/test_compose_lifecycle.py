@@ -83,6 +83,14 @@ async def test_down_of_a_service_takes_its_dependents_and_only_their_own_volumes
     assert [name for kind, name in names if shop.has(RESOURCES[kind], name)] == ["other", "both"]
 
 
+async def test_rm_takes_only_what_is_stopped_and_no_volume(shop: Shop) -> None:
+    await shop.apply("volumes: ['own:/a']", WEB % 1 + "volumes: {own: }")
+    names = [("StatefulSet", "db"), ("Deployment", "web"), ("PersistentVolumeClaim", "own")]
+    for stop, left in ((False, ["db", "web", "own"]), (True, ["web", "own"])):
+        await Lifecycle(shop.client, shop).remove(Scope(["db"]), stop=stop)
+        assert [name for kind, name in names if shop.has(RESOURCES[kind], name)] == left
+
+
 async def test_what_was_prepared_for_a_run_is_no_orphan(shop: Shop) -> None:
     web = "  web: {image: b, environment: {PASSWORD: secret}}"
     await shop.apply("", web, ApplyOptions(services=["web"], idle=["web"], like_up=True))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -21,6 +22,7 @@ from kybern.admin.compose.storage import local_docker
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.cli.main import run
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 
@@ -62,6 +64,32 @@ async def test_a_tag_is_pinned_until_it_is_pulled_and_a_rollback_stays(shop: Sho
     await shop.roll_back()
     await shop.apply("command: new")
     assert (image(shop), "deployment/db unchanged" in shop.said) == (f"a@{ONE}", True)
+
+
+async def test_a_pulled_image_takes_the_place_of_a_build_until_the_next_one(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def add(*_arguments: object) -> str:
+        return ONE
+
+    async def image_after(*lines: str) -> str:
+        for line in lines:
+            words = ["compose", "-f", str(shop.folder), "--kubeconfig", str(shop.kubeconfig), *line.split()]
+            assert await asyncio.to_thread(run, words) == 0
+        return image(shop)
+
+    (shop.folder / "compose.yaml").write_text("name: shop\nservices: {db: {image: acme/db, build: .}}")
+    monkeypatch.setattr(building, "has_docker", lambda: True)
+    monkeypatch.setattr(building, "build_images", lambda builds, _: {each.image: "id" for each in builds})
+    monkeypatch.setattr(building.Uploads, "add", add)
+    tag_means(shop, TWO)
+    built, pulled = f"localhost/shop/db:latest@{ONE}", f"acme/db@{TWO}"
+    assert await image_after("pull", "up -d") == pulled
+    assert await image_after("up -d --build", "up -d") == built
+    assert await image_after("pull", "up -d") == pulled
+    assert await image_after("build", "pull --ignore-buildable", "up -d") == built
+    shop.world.agents.inspection = {"reason": "ErrImagePull", "message": "not found"}
+    assert await image_after("pull") == built
 
 
 async def test_only_up_gives_a_service_its_first_pin(shop: Shop) -> None:

@@ -42,5 +42,11 @@ def test_commands_get_their_streams_users_and_volumes(cluster: Cluster, tmp_path
         compose("stop", "db")
         compose("cp", "db:/data", "fetched")
         assert (tmp_path / "fetched" / "f").read_bytes() == dump
+        (tmp_path / "fetched").chmod(0o777)
+        mounts = ("-v", "./fetched:/backup", "-v", "./compose.yaml:/file:ro")
+        compose(
+            "run", "--rm", "-u", "nobody", *mounts, "db", "sh", "-c", "cat /backup/f /file >/backup/g; exit 3", code=3
+        )
+        assert (tmp_path / "fetched" / "g").read_bytes() == dump + FILE.encode()
     finally:
         compose("down", "--volumes")

@@ -15,6 +15,7 @@ import msgspec
 from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.applying import pinning
 from kybern.admin.compose.applying.objects import ProjectClient, containers_of
+from kybern.admin.compose.applying.state import read_state, record_object
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.ownership import Document
@@ -66,6 +67,16 @@ async def running_pins(client: ProjectClient, workloads: Sequence[Document]) -> 
             if (tag := tags.get(status.name)) and tag == named.get(status.name):
                 pins |= {status.name: pin} if (pin := pin_of(tag, [status.image_id])) else {}
     return pins
+
+
+async def forget_pulled(client: ProjectClient, tags: Collection[str]) -> None:
+    """Let the next apply build these images, as a build replaces a pulled image in Docker. Raises StatusError."""
+    state = await read_state(client)
+    images = {tag: pin for tag, pin in state.record.images.items() if tag not in tags}
+    if images != state.record.images:
+        state.require_known_rules()
+        record = msgspec.structs.replace(state.record, images=images)
+        await client.apply(record_object(client.project, record), force=True)
 
 
 @dataclass

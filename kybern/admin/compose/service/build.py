@@ -54,6 +54,17 @@ def built_image(building: ProjectBuilder, service: str) -> str:
     return f"localhost/{building.namespace}/{building.labels[service]}:latest"
 
 
+def may_be_published(definition: Mapping[str, object]) -> bool:
+    """Whether a service with `build:` may run a registry's image instead. A name without a slash is a local one."""
+    has_both = definition.get("build") is not None and "/" in str(definition.get("image") or "")
+    return has_both and definition.get("pull_policy") not in ("build", "never")
+
+
+def _is_pulled(building: ProjectBuilder, definition: Mapping[str, object]) -> bool:
+    settings, tag = building.settings, str(definition.get("image")).strip()
+    return settings.prefers_pulled and may_be_published(definition) and tag in settings.mounted.record.images
+
+
 def is_built(building: ProjectBuilder, service: str) -> bool:
     """Whether a service runs its own image, and not the one that `image:` names."""
     definition = building.project.services[service]
@@ -61,6 +72,8 @@ def is_built(building: ProjectBuilder, service: str) -> bool:
         return False
     if not definition.get("image"):
         return True
+    if _is_pulled(building, definition):
+        return False
     context = str(definition["build"].get("context") or building.project.folder)
     return building.settings.build and (is_remote(context) or Path(context).is_dir())
 
@@ -79,10 +92,13 @@ def read(pod: PodBuilder) -> Build | None:
     if not present:
         return None
     if building.settings.build and builder == pod.service:
-        # A name with a slash is probably published, and the checkout may hold another version than that.
-        if "/" in image and pod.definition.get("pull_policy") not in ("build", "never"):
+        # The checkout may hold another version than the published one.
+        if may_be_published(pod.definition):
             pod.remark("build", f"it is built, where Compose would first try to pull it; --no-build runs {image}")
         return _build(pod, build, image)
+    if building.settings.build and _is_pulled(building, pod.definition):
+        pod.remark("build", f"it runs {image} as it was pulled; --build builds it")
+        return None
     why = "its context is not on this host" if building.settings.build else "nothing is built"
     if builder is None:
         pod.note("build", f"{why}: nodes must have {image}, or find it in a registry")

@@ -35,6 +35,8 @@ class ConvertOptions:
     volume_size: str = "10Gi"
     # Whether images are going to be built and pushed.
     build: bool = False
+    # Whether a service with `build:` runs its `image:` instead, once the project has pulled that.
+    prefers_pulled: bool = False
     # The absolute paths of the host that the user wants the services to run without.
     skipped: frozenset[str] = frozenset()
     mounted: Mounted = field(default_factory=Mounted)

@@ -6,12 +6,16 @@ import os
 import posixpath
 import shutil
 import tarfile
+from collections.abc import AsyncIterator, Collection
 from pathlib import Path, PurePosixPath
 from typing import IO, Literal
 
 from kybern.errors import UserError
 
 Kind = Literal["folder", "file", "absent"]
+# The name, size, time and link of an archive's member.
+Entry = tuple[str, int, int, str]
+_CHUNK_BYTES = 64 * 1024
 
 
 def split(argument: str) -> tuple[str, str]:
@@ -74,7 +78,19 @@ def pack(source: Path, name: str, archive: IO[bytes], *, follow: bool, owners: b
             writer.add(path, called, filter=plain)
 
 
-def unpack(archive: IO[bytes], destination: Path, *, owners: bool) -> list[str]:
+async def chunks(archive: IO[bytes]) -> AsyncIterator[bytes]:
+    """An archive from its start, as a container's input."""
+    archive.seek(0)
+    while data := archive.read(_CHUNK_BYTES):
+        yield data
+
+
+def entry_of(member: tarfile.TarInfo) -> Entry:
+    """What tells whether a member has changed. Not every `tar` restores the times of links and folders. Pure."""
+    return member.name, member.size, int(member.mtime) if member.isfile() else 0, member.linkname
+
+
+def unpack(archive: IO[bytes], destination: Path, *, owners: bool, unchanged: Collection[Entry] = ()) -> list[str]:
     """Write an archive's one top entry to `destination`. Returns the special files, which are left out.
 
     A container has made the archive, so nothing in it may reach beyond the destination.
@@ -85,7 +101,7 @@ def unpack(archive: IO[bytes], destination: Path, *, owners: bool) -> list[str]:
     destination, skipped = destination.parent.resolve() / destination.name, []
     try:
         with tarfile.open(fileobj=archive, mode="r|") as reader:
-            for member in reader:
+            for member in (each for each in reader if entry_of(each) not in unchanged):
                 if not _write(reader, member, destination):
                     skipped.append(member.name)
                 elif owners and os.geteuid() == 0:

@@ -1,4 +1,4 @@
-"""`stop`, `start`, `restart`, and `down` for a part of a project. All raise StatusError and UserError."""
+"""`stop`, `start`, `restart`, `rm`, and `down` for a part of a project. All raise StatusError and UserError."""
 
 from __future__ import annotations
 
@@ -119,6 +119,17 @@ class Lifecycle:
                 f"Still there, with their volumes: {several(left)}. Their profile is not active, or they are no "
                 "longer in the file. `kybern compose --profile '*' down --remove-orphans` removes everything."
             )
+
+    async def remove(self, scope: Scope, *, stop: bool = False) -> None:
+        """Remove the services that are stopped or have ended, and no others that depend on them."""
+        if stop:
+            await self.stop(scope)
+        state = await read_state(self._client)
+        chosen = (state.owned[name] for name in scope.workloads(state))
+        if names := [name_of(each) for each in chosen if stopping.is_stopped(each) or stopping.has_ended(each)]:
+            await deleting.delete_services(self._client, state, names, volumes=False, report=self._output.line)
+        else:
+            self._output.line("No service is stopped.")
 
     def _existing(self, scope: Scope, state: State) -> list[ObjectName]:
         present = {each["name"] for workload in state.workloads for each in containers_of(workload)}

@@ -11,8 +11,9 @@ import contextlib
 import copy
 import re
 import secrets
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, Protocol
 
 from kybern.admin.compose import apply, naming
@@ -23,7 +24,9 @@ from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import one_off
+from kybern.admin.compose.verbs import local_paths
 from kybern.admin.compose.verbs.containers import containers, replicas
+from kybern.admin.compose.verbs.local_paths import LocalPath
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pods.image_facts import ImageStart
 from kybern.api.syntax import names
@@ -41,6 +44,9 @@ _START_TIMEOUT = 600.0
 _END_TIMEOUT = 60.0
 _LOG_SILENCE = 365 * 86400.0
 _POLL_INTERVAL = 0.1
+
+# Creates a pod, and gives it what it needs to start.
+Create = Callable[[Document], Awaitable[None]]
 
 
 class Output(apply.Output, Protocol):
@@ -84,16 +90,27 @@ class Run:
     labels: Mapping[str, str] = field(default_factory=dict)
     cap_add: Sequence[str] = ()
     cap_drop: Sequence[str] = ()
-    # Volumes of the project, as `KEY:PATH` or `KEY:PATH:ro`.
+    # Volumes of the project or paths of this computer, as `SOURCE:PATH` or `SOURCE:PATH:ro`.
     volumes: Sequence[str] = ()
     name: str = ""
     # Whether the service's names and published ports lead to it.
     serves: bool = False
     remove: bool = False
 
+    @property
+    def named_volumes(self) -> list[str]:
+        """The `volumes` that the project has."""
+        return [word for word in self.volumes if not local_paths.is_path(word.partition(":")[0])]
+
+    @property
+    def paths(self) -> list[LocalPath]:
+        """The `volumes` that this computer has."""
+        parts = (word.split(":") for word in self.volumes if word not in self.named_volumes)
+        return [LocalPath(Path(source).expanduser().resolve(), at, mode == ["ro"]) for source, at, *mode in parts]
+
 
 def check(run: Run) -> None:
-    """Refuse what is wrong whatever the cluster has. Pure.
+    """Refuse what is wrong whatever the cluster has.
 
     Raises:
         UserError: naming the option.
@@ -101,14 +118,11 @@ def check(run: Run) -> None:
     if run.name and (problems := names.subdomain(run.name)):
         raise UserError(f"--name: {run.name!r} cannot be the name of a pod: {problems[0]}")
     for word in run.volumes:
-        source, _, rest = word.partition(":")
-        if "/" in source or source.startswith((".", "~")):
-            raise UserError(
-                f"--volume {word}: the pod runs on a node, which does not have this computer's files",
-                "use standard input and output or `kybern compose cp`, or mount the folder in the Compose file",
-            )
+        rest = word.partition(":")[2]
         if not re.fullmatch(r"/[^:]*(:r[ow])?", rest):
             raise UserError(f"--volume must be VOLUME:/PATH or VOLUME:/PATH:ro, not {word!r}")
+    for each in run.paths:
+        local_paths.check(each.source)
 
 
 def workload_of(converted: ConvertedProject, service: str) -> Document:
@@ -146,7 +160,7 @@ def pod_of(workload: Document, run: Run, claims: Mapping[str, str]) -> dict[str,
         for name in added:
             capabilities = container.setdefault("securityContext", {}).setdefault("capabilities", {})
             capabilities.setdefault(key, []).append(name.upper().removeprefix("CAP_"))
-    for number, word in enumerate(run.volumes):
+    for number, word in enumerate(run.named_volumes):
         key, target, *mode = word.split(":")
         if key not in claims:
             raise UserError(f"--volume {word}: the file has no volume {key}")
@@ -236,11 +250,24 @@ async def run_once(
     has_input = streams.stdin is not None
     container |= {"stdin": has_input, "stdinOnce": has_input, "tty": streams.sizes is not None}
     start = None if container.get("command") else await inspection.start_of(client, workload, container)
+    local_paths.add_to(pod, run.paths)
+    copies = local_paths.Copies(client, name, run.paths, output.line)
+
+    async def create(document: Document) -> None:
+        await client.apply(document, force=False)
+        if copies.paths:
+            if "running" not in await started(client, name, local_paths.BEFORE, output.progress, may_fail=True):
+                raise UserError(f"--volume with a path of this computer needs `sh` in the image of {run.service}")
+            await copies.send()
+
     is_over = False
     try:
-        if not await _run_gated(client, pod, start, streams, output):
-            await _run_plainly(client, pod, streams, output)
+        if not await _run_gated(client, pod, create, start, streams, output):
+            await _run_plainly(client, pod, create, streams, output)
         code = await exit_code(client, name, container["name"])
+        if copies.paths:
+            await started(client, name, local_paths.AFTER, output.progress)
+            await copies.fetch()
         is_over = True
     finally:
         # An interrupted command must not go on unseen.
@@ -252,7 +279,7 @@ async def run_once(
 async def _check_cluster(client: ProjectClient, workload: Document, run: Run, claims: Mapping[str, str]) -> None:
     if run.name and await client.find(("Pod", run.name)) is not None:
         raise UserError(f"--name: the namespace {client.namespace} has a pod {run.name} already")
-    for key in (word.partition(":")[0] for word in run.volumes):
+    for key in (word.partition(":")[0] for word in run.named_volumes):
         if await client.find((CLAIM, claims[key])) is None:
             raise UserError(f"--volume: {key} does not exist yet", "`kybern compose up --no-start` creates it")
     if run.serves and workload["kind"] == "DaemonSet":
@@ -263,15 +290,15 @@ async def _check_cluster(client: ProjectClient, workload: Document, run: Run, cl
 
 
 async def _run_gated(
-    client: ProjectClient, pod: Document, start: ImageStart | None, streams: Streams, output: Output
+    client: ProjectClient, pod: Document, create: Create, start: ImageStart | None, streams: Streams, output: Output
 ) -> bool:
     """Returns False if the command has not run, because its words are unknown or the image has no shell."""
     name, container = pod["metadata"]["name"], gated(pod["spec"]["containers"][0], start)
     if container is None:
         return False
     waiting = copy.deepcopy(dict(pod))
-    waiting["spec"]["containers"] = [{**container, "stdin": True, "stdinOnce": True}]
-    await client.apply(waiting, force=False)
+    waiting["spec"]["containers"][0] = {**container, "stdin": True, "stdinOnce": True}
+    await create(waiting)
     if "running" not in await started(client, name, container["name"], output.progress, may_fail=True):
         await stopping.delete_pod(client, name, 1)
         await rollout.Rollout(client, _END_TIMEOUT, output.progress).wait_until_gone(("Pod", name))
@@ -281,10 +308,10 @@ async def _run_gated(
     return True
 
 
-async def _run_plainly(client: ProjectClient, pod: Document, streams: Streams, output: Output) -> None:
+async def _run_plainly(client: ProjectClient, pod: Document, create: Create, streams: Streams, output: Output) -> None:
     name, container = pod["metadata"]["name"], pod["spec"]["containers"][0]["name"]
     output.line("warning: the output comes from the pod's log, so it includes standard error, and must be text")
-    await client.apply(pod, force=False)
+    await create(pod)
     state = await started(client, name, container, output.progress)
     output.close()
     if streams.sizes is not None and "running" in state:
@@ -300,7 +327,7 @@ async def _run_plainly(client: ProjectClient, pod: Document, streams: Streams, o
     sending = [asyncio.create_task(send_input())] if streams.stdin is not None and "running" in state else []
     try:
         log = f"{path(RESOURCES['Pod'], client.namespace, name)}/log"
-        async for data in client.api.stream(log, {"follow": "true"}, _LOG_SILENCE):
+        async for data in client.api.stream(log, {"follow": "true", "container": container}, _LOG_SILENCE):
             streams.stdout(data)
     finally:
         for task in sending:
@@ -312,7 +339,8 @@ async def _state(client: ProjectClient, pod: str, container: str) -> Document:
     if (found := await client.find(("Pod", pod))) is None:
         raise UserError(f"the pod {pod} was deleted")
     status = found.get("status", {})
-    statuses = (*status.get("containerStatuses", ()), *status.get("ephemeralContainerStatuses", ()))
+    lists = ("containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses")
+    statuses = (each for key in lists for each in status.get(key, ()))
     state: Document = next((each.get("state", {}) for each in statuses if each["name"] == container), {})
     if status.get("phase") == "Failed" and "terminated" not in state:
         raise UserError(f"the pod {pod} has failed: {status.get('message') or status.get('reason')}")

@@ -7,7 +7,7 @@ import contextlib
 import posixpath
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO
@@ -19,12 +19,10 @@ from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, cont
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.verbs import archives, running
-from kybern.admin.compose.verbs.containers import Container, containers, of_pod, replicas
+from kybern.admin.compose.verbs.containers import Container, containers, of_pod, replicas, run_tar
 from kybern.admin.compose.verbs.executing import captured
-from kybern.client import remote_command
-from kybern.client.remote_command import Streams
 from kybern.errors import UserError
-from kybern.formatting import printable, several
+from kybern.formatting import several
 
 # Prints the kind of $0, and then the path that it leads to. With $1, a link counts as a file.
 _LOOK = (
@@ -34,8 +32,6 @@ _LOOK = (
 )
 # The pod ends by itself a day after a copy that was killed.
 _IDLE = ("sh", "-c", "trap exit TERM; sleep 86400 & wait")
-_CHUNK_BYTES = 64 * 1024
-_MAX_COMPLAINT_BYTES = 2000
 
 
 @dataclass(frozen=True)
@@ -141,11 +137,11 @@ async def _fetch(
     folder, name = posixpath.split(real)
     command = ["tar", "-c", "-f", "-", "-C", folder, "--", name or "."]
     if asked.local == "-":
-        await _tar(client, source, command, standard.write)
+        await run_tar(client, source.name, source.service, command, standard.write)
         standard.flush()
         return
     destination = archives.place_for(asked.remote, kind, asked.local)
-    await _tar(client, source, command, spool.write)
+    await run_tar(client, source.name, source.service, command, spool.write)
     spool.seek(0)
     for skipped in await asyncio.to_thread(archives.unpack, spool, destination, owners=asked.owners):
         output.line(f"warning: {skipped} is no file, folder or link, so it was left out")
@@ -167,22 +163,5 @@ async def _send(client: ProjectClient, target: Container, asked: Transfer, spool
         spool.truncate()
         await asyncio.to_thread(archives.pack, Path(asked.local), name, spool, follow=follow, owners=asked.owners)
 
-    async def chunks() -> AsyncIterator[bytes]:
-        spool.seek(0)
-        while data := spool.read(_CHUNK_BYTES):
-            yield data
-
-    await _tar(client, target, ["tar", "-x", "-f", "-", "-C", folder], lambda _: None, chunks())
-
-
-async def _tar(
-    client: ProjectClient,
-    target: Container,
-    command: Sequence[str],
-    stdout: Callable[[bytes], object],
-    stdin: AsyncIterator[bytes] | None = None,
-) -> None:
-    complaint = bytearray()
-    streams = Streams(stdout, lambda data: complaint.extend(data[: _MAX_COMPLAINT_BYTES - len(complaint)]), stdin)
-    if await remote_command.execute(client.api, client.namespace, target.name, target.service, command, streams):
-        raise UserError(f"the copy failed in {target.name}: {printable(complaint.decode(errors='replace').strip())}")
+    command = ["tar", "-x", "-f", "-", "-C", folder]
+    await run_tar(client, target.name, target.service, command, lambda _: None, archives.chunks(spool))

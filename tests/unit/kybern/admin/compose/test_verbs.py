@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import subprocess
 import tarfile
 
@@ -11,7 +12,7 @@ import pytest
 from kybern.admin.compose.applying.stopping import in_stop_order
 from kybern.admin.compose.converting import convert
 from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.verbs import archives, executing, running
+from kybern.admin.compose.verbs import archives, executing, local_paths, running
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.containers import Container
 from kybern.api.helpers.pods.image_facts import ImageStart
@@ -113,6 +114,36 @@ def test_an_archive_of_a_container_stays_within_its_destination(tmp_path, entrie
     with pytest.raises(UserError, match="outside"):
         archives.unpack(archive, tmp_path / "copy", owners=False)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["copy", "private"]
+
+
+def test_only_what_a_run_has_changed_is_copied_back(tmp_path):
+    here, there = tmp_path / "here", tmp_path / "there"
+
+    def packed(folder):
+        archives.pack(folder, "0", archive := io.BytesIO(), follow=True, owners=False)
+        archive.seek(0)
+        return archive
+
+    here.mkdir()
+    for name in ("edited", "same", "deleted"):
+        (here / name).write_text("old")
+        os.utime(here / name, (1, 1))
+    with tarfile.open(fileobj=packed(here)) as reader:
+        sent = set(map(archives.entry_of, reader))
+    archives.unpack(packed(here), there, owners=False)
+    for path in (there / "edited", there / "made", here / "same"):
+        path.write_text("new")
+    (there / "deleted").unlink()
+    archives.unpack(packed(there), here, owners=False, unchanged=sent)
+    assert {each.name for each in here.iterdir() if each.read_text() == "new"} == {"edited", "made", "same"}
+    assert (here / "deleted").exists()
+
+
+def test_a_large_folder_is_not_copied_to_a_node(tmp_path):
+    (tmp_path / "film").touch()
+    os.truncate(tmp_path / "film", local_paths.MAX_BYTES + 1)
+    with pytest.raises(UserError, match="has more than"):
+        running.check(running.Run("web", volumes=[f"{tmp_path}:/in"]))
 
 
 def test_an_attached_up_ends_with_the_code_of_a_container_that_has_ended_since():

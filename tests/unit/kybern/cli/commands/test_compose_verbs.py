@@ -52,7 +52,8 @@ def test_the_printed_file_is_the_same_project(capsys):
         ("pause", "cannot send a signal"),
         ("up --watch", "nothing watches them"),
         ("run -p 80:80 web", "not to one-off pods"),
-        ("run --rm -v /tmp:/x web ls -v", "does not have this computer's files"),
+        ("run --rm -v /dev/null:/x web ls -v", "is no file or folder"),
+        ("run -d -v .:/x web", "nobody would copy it back"),
         ("--dry-run down", "works only with `up`"),
         ("stop wbe", "did you mean web?"),
         ("cp a b", "SERVICE:PATH"),
@@ -73,6 +74,11 @@ def test_what_cannot_work_is_refused_with_the_reason(capsys, line, reason):
 )
 def test_only_a_namespace_is_moved_before_the_verb(typed, parsed):
     assert normalize(typed.split()) == parsed.split()
+
+
+def test_an_installer_can_see_that_compose_is_there(capsys):
+    assert run(["compose"]) == 0
+    assert "Commands:" in capsys.readouterr().out
 
 
 def test_only_the_named_service_is_built(tmp_path, monkeypatch):

@@ -1,0 +1,147 @@
+"""`kybern compose run --volume ./FOLDER:PATH`. No node has this computer's files, so they are copied there and back.
+
+Two more containers of the service's image share a volume with the command, and wait while `tar` runs in them: one
+before the command starts, and one until it has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import tarfile
+import tempfile
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.verbs import archives
+from kybern.admin.compose.verbs.containers import run_tar
+from kybern.api.helpers.pods import like_docker
+from kybern.client import remote_command
+from kybern.client.remote_command import Streams
+from kybern.errors import UserError
+from kybern.formatting import size
+from kybern.struct import replace
+
+BEFORE = "copy-in"
+AFTER = "copy-out"
+# The copy lies on the node's own disk.
+MAX_BYTES = 1 << 30
+_VOLUME = "run-local"
+_ROOT = "/.kybern-local"
+_WAIT = ("sh", "-c", "trap 'exit 1' TERM; read -r _")
+
+
+@dataclass(frozen=True)
+class LocalPath:
+    """A file or folder of this computer, and where the command sees it."""
+
+    source: Path
+    target: str
+    read_only: bool = False
+
+
+def is_path(source: str) -> bool:
+    """Whether the first part of `--volume` names a path, and not a volume. Pure."""
+    return "/" in source or source.startswith((".", "~"))
+
+
+def check(source: Path) -> None:
+    """Refuse what cannot be copied. An absent path becomes a folder, as under Docker.
+
+    Raises:
+        UserError: naming the path.
+    """
+    if source.exists() and not (source.is_dir() or source.is_file()):
+        raise UserError(f"--volume: {source} is no file or folder, so it cannot be copied to a node")
+    total = source.stat().st_size if source.is_file() else 0
+    for folder, _, files in os.walk(source):
+        if (total := total + sum(Path(folder, name).lstat().st_size for name in files)) > MAX_BYTES:
+            break
+    if total > MAX_BYTES:
+        raise UserError(
+            f"--volume: {source} would be copied to a node, and has more than {size(MAX_BYTES)}",
+            "name a smaller folder, or use standard input and output",
+        )
+
+
+def add_to(pod: dict[str, Any], paths: Sequence[LocalPath]) -> None:
+    """Give a one-off pod the mounts, and the containers for the copies, in place."""
+    if not paths:
+        return
+    spec, annotations = pod["spec"], pod["metadata"]["annotations"]
+    container = spec["containers"][0]
+    targets = {path.target for path in paths}
+    container["volumeMounts"] = [
+        *(mount for mount in container.get("volumeMounts", ()) if mount["mountPath"] not in targets),
+        *(
+            {"name": _VOLUME, "subPath": str(number), "mountPath": path.target, "readOnly": path.read_only}
+            for number, path in enumerate(paths)
+        ),
+    ]
+    spec.setdefault("volumes", []).append({"name": _VOLUME, "emptyDir": {}})
+    helper = {
+        **{key: container[key] for key in ("image", "securityContext", "resources") if key in container},
+        "imagePullPolicy": "IfNotPresent",
+        "command": list(_WAIT),
+        "stdin": True,
+        "stdinOnce": True,
+        "volumeMounts": [{"name": _VOLUME, "mountPath": _ROOT}],
+    }
+    spec.setdefault("initContainers", []).append({**helper, "name": BEFORE})
+    spec["containers"].append({**helper, "name": AFTER})
+    # They need the command's user, whose name may be known only to the image.
+    request = like_docker.of_annotations(annotations)
+    own = request.containers[container["name"]]
+    same = like_docker.ContainerRequest(user=own.user, group=own.group, health=own.health)
+    request = replace(request, containers={**request.containers, BEFORE: same, AFTER: same})
+    annotations[like_docker.ANNOTATION] = like_docker.encode(request)
+
+
+@dataclass
+class Copies:
+    """The copies of one run. Methods raise UserError and StatusError."""
+
+    client: ProjectClient
+    pod: str
+    paths: Sequence[LocalPath]
+    report: Callable[[str], object]
+    _sent: set[archives.Entry] = field(default_factory=set)
+
+    async def send(self) -> None:
+        """Copy the paths into the running container `BEFORE`, and let the command start."""
+        for number, path in enumerate(self.paths):
+            with tempfile.TemporaryFile() as spool:
+                try:
+                    if not path.source.exists():
+                        path.source.mkdir(parents=True)
+                    await asyncio.to_thread(archives.pack, path.source, str(number), spool, follow=True, owners=True)
+                except OSError as error:
+                    raise UserError(f"--volume: {path.source} cannot be copied: {error}") from error
+                self.report(f"copying {path.source} ({size(spool.tell())})")
+                spool.seek(0)
+                with tarfile.open(fileobj=spool) as reader:
+                    self._sent.update(map(archives.entry_of, reader))
+                command = ["tar", "-x", "-f", "-", "-C", _ROOT]
+                await run_tar(self.client, self.pod, BEFORE, command, lambda _: None, archives.chunks(spool))
+        await self._release(BEFORE)
+
+    async def fetch(self) -> None:
+        """Copy back what the command has created or changed, and let the pod end."""
+        for number, path in enumerate(self.paths):
+            if path.read_only:
+                continue
+            with tempfile.TemporaryFile() as spool:
+                command = ["tar", "-c", "-f", "-", "-C", _ROOT, str(number)]
+                await run_tar(self.client, self.pod, AFTER, command, spool.write)
+                spool.seek(0)
+                await asyncio.to_thread(archives.unpack, spool, path.source, owners=False, unchanged=self._sent)
+        await self._release(AFTER)
+
+    async def _release(self, container: str) -> None:
+        line: AsyncIterator[bytes] = archives.chunks(io.BytesIO(b"\n"))
+        streams = Streams(lambda _: None, lambda _: None, line)
+        await remote_command.attach(self.client.api, self.client.namespace, self.pod, container, streams)

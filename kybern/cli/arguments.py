@@ -7,6 +7,8 @@ from collections.abc import Sequence
 HELP_OPTIONS = ("-h", "--help")
 # These options choose the cluster and the namespace. Each takes a value.
 CONNECTION_OPTIONS = ("--kubeconfig", "--context", "--namespace", "-n")
+# The options before a verb of `kybern compose` that take no value.
+_COMPOSE_FLAGS = ("--dry-run", "--no-ansi", "--verbose", "--compatibility")
 
 
 def normalize(arguments: Sequence[str]) -> list[str]:
@@ -34,16 +36,27 @@ def normalize(arguments: Sequence[str]) -> list[str]:
     return [*words, *connection, *rest]
 
 
+def _verb_of(arguments: Sequence[str]) -> str:
+    words = iter(arguments)
+    for word in words:
+        if not word.startswith("-"):
+            return word
+        has_value = "=" in word or (len(word) > 2 and not word.startswith("--"))
+        if not has_value and word not in _COMPOSE_FLAGS:
+            next(words, "")
+    return ""
+
+
 def _connection_first(arguments: Sequence[str]) -> list[str]:
     """Move connection options in front of a verb of `kybern compose`, except where they can mean something else."""
-    if {"exec", "run"}.intersection(arguments):
+    if (verb := _verb_of(arguments)) in ("exec", "run"):
         return list(arguments)
     connection: list[str] = []
     others: list[str] = []
     rest = list(arguments)
     while rest:
         option, has_value, _ = rest[0].partition("=")
-        is_connection = option in CONNECTION_OPTIONS and not (option == "-n" and "logs" in others)
+        is_connection = option in CONNECTION_OPTIONS and not (option == "-n" and verb == "logs" and verb in others)
         length = 2 if is_connection and not has_value else 1
         (connection if is_connection else others).extend(rest[:length])
         del rest[:length]

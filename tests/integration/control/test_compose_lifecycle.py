@@ -13,6 +13,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.applying.state import read_state
+from kybern.admin.compose.applying.status import find_services
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service import one_off
@@ -98,6 +99,13 @@ async def test_what_was_prepared_for_a_run_is_no_orphan(shop: Shop) -> None:
     assert "removed" not in shop.said
     await shop.apply("", "", ApplyOptions(prune=True, like_up=True))
     assert "secret/web-environment removed" in shop.said
+
+
+async def test_the_job_of_a_scheduled_task_is_not_taken_for_its_service(shop: Shop) -> None:
+    await shop.apply("x-kybern: {schedule: {dump: {at: '0 3 * * *', command: dump}}}")
+    job = spec(shop, "CronJob", "db-dump")["jobTemplate"]
+    await shop.world.client.create(RESOURCES["Job"], {**job, "metadata": {"name": "db-dump-1"}}, "shop")
+    assert (await find_services(shop.client, ["db"]))["db"]["kind"] == "Deployment"
 
 
 async def test_tasks_are_suspended_until_their_own_service_starts(shop: Shop) -> None:

@@ -66,8 +66,11 @@ class ProjectClient:
         return [document for documents in lists for document in documents]
 
     async def _labelled(self, kind: str) -> list[Document]:
+        labels = f"{naming.PROJECT}={self.project}" if self.project else naming.PROJECT
+        # A scheduled task's Job gets the labels of its pods, and its container has the name of the service.
+        labels += f",!{naming.ONE_OFF}" if kind == "Job" else ""
         try:
-            return await self.all(kind, f"{naming.PROJECT}={self.project}" if self.project else naming.PROJECT)
+            return await self.all(kind, labels)
         except StatusError as error:
             # A role for projects without HTTPS or scheduled tasks need not cover their objects.
             if kind not in ("Ingress", CRON_JOB) or error.reason != Reason.FORBIDDEN:

@@ -121,10 +121,11 @@ class Copies:
                     await asyncio.to_thread(archives.pack, path.source, str(number), spool, follow=True, owners=True)
                 except OSError as error:
                     raise UserError(f"--volume: {path.source} cannot be copied: {error}") from error
-                self.report(f"copying {path.source} ({size(spool.tell())})")
                 spool.seek(0)
                 with tarfile.open(fileobj=spool) as reader:
-                    self._sent.update(map(archives.entry_of, reader))
+                    members = reader.getmembers()
+                self._sent.update(map(archives.entry_of, members))
+                self.report(f"copying {path.source} ({size(sum(member.size for member in members))})")
                 command = ["tar", "-x", "-f", "-", "-C", _ROOT]
                 await run_tar(self.client, self.pod, BEFORE, command, lambda _: None, archives.chunks(spool))
         await self._release(BEFORE)

@@ -69,6 +69,8 @@ def test_what_cannot_work_is_refused_with_the_reason(capsys, line, reason):
     [
         ("-n a compose logs -n 5", "compose -n a logs -n 5"),
         ("compose up -d -n a web", "compose -n a up -d web"),
+        ("compose -p run stop exec -n a", "compose -n a -p run stop exec"),
+        ("compose --dry-run -f f run web ls -n", "compose --dry-run -f f run web ls -n"),
         ("compose exec web grep -n x file", "compose exec web grep -n x file"),
     ],
 )

@@ -69,7 +69,8 @@ def build_of(checkout: Path) -> str:
 
     def git(*arguments: str) -> str:
         command = ["git", "--no-optional-locks", "-C", str(checkout), *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=10).stdout
+        # With a timeout, a busy machine would give the same sources a second name.
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
     # Otherwise git would describe a repository that merely contains the folder.
     if (checkout / ".git").exists():

@@ -28,6 +28,17 @@ def test_a_checkout_is_named_by_what_git_says_or_by_its_digest_if_git_is_missing
     assert build_of(sources) == "g1a2b3c4d5e.19700102000000.dirty"
 
 
+def test_a_busy_machine_gives_a_checkout_the_same_name(sources, monkeypatch):
+    def slow_git(command, *, timeout=None, **_):
+        if timeout is not None:
+            raise subprocess.TimeoutExpired(command, timeout)
+        return subprocess.CompletedProcess(command, 0, "86400 1a2b3c4d5e6f" if "rev-list" in command else "")
+
+    (sources / ".git").mkdir()
+    monkeypatch.setattr(subprocess, "run", slow_git)
+    assert build_of(sources) == "g1a2b3c4d5e.19700102000000"
+
+
 @pytest.mark.parametrize(
     ("candidate", "installed", "expected"),
     [

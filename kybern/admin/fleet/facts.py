@@ -113,12 +113,13 @@ class Facts:
         return self.membership is not None and self.membership.complete
 
     @property
-    def has_expired_certificate(self) -> bool:
-        """Whether the certificate of one of the machine's daemons has expired, by the machine's clock."""
+    def has_invalid_certificate(self) -> bool:
+        """Whether a daemon's certificate has expired or is not valid yet, by the machine's clock."""
         now = pki.utc_now() + timedelta(seconds=self.clock_offset)
         for daemon in (daemon for daemon in ("store", "master", "node") if f"{daemon}.yaml" in self.files):
             with contextlib.suppress(KeyError, ValueError):
-                if x509.load_pem_x509_certificate(self.files[f"pki/{daemon}.crt"]).not_valid_after_utc <= now:
+                certificate = x509.load_pem_x509_certificate(self.files[f"pki/{daemon}.crt"])
+                if not certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc:
                     return True
         return False
 

@@ -377,8 +377,8 @@ def _is_behind(machines: Sequence[Machine], version: str) -> bool:
 
 
 def _clocks(machines: Sequence[Machine]) -> Iterator[Refusal]:
-    """If any machine joins, yield a refusal for each clock that is too far off, including this computer's."""
-    if not any(machine.joins for machine in machines):
+    """If any machine is to get certificates, yield a refusal for each clock that is off, including this computer's."""
+    if not any(machine.joins or machine.facts.has_invalid_certificate for machine in machines):
         return
     # Of two machines, the one that agrees with this computer is taken to be right.
     offsets = [machine.facts.clock_offset for machine in machines]

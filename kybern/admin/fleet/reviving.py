@@ -1,5 +1,6 @@
 """Brings back machines that were off for longer than their certificates last, and so cannot renew them by themselves.
 
+The same holds for a certificate that is not valid yet, because a clock that was ahead has issued it.
 The commands that run on the machines exist in every release.
 """
 
@@ -17,23 +18,23 @@ from kybern.errors import UserError
 _BUNDLE = "kybern-bundle:"
 
 
-def expired(machines: Sequence[Machine]) -> list[Machine]:
-    """The members with an expired certificate. A machine that is about to join gets new ones that way. Pure."""
-    return [machine for machine in machines if not machine.joins and machine.facts.has_expired_certificate]
+def overdue(machines: Sequence[Machine]) -> list[Machine]:
+    """The members with an invalid certificate. A machine that is about to join gets new ones that way. Pure."""
+    return [machine for machine in machines if not machine.joins and machine.facts.has_invalid_certificate]
 
 
 async def revive(machines: Sequence[Machine], shells: Mapping[str, Shell], report: Report) -> None:
-    """Renew the expired certificates, those of masters first, and restart the daemons that use them.
+    """Renew the invalid certificates, those of masters first, and restart the daemons that use them.
 
     Raises:
         UserError: when a step fails, or a node has left the cluster.
     """
-    overdue = expired(machines)
+    due = overdue(machines)
     of_masters = [machine for machine in machines if machine.is_master and not machine.joins]
 
     async def start(master: Machine) -> None:
-        if master in overdue:
-            report(f"{master.name}: renewing its expired certificates")
+        if master in due:
+            report(f"{master.name}: renewing its certificates, which are not valid today")
             await shells[master.name].change(f"kybern certs renew\n{_restart(master)}", report)
         elif master.member and master.member.stopped:
             await shells[master.name].change(
@@ -43,12 +44,12 @@ async def revive(machines: Sequence[Machine], shells: Mapping[str, Shell], repor
     await on_all(map(start, of_masters))
     guide = shells[of_masters[0].name]
     state = await masters.until_serving(guide, {machine.name: ("store", "master") for machine in of_masters})
-    nodes = [machine for machine in overdue if not machine.is_master]
+    nodes = [machine for machine in due if not machine.is_master]
     if gone := [
         node.name for node in nodes if all((row.kind, row.name) != ("node", node.name) for row in state.daemons)
     ]:
         raise UserError(
-            f"the certificate of {gone[0]} has expired, and the cluster has no such Node, so it gets no new one",
+            f"the certificate of {gone[0]} is not valid, and the cluster has no such Node, so it gets no new one",
             f"`kybern cluster remove {gone[0]}` resets the machine, which can then be added again",
         )
     await on_all(_revive_node(node, guide, shells[node.name], report) for node in nodes)
@@ -56,7 +57,7 @@ async def revive(machines: Sequence[Machine], shells: Mapping[str, Shell], repor
 
 
 async def _revive_node(node: Machine, master: Shell, shell: Shell, report: Report) -> None:
-    report(f"{node.name}: renewing its expired certificate")
+    report(f"{node.name}: renewing its certificate, which is not valid today")
     issue = [
         "kybern",
         "certs",

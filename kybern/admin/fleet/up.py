@@ -116,7 +116,7 @@ async def _machines_with_certificates(
         # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
         # again.
         machines = await _checked_machines(request, by_key, report)
-    if request.dry_run or not reviving.expired(machines):
+    if request.dry_run or not reviving.overdue(machines):
         return machines, False
     await reviving.revive(machines, by_name(machines, by_key), report)
     return await _checked_machines(request, by_key, report), True
@@ -229,8 +229,8 @@ def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[st
 
 def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
     """Report what a dry run would have done."""
-    for machine in reviving.expired(machines):
-        report(f"{machine.name}: would be renewing its expired certificates")
+    for machine in reviving.overdue(machines):
+        report(f"{machine.name}: would be renewing its certificates, which are not valid today")
     for step in planned.steps:
         report(f"{step.machine.name}: would be {_describe_step(step)}")
     for machine in machines:

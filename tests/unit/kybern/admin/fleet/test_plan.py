@@ -210,6 +210,13 @@ def test_another_version_is_a_note_until_a_machine_is_to_join() -> None:
     assert "it runs Kybern 0.2.0+gold" in refusals(*old, bare(4))[0][1]
 
 
+def test_no_certificate_is_renewed_while_a_clock_is_wrong(monkeypatch) -> None:
+    members = member(1), replace(member(2), clock_offset=4e7), member(3)
+    assert not planned(*members).steps
+    monkeypatch.setattr(Facts, "has_invalid_certificate", property(lambda facts: facts.clock_offset > 0))
+    assert refusals(*members) == [("root@h2", "its clock is 40000000 s ahead of the others")]
+
+
 def test_this_computer_s_clock_counts_too() -> None:
     assert refusals(bare(1, clock_offset=600.0))[0][0] == "this computer"
 

@@ -52,3 +52,9 @@ async def test_masters_are_renewed_first_and_then_the_nodes_that_still_belong(ce
         with pytest.raises(UserError, match="no such Node"):
             await work
         assert [call[0] for call in site.method_calls] == ["m1.change"]
+
+
+def test_a_certificate_from_a_clock_that_was_ahead_is_renewed_too(certificate):
+    assert [
+        each.name for each in reviving.overdue([machine("n1", certificate, -1), machine("n2", certificate, 1)])
+    ] == ["n1"]

@@ -1,5 +1,7 @@
 """Prints what meets the conditions of the upgrade notes: `python FILE machine`, or `objects KUBECONFIG CONTEXT`.
 
+`python FILE pages` prints the notes that the installed version has.
+
 The file is sent to a machine with any version of Kybern, so it imports nothing of Kybern. It changes nothing. A
 condition that cannot be checked is left out of the result.
 """
@@ -193,6 +195,12 @@ def of_machine() -> dict[str, list[str]]:
     return met
 
 
+def pages(prefix: Path) -> dict[str, list[str]]:
+    """The text of each upgrade page in the manual of an installation."""
+    files = prefix.glob("share/doc/kybern/docs/reference/upgrade-to-*.md")
+    return {file.name: [file.read_text(encoding="utf-8")] for file in files}
+
+
 def lister(kubeconfig: Path, context_name: str) -> Lister:
     """List objects with the certificate in a master's kubeconfig."""
     document = yaml.safe_load(kubeconfig.read_bytes())
@@ -227,9 +235,10 @@ def lister(kubeconfig: Path, context_name: str) -> Lister:
 
 def main(arguments: Sequence[str]) -> None:
     """Print the result as JSON."""
-    print(
-        json.dumps(of_machine() if arguments[0] == "machine" else of_objects(lister(Path(arguments[1]), arguments[2])))
-    )
+    if arguments[0] == "objects":
+        print(json.dumps(of_objects(lister(Path(arguments[1]), arguments[2]))))
+    else:
+        print(json.dumps(pages(Path(sys.prefix)) if arguments[0] == "pages" else of_machine()))
 
 
 if __name__ == "__main__":

@@ -3,6 +3,8 @@
 The first cell of a row ends with a comment that names conditions, all of which must hold; `!` negates one. After
 `check:`, they show that the row applies. After `ask:`, they only show that it may, as for a row about the user's
 scripts. The conditions in a table's heading count for all of its rows, and a table without any is no table of notes.
+
+The builds between two releases have one number. What tells them apart is that each has the rows of its own changes.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.package import Wheel
 from kybern.admin.fleet.shell import PYTHON, HostError, Shell, on_all
 from kybern.formatting import several
+from kybern.version import may_be_older
 
 # For each condition that is known: what meets it, such as machines or objects. The empty string stands for the cluster.
 Met = Mapping[str, Sequence[str]]
@@ -30,6 +33,7 @@ Met = Mapping[str, Sequence[str]]
 _SCRIPT = Path(conditions_on_host.__file__).read_bytes()
 _MARK = re.compile(r" *<!-- (check|ask):([^>]*?) *-->")
 _WIDTH = 116
+_DOWNGRADE = "This may be a downgrade. First prepare the cluster, as docs/upgrade.md says under Downgrade."
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,8 +126,11 @@ async def that_apply(
     wheel: Wheel, versions: Sequence[str], wanted: Inventory, master: Shell, members: Sequence[Shell]
 ) -> list[str]:
     """The lines about the notes of a wheel, for machines of these versions. A condition that fails stays unknown."""
-    if not (notes := [note for page in wheel.upgrade_pages().items() for note in notes_of(*page)]):
-        return []
+    warnings = [_DOWNGRADE] if any(may_be_older(wheel.version, each) for each in versions) else []
+    installed = await on_all(_installed_notes(shell) for shell in members)
+    offered = (note for page in wheel.upgrade_pages().items() for note in notes_of(*page))
+    if not (notes := [note for note in offered if not all(note in each for each in installed)]):
+        return warnings or describe([], {})
     met = dict(met_by_versions(versions))
     with contextlib.suppress(HostError, ValueError):
         met |= met_by_settings(await masters.settings(master, wanted))
@@ -133,7 +140,12 @@ async def that_apply(
         having = [shell.name for shell, answer in zip(members, answers, strict=True) if answer.get(name)]
         if having or all(name in answer for answer in answers):
             met[name] = having
-    return describe(notes, met)
+    return [*describe(notes, met), *warnings]
+
+
+async def _installed_notes(shell: Shell) -> set[Note]:
+    pages = await _ask(shell, "pages")
+    return {note for page, texts in pages.items() for text in texts for note in notes_of(page, text)}
 
 
 async def _ask(shell: Shell, *arguments: str) -> Met:

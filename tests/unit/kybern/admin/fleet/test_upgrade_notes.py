@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -138,3 +139,35 @@ def test_a_long_step_says_that_it_goes_on():
 
     run_virtual(step())
     assert lines == ["m1: installing", "m1: still working, after 35 s", "m1: still working, after 55 s"]
+
+
+@pytest.mark.parametrize(
+    ("on_machines", "in_wheel", "target", "printed"),
+    [
+        (["ab", "ab"], "ab", "0.3.1", ["No upgrade note"]),
+        (["a", "ab"], "ab", "0.3.1", ["- b"]),
+        (["ab", None], "ab", "0.3.1", ["- a", "- b"]),
+        (["ab", "ab"], "a", "0.2.0", ["downgrade"]),
+    ],
+    ids=["same rows", "one is older", "one does not answer", "an older build"],
+)
+async def test_a_build_has_the_changes_that_its_own_manual_describes(on_machines, in_wheel, target, printed, tmp_path):
+    def page(rows: str) -> str:
+        heading = "| if you have <!-- check: before-0.4 --> | do this |\n|---|---|\n"
+        return heading + "".join(f"| {row} <!-- check: --> | this |\n" for row in rows)
+
+    def shell(rows: str | None) -> Any:
+        async def ask(script: str, *_: object) -> str:
+            if rows is None or not script.endswith(" pages"):
+                raise HostError("no answer")
+            folder = tmp_path / rows / "share/doc/kybern/docs/reference"
+            folder.mkdir(parents=True, exist_ok=True)
+            (folder / "upgrade-to-0.4.md").write_text(page(rows))
+            return json.dumps(conditions_on_host.pages(tmp_path / rows))
+
+        return Mock(ask=ask)
+
+    wheel = Mock(version=target, upgrade_pages=lambda: {"upgrade-to-0.4.md": page(in_wheel)})
+    shells = [shell(rows) for rows in on_machines]
+    text = "\n".join(await upgrade_notes.that_apply(wheel, ["0.3.0+g1"], Inventory(), shells[0], shells))
+    assert [each for each in ("No upgrade note", "- a", "- b", "downgrade") if each in text] == printed

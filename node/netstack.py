@@ -124,7 +124,7 @@ class NetworkStack:
         self._ingress.on_change = self._notify
         self.pods = LocalPods()
         self._events = EventRecorder(client, "kybern-network", clock, host=config.name)
-        self._problems = ObjectProblems(self._events)
+        self._problems = ObjectProblems(self._events, config.data_dir / "refused-rules.json")
         reserved = settings.reserved_ports | {("tcp", port) for port in settings.local_ports}
         namespaces = self._informers.of(kinds.NAMESPACES)
         self._loopback = LoopbackPorts(PodRelays(self.pods, settings.ipv6), self._problems, reserved)

@@ -225,7 +225,8 @@ class Proxier:
             self._problems.forget("Service" if pod is None else "Pod", pod or key)
             return
         refused = "its rules cannot be made; the node's log says why" if failed else self._quarantine.reason(key)
-        self._problems.report(self._family, plan.about, f"it is not served: {refused}" if refused else plan.problem)
+        problem = f"it is not served: {refused}" if refused else plan.problem
+        self._problems.report(self._family, plan.about, problem, of_node=bool(refused))
 
     def _node_addresses(self) -> set[IPv4Address]:
         """Of the nodes that know the way back to this node's pods by the link that they are asked on."""

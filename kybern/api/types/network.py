@@ -75,6 +75,8 @@ PORTS_ERROR = "LoadBalancerPortsError"
 RULES_REFUSED = "NetworkRulesRefused"
 RULES_APPLIED = "NetworkRulesApplied"
 RULES_REFUSED_INTERVAL = 300.0
+# An annotation of the first event: the object is right, and the node cannot carry it out.
+FAULT_OF_NODE = "kybern.io/fault-of-node"
 # Type of the condition of a node whose rules or routes are not as they should be.
 NETWORK_DEGRADED = "NetworkDegraded"
 # The form of `loadBalancerSourceRanges` that is older than the field.

@@ -5,11 +5,12 @@ from __future__ import annotations
 from kybern import reasons
 from kybern.api.types import Event
 from kybern.api.types.base import Object
-from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED, RULES_REFUSED_INTERVAL
+from kybern.api.types.network import FAULT_OF_NODE, RULES_APPLIED, RULES_REFUSED, RULES_REFUSED_INTERVAL
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.model import Diagnosis, State, broken
+from kybern.explain.owners import edit, home
 from kybern.findings import Finding, Next
-from kybern.formatting import kubectl, sentence
+from kybern.formatting import sentence
 
 _WITH_RULES = frozenset({"Service", "NetworkPolicy", "Pod", "Namespace"})
 # A node repeats its event while the problem lasts; one may be lost.
@@ -36,6 +37,12 @@ def _refused(world: ClusterState, subject: Object, kind: str) -> Finding | None:
             latest[event.reporting_instance] = event
     for node, event in sorted(latest.items()):
         if event.reason == RULES_REFUSED and (world.now - world.time_of(event)).total_seconds() < _MAX_AGE:
-            step = Next(f"Change the {kind}", kubectl(subject.namespace, "edit", f"{kind.lower()}/{subject.name}"))
+            if FAULT_OF_NODE in event.metadata.annotations:
+                step = Next(
+                    f"Fix the problem on node {node}; its log says more", "sudo journalctl -u kybern-node -n 100"
+                )
+            else:
+                where = home(world, subject, kind)
+                step = edit(where, f"Change the {where.kind}")
             return Finding(reasons.NETWORK_RULES_REFUSED, f"Node {node} reports: {sentence(event.message)}.", step)
     return None

@@ -37,4 +37,5 @@ async def redirect(
         await run_tool("", *enter, *route.split(), package="util-linux")
         await run_tool(rules, *enter, "nft", "-f", "-", package="util-linux")
     except RoutingError as error:
-        problems.warn(pod, f"Docker's resolver address {RESOLVER_ADDRESS} does not answer in the pod: {error}")
+        text = f"Docker's resolver address {RESOLVER_ADDRESS} does not answer in the pod: {error}"
+        problems.warn(pod, text, of_node=True)

@@ -183,7 +183,8 @@ class PolicyEnforcer:
         for policy in policies:
             if self._policies.get(policy.key) is policy.policy:
                 problem = problems.get(policy.key)
-                self._problems.report("policies", policy.policy, f"it allows nothing: {problem}" if problem else "")
+                text = f"it allows nothing: {problem}" if problem else ""
+                self._problems.report("policies", policy.policy, text, of_node=policy.key in refused)
         state.reads_cluster = reads_cluster
         state.not_before = ended + min(MAX_PEER_DELAY, (ended - started) / MAX_DUTY_CYCLE * len(self._compiled))
         if not (policies and local):

@@ -51,7 +51,7 @@ class Node(LocalPods, ObjectProblems):
         return iter([self.pod] if self.pod else [])
 
     @override
-    def report(self, part: str, about: Object, message: str) -> None:
+    def report(self, part: str, about: Object, message: str, *, of_node: bool = False) -> None:
         self.said.append(message)
 
     async def start(self, **port: Any) -> str:

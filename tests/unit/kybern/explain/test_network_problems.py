@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from kybern.api.types.network import NETWORK_DEGRADED, RULES_APPLIED, RULES_REFUSED
+from kybern.api.types.network import FAULT_OF_NODE, NETWORK_DEGRADED, RULES_APPLIED, RULES_REFUSED
 from kybern.clock import rfc3339
 from kybern.config.models import Cluster as ClusterSettings
 from kybern.explain.model import State
@@ -34,6 +34,21 @@ async def test_refused_rules_are_shown_while_they_last(events, shown):
     answer = await cluster.why("networkpolicy", "p")
     assert answer.state is (State.BROKEN if shown else State.FINE)
     assert (answer.finding is not None and "n1 reports: it allows nothing" in answer.finding.cause) is shown
+
+
+@pytest.mark.parametrize(
+    ("annotations", "command"), [({}, "edit networkpolicy/p"), ({FAULT_OF_NODE: "true"}, "journalctl -u kybern-node")]
+)
+async def test_the_advice_goes_to_whoever_has_the_fault(annotations, command):
+    cluster = Cluster()
+    metadata = {"name": "p", "namespace": "default", "uid": "u"}
+    cluster.add({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata})
+    event = {"involvedObject": {"uid": "u"}, "reason": RULES_REFUSED, "lastTimestamp": rfc3339(THEN)}
+    named = {"name": "e", "namespace": "default", "annotations": annotations}
+    cluster.add({"apiVersion": "v1", "kind": "Event", "metadata": named, "reportingInstance": "n1", **event})
+    finding = (await cluster.why("networkpolicy", "p")).finding
+    assert finding is not None
+    assert command in finding.next.command
 
 
 async def test_a_ready_node_with_missing_rules_is_not_healthy():

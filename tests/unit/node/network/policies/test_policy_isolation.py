@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from kybern.api import resources
 from kybern.api.helpers.docker_network import ADMIT_NODES
-from kybern.api.types.network import RULES_APPLIED, RULES_REFUSED
+from kybern.api.types.network import FAULT_OF_NODE, RULES_APPLIED, RULES_REFUSED
 from kybern.client import kinds
 from kybern.client.events import EventRecorder
 from kybern.client.fake import FakeClient
@@ -132,6 +132,7 @@ def test_policy_rejected_by_nft_fails_closed_emits_an_event_and_blocks_no_other(
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(part.run()) for part in (informers, events, enforcer)]
             assert await state() == ([1, 2], [RULES_REFUSED])
+            assert FAULT_OF_NODE.encode() in (await client.list(resources.EVENTS)).items[0]
             await client.patch(resources.NETWORK_POLICIES, "p", {"spec": {"ingress": [{}]}}, "shop")
             assert await state() == ([2, 2], [RULES_REFUSED, RULES_APPLIED])
             for task in tasks:

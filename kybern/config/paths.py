@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -11,6 +12,7 @@ from msgspec import inspect
 from kybern.config import yaml_file
 from kybern.config.models import Cluster
 from kybern.document import Document
+from kybern.duration import parse_duration
 
 KeyPath = tuple[str, ...]
 
@@ -47,14 +49,20 @@ def parse_value(kind: inspect.Type, text: str) -> Any:
     """A value as typed: text stays text, a list may be written with commas, and all else is YAML.
 
     Raises:
-        ValueError: when it is not YAML.
+        ValueError: when it is not YAML, or has a unit where a number of seconds belongs.
     """
     if isinstance(kind, inspect.StrType | inspect.LiteralType):
         return text
     if isinstance(kind, inspect.ListType) and not text.lstrip().startswith("["):
         return [parse_value(_plain(kind.item_type), item.strip()) for item in text.split(",") if item.strip()]
     yaml_file.refuse_aliases(text.encode())
-    return yaml_file.parse(text.encode())
+    value = yaml_file.parse(text.encode())
+    if isinstance(kind, inspect.FloatType) and isinstance(value, str):
+        advice = "it must be a number, and times are in seconds"
+        with contextlib.suppress(ValueError):
+            advice += f": write {parse_duration(value):.15g} for {value}"
+        raise ValueError(advice)  # noqa: TRY004 - the text is what a user has typed
+    return value
 
 
 def with_value(document: Mapping[str, Any], path: Sequence[str], value: object) -> Document:

@@ -3,8 +3,10 @@
 import pytest
 from msgspec import inspect
 
+from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config import paths, settings
 from kybern.config.models import Cluster, MasterConfig, NodeConfig, StoreConfig
+from kybern.errors import UserError
 
 
 def typed(*assignments):
@@ -134,3 +136,11 @@ def test_a_number_that_an_earlier_version_stored_counts_as_the_nearest_bound():
 def test_values_that_a_cluster_has_do_not_block_other_changes():
     old = Cluster(leader_lease=900, vxlan_port=53, volumes_dir="/", node_lease_interval=7)
     settings.check_change(old, old, settings.overlay(old, {"event_ttl": 60}))
+
+
+@pytest.mark.parametrize(
+    ("pair", "advice"), [("image_ttl=1h", "write 3600 for 1h"), ("alerts.delay=a week", "times are in seconds")]
+)
+def test_a_time_with_a_unit_is_refused_with_the_unit_that_it_needs(pair, advice):
+    with pytest.raises(UserError, match=advice):
+        parse_settings([pair])

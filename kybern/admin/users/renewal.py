@@ -28,7 +28,7 @@ def is_due(token: str, now: datetime) -> bool:
 
 
 async def renew(api: ObjectsClient, token: str, files: Sequence[Path]) -> datetime | None:
-    """Replace a token in the kubeconfigs that have it. Returns the new expiry; None if no file has the token.
+    """Replace a token in the kubeconfigs that have it. Returns the new expiry; None if the files stay as they are.
 
     Only the token changes, so comments and other clusters' entries stay as they are.
 
@@ -43,6 +43,9 @@ async def renew(api: ObjectsClient, token: str, files: Sequence[Path]) -> dateti
     for file in holders:
         _replace(file, token, token)
     credential = await accounts.issue(api, claims.name, _MIN_LIFETIME)
+    # With a short `max_token_ttl`, the new token may end before the old one.
+    if credential.expires <= claims.expires:
+        return None
     for file in holders:
         _replace(file, token, credential.token)
     return credential.expires

@@ -139,3 +139,11 @@ async def test_a_kubeconfig_that_is_read_again_during_the_work_is_not_renewed_th
     monkeypatch.setattr(kubeconfig, "sys", Mock())
     assert kubeconfig.load_access(file, "", file.parent).token in before
     assert file.read_text() == before
+
+
+async def test_a_renewal_never_shortens_the_life_of_a_kubeconfig(users):
+    file = await users.add("ada")
+    users.server.settings.set(Cluster(max_token_ttl=86_400))
+    users.days, access, before = 250, read_access([file]), file.read_text()
+    assert await renewal.renew(ObjectsClient(access), access.token, [file]) is None
+    assert file.read_text() == before

@@ -9,6 +9,7 @@ from datetime import datetime
 
 import msgspec
 
+from kybern.api.helpers.leftovers import Age
 from kybern.struct import Frozen
 
 IMAGES_PATH = "/kybern/v1/images"
@@ -96,8 +97,8 @@ class PushedImage(Frozen, omit_defaults=True):
     variants: list[Variant]
     pushed: datetime
     user: str
-    # When a master has found that no workload runs it. None while one does, and until the first check.
-    unused_since: datetime | None = None
+    # For how long no workload has run it. None while one does, and until the first check.
+    unused: Age | None = None
 
     @property
     def digest(self) -> str:

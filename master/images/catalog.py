@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from datetime import datetime
 
 import msgspec
 
 from kybern.api import errors
+from kybern.api.helpers.leftovers import Age
 from kybern.client.store import (
     CompactedError,
     Compare,
@@ -27,8 +27,8 @@ from kybern.images import manifests
 from kybern.images.manifests import PushedImage
 from kybern.images.references import Reference
 from kybern.struct import replace as changed
-from master.images.expiry import Tag
-from master.images.keys import BACKUP_TIMES, EVER_PUSHED, IMAGES
+from master.images.expiry import BackupNeeds, Tag
+from master.images.keys import BACKUP_NEEDS, EVER_PUSHED, IMAGES
 
 _PAGE = 200
 _CHANGED = Put(EVER_PUSHED, b"true", reserve=True)
@@ -69,9 +69,9 @@ class Catalog:
         """Remove an image, unless its entry has changed since it was read; returns whether it was removed."""
         return await self._change(tag, lambda _: [Delete(_key(tag.name)), _CHANGED])
 
-    async def mark(self, tag: Tag, unused_since: datetime | None) -> None:
-        """Note since when nothing runs an image, unless its entry has changed since it was read."""
-        await self._change(tag, lambda image: [_put(changed(image, unused_since=unused_since)), _CHANGED])
+    async def mark(self, tag: Tag, unused: Age | None) -> None:
+        """Note for how long nothing has run an image, unless its entry has changed since it was read."""
+        await self._change(tag, lambda image: [_put(changed(image, unused=unused)), _CHANGED])
 
     async def _change(self, tag: Tag, writes: Callable[[PushedImage], list[Put | Delete]]) -> bool:
         with _store_errors():
@@ -81,25 +81,30 @@ class Catalog:
                     return (await self._store.txn([unchanged], writes(image))).succeeded
         return False
 
+    async def touch(self) -> None:
+        """Change the version, so that the blobs are compared with the catalog."""
+        with _store_errors():
+            await self._store.txn((), [_CHANGED])
+
     async def version(self) -> tuple[int, ...]:
         """A value that differs after each change. The count shows most of those of masters that do not say so."""
         with _store_errors():
             count = (await self._store.range(IMAGES, prefix_end(IMAGES), limit=1)).count
             return count, *(pair.mod_revision for pair in (await self._store.range(EVER_PUSHED)).items)
 
-    async def backups(self) -> list[datetime] | None:
-        """The sorted times of the cluster's kept backups; None if they are not known."""
+    async def backups(self) -> BackupNeeds | None:
+        """What the cluster's kept backups need; None if that is not known."""
         with _store_errors():
-            pairs = (await self._store.range(BACKUP_TIMES)).items
+            pairs = (await self._store.range(BACKUP_NEEDS)).items
         try:
-            return sorted(msgspec.json.decode(pairs[0].value, type=list[datetime])) if pairs else None
+            return msgspec.json.decode(pairs[0].value, type=BackupNeeds) if pairs else None
         except msgspec.MsgspecError:
             return None
 
-    async def note_backups(self, times: Iterable[datetime]) -> None:
-        """Store the times of the cluster's kept backups. A store that is at its quota must still be backed up."""
+    async def note_backups(self, needs: BackupNeeds) -> None:
+        """Store what the cluster's kept backups need. A store that is at its quota must still be backed up."""
         with _store_errors():
-            await self._store.txn((), [Put(BACKUP_TIMES, msgspec.json.encode(sorted(times)), reserve=True)])
+            await self._store.txn((), [Put(BACKUP_NEEDS, msgspec.json.encode(needs), reserve=True)])
 
     async def find(self, reference: Reference) -> PushedImage | None:
         """The image that a pod means. A digest wins over a tag.

@@ -2,8 +2,8 @@
 
 # Followed by the full name; the value is a `PushedImage`.
 IMAGES = b"/kybern/images/"
-# Exists from the first attempt to push. Until then, masters and nodes do nothing about pushed images. Each change of an
-# entry writes it again.
+# Exists from the first attempt to push. Until then, masters and nodes do nothing about pushed images. Each upload and
+# each change of an entry writes it again.
 EVER_PUSHED = b"/kybern/images-pushed"
-# The times of the cluster's kept backups, as a JSON list.
-BACKUP_TIMES = b"/kybern/images-backups"
+# The `BackupNeeds` of the cluster's kept backups.
+BACKUP_NEEDS = b"/kybern/images-backups"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Sequence
 
 from kybern.api import errors
 from kybern.api.errors import StatusError
@@ -46,11 +46,16 @@ class Replicas:
                 survey.silent[agent] = answer.message
         return survey
 
-    async def versions(self) -> dict[Agent, str] | None:
-        """A value that differs after a node or one of its blobs has come or gone; None if a node cannot say."""
+    async def versions(self, empty: Collection[Agent]) -> dict[Agent, str] | None:
+        """A value that differs after a node or one of its blobs has come or gone; None if a node cannot say.
+
+        The nodes that are known to be `empty` have nothing to lose, and are not asked.
+        """
         agents, limit = [agent for agent in self.agents() if agent.ready], asyncio.Semaphore(_PARALLEL_CALLS)
 
         async def ask(agent: Agent) -> str:
+            if agent in empty:
+                return "empty"
             try:
                 async with limit:
                     return await self.client.version(agent.target)

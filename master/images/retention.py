@@ -1,4 +1,4 @@
-"""Removes the pushed images that have expired, and notes in the others since when no workload runs them."""
+"""Removes the pushed images that have expired, and notes in the others for how long no workload has run them."""
 
 from __future__ import annotations
 
@@ -49,13 +49,20 @@ class ImageRetention:
         """The images that nothing names, apart from the newest of each repository."""
         return expiry.unneeded(tags, await self._uses(tags), keep_last=1)
 
+    async def running(self) -> set[Tag]:
+        """The tagged images that a workload runs."""
+        images, _ = await self._catalog.all()
+        tags = [Tag.of(image) for image in images if "@" not in image.name]
+        return expiry.running(tags, await self._uses(tags))
+
     async def check(self, tags: Sequence[Tag]) -> None:
         """Bring the marks of the catalog's tagged images up to date and remove what has expired, if that is due."""
         if self._clock.monotonic() - self._checked < CHECK_INTERVAL:
             return
         uses, now = await self._uses(tags), self._clock.now().replace(microsecond=0)
-        for tag, since in islice(expiry.marks(tags, uses, now).items(), BATCH):
-            await self._catalog.mark(tag, since)
+        marks = expiry.marks(tags, uses, self._settings.retention.in_force(IMAGE_TTL), now)
+        for tag, unused in islice(marks.items(), BATCH):
+            await self._catalog.mark(tag, unused)
         self.findings = await self._expire(tags, uses)
         self._checked = self._clock.monotonic()
 
@@ -68,18 +75,19 @@ class ImageRetention:
         def expired() -> list[Tag]:
             in_force, now = self._settings.retention.in_force, self._clock.now()
             unneeded = expiry.unneeded(tags, uses, int(in_force(IMAGE_KEEP_LAST)))
-            return [tag for tag in unneeded if expiry.is_expired(tag, in_force(IMAGE_TTL), backups or (), now)]
+            old = (tag for tag in unneeded if expiry.has_had(tag, in_force(IMAGE_TTL), now))
+            return [tag for tag in old if backups is None or not backups.include(tag)]
 
         # A closed gate is a finding, so it is asked only if something is due. It may learn of a longer retention.
         if not expired() or not await self._may_purge():
             return []
+        # While the gate has waited for the nodes, somebody may have deployed one of the images, or begun a backup.
+        uses, backups = await self._uses(tags), await self._catalog.backups()
         if backups is None and self._settings.current.volume_backup.destination:
             return [_waiting_for_backup()]
-        # The gate may have waited for the nodes, while somebody has deployed one of the images.
-        uses = await self._uses(tags)
         for tag in expired()[:BATCH]:
             if await self._catalog.expire(tag):
-                log.info("removed the pushed image %s, which nothing has run since %s", tag.name, tag.unused_since)
+                log.info("removed the pushed image %s, which nothing needs any more", tag.name)
         return []
 
     async def _uses(self, tags: Sequence[Tag]) -> list[Use]:

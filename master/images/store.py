@@ -24,7 +24,7 @@ from master.images import placement
 from master.images.catalog import Catalog
 from master.images.expiry import Tag
 from master.images.pinned import FindUses, PinnedImages
-from master.images.placement import Survey
+from master.images.placement import Agent, Survey
 from master.images.replicas import Replicas, check_available
 from master.images.retention import ImageRetention
 
@@ -62,11 +62,12 @@ class ImageStore:
         self.catalog = catalog
         self.replicas = replicas
         self._pinned = PinnedImages(catalog, find_uses, clock)
-        self._retention = ImageRetention(catalog, find_uses, settings, clock, may_purge)
+        self.retention = ImageRetention(catalog, find_uses, settings, clock, may_purge)
         self._clock = clock
         # What the last repair has seen, and the time until which that needs no other.
         self._settled: tuple[object, float] | None = None
         self._tags: list[Tag] = []
+        self._empty: set[Agent] = set()
         self._reported: set[str] = set()
         # Of `maintain`; a node that restarts is silent for a round.
         self.findings = FindingSet(after=25.0)
@@ -82,6 +83,8 @@ class ImageStore:
         """Store a blob on one node."""
         await self.catalog.begin_push(name)
         await self.replicas.upload(blob, chunks)
+        # The push may end here, and its node may be one that `maintain` takes for empty.
+        await self.catalog.touch()
 
     async def commit(self, name: Reference, variants: list[Variant], user: str) -> PushResponse:
         """Give an image its name, once enough nodes have each of its blobs on disk."""
@@ -144,7 +147,7 @@ class ImageStore:
         # An image whose uses cannot be known counts as used.
         with contextlib.suppress(StatusError):
             tags = [Tag.of(image) for image in images if "@" not in image.name]
-            unused = {str(tag.name) for tag in await self._retention.unused(tags)}
+            unused = {str(tag.name) for tag in await self.retention.unused(tags)}
         for image in images:
             blobs, name = manifests.blobs_of(image.variants), references.parse(image.name).familiar
             size, platforms = sum(blob.size for blob in blobs), [variant.platform for variant in image.variants]
@@ -157,7 +160,7 @@ class ImageStore:
 
         While nothing changes, this costs the same however many images there are.
         """
-        versions = await self.replicas.versions()
+        versions = await self.replicas.versions(self._empty)
         seen, now = (await self.catalog.version(), versions), self._clock.monotonic()
         findings, leftovers = list[Finding](), list[str]()
         if self._settled is None or self._settled[0] != seen or now >= self._settled[1]:
@@ -168,10 +171,10 @@ class ImageStore:
             # A closed gate is a finding, so it is asked only if something may have to go.
             if (kept := [tag.name for tag in self._tags if tag.name.digest]) and await self._may_purge():
                 await self._pinned.release(kept)
-            await self._retention.check([tag for tag in self._tags if not tag.name.digest])
+            await self.retention.check([tag for tag in self._tags if not tag.name.digest])
         except StatusError as error:
             leftovers.append(f"old images stay: {error.message}")
-        findings += [*self._retention.findings, *map(_not_collected, leftovers[:1])]
+        findings += [*self.retention.findings, *map(_not_collected, leftovers[:1])]
         findings += [_filling(len(self._tags))] if len(self._tags) >= MAX_IMAGES * _WARNING_SHARE else []
         self.findings.replace(findings)
         causes = {finding.cause for finding in findings}
@@ -190,7 +193,7 @@ class ImageStore:
             tags.append(Tag.of(image))
             if number % _BATCH == 0:
                 await asyncio.sleep(0)
-        self._tags = tags
+        self._tags, self._empty = tags, {agent for agent, blobs in survey.stored.items() if not blobs}
         leftovers += [f"the entry of {name} cannot be read" for name in unreadable]
         garbage = {} if unreadable else placement.garbage(survey, used)
         for agent, copies in garbage.items() if garbage and await self._may_purge() else ():
@@ -203,6 +206,9 @@ class ImageStore:
         for number, (blob, name) in enumerate(used.items(), 1):
             if number % _BATCH == 0:
                 await asyncio.sleep(0)
+            if 0 < len(survey.holders(blob)) < survey.required_copies:
+                # Any node may get the copy.
+                self._empty = set()
             try:
                 # A node that does not answer may have the layer.
                 if not await self.replicas.replicate(blob, survey) and not survey.silent:

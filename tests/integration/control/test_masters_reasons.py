@@ -111,12 +111,12 @@ def pushed_image(replicate: Callable[[Fault], AsyncMock]) -> Callable[[Fault], C
     async def part(fault: Fault) -> None:
         fault.patch.setattr(manifests, "blobs_of", lambda _: ["layer"])
         fault.patch.setattr(placement, "garbage", lambda *_, **__: {})
-        image = ANY(name="docker.io/library/shop:1", variants=(), digest="", pushed=None, unused_since=None)
+        image = ANY(name="docker.io/library/shop:1", variants=(), digest="", pushed=None, unused=None)
         catalog = ANY(all=AsyncMock(return_value=([image], [])), version=AsyncMock())
         survey = AsyncMock(return_value=placement.Survey())
         replicas = ANY(survey=survey, versions=AsyncMock(), replicate=replicate(fault))
         images = store.ImageStore(catalog, replicas, ANY(), ANY(), LoopClock(), AsyncMock())
-        images._retention = ANY(check=AsyncMock(), findings=[])
+        images.retention = ANY(check=AsyncMock(), findings=[])
         async for _ in every(10):
             await images.maintain()
 

@@ -2,19 +2,21 @@
 
 import asyncio
 from datetime import timedelta
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from kybern import reasons
+from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.kinds.apps import REPLICA_SETS
 from kybern.api.resources import DEPLOYMENTS
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.config.models import Cluster, VolumeBackup
 from kybern.images import push as client
-from kybern.images.manifests import UNUSED_TIMEOUT
+from kybern.images.manifests import UNUSED_TIMEOUT, Blob, digest_of
+from kybern.images.references import parse
 from kybern.problems import PROBLEMS, Problems, problems
-from master.images.expiry import Tag
+from master.images.expiry import BackupNeeds, Tag, backup_tag
 from master.images.pinned import CHECK_INTERVAL
 from node.images import blob_store
 from tests.image_archives import saved
@@ -35,7 +37,10 @@ async def builds(world):
 
 async def left_after(world, seconds):
     await world.maintain(after=CHECK_INTERVAL)
-    await world.maintain(after=seconds)
+    # Later days change nothing, so they pass at once.
+    for _ in range(days := min(int(seconds // DAY), 4)):
+        await world.maintain(after=DAY)
+    await world.maintain(after=seconds - days * DAY)
     await world.maintain(after=CHECK_INTERVAL)
     return sorted(await world.copies())
 
@@ -47,6 +52,19 @@ async def reported(world):
     found = {finding.reason: finding for finding in problems().current()}
     PROBLEMS.reset(token)
     return found
+
+
+async def back_up(world, *earlier):
+    """Returns a new backup of the cluster, which is kept together with the earlier ones."""
+    key, _, codes = backup_tag(await world.images.pushed.retention.running()).partition("=")
+    backup = Backup("1", "cluster", world.clock.now(), tags={key: codes})
+    await world.images.pushed.catalog.note_backups(BackupNeeds.of([*earlier, backup]))
+    return backup
+
+
+def set_clock(world, monkeypatch, days):
+    now = type(world.clock).now
+    monkeypatch.setattr(world.clock, "now", lambda: now(world.clock) + timedelta(days=days))
 
 
 async def keep_revision(world, image):
@@ -83,15 +101,14 @@ async def test_the_time_begins_again_when_a_workload_has_run_the_image(builds):
 
 
 async def test_a_kept_backup_keeps_what_ran_when_it_was_made(builds):
-    catalog = builds.images.pushed.catalog
     await builds.deploy("shop", "app:2")
     await keep_revision(builds, "app:1")
     await left_after(builds, DAY)
-    await catalog.note_backups([builds.clock.now()])
+    await back_up(builds)
     await builds.client.delete(DEPLOYMENTS, "shop", "default")
     await builds.client.delete(REPLICA_SETS, "shop-1", "default")
     assert await left_after(builds, 200 * DAY) == ["app:2", "app:4"]
-    await catalog.note_backups([builds.clock.now()])
+    await back_up(builds)
     assert await left_after(builds, 0) == ["app:4"]
 
 
@@ -102,7 +119,7 @@ async def test_nothing_goes_while_the_backups_are_not_known(builds):
 
 
 async def test_nothing_goes_while_the_gate_is_closed(builds):
-    builds.images.pushed._retention._may_purge = AsyncMock(return_value=False)
+    builds.images.pushed.retention._may_purge = AsyncMock(return_value=False)
     assert len(await left_after(builds, 2 * TTL)) == 4
 
 
@@ -120,11 +137,68 @@ async def test_a_tag_that_is_pushed_again_meanwhile_stays(builds):
     assert "app:1" in await builds.copies()
 
 
-async def test_a_mark_from_a_clock_that_was_ahead_keeps_no_image_until_then(builds):
-    catalog = builds.images.pushed.catalog
-    (image,), _ = await catalog.all("docker.io/library/app:1")
-    await catalog.mark(Tag.of(image), builds.clock.now() + timedelta(days=3650))
-    assert await left_after(builds, TTL) == ["app:4"]
+async def test_a_clock_that_jumps_ahead_counts_one_day(builds, monkeypatch):
+    set_clock(builds, monkeypatch, 3650)
+    assert len(await left_after(builds, 0)) == 4
+    set_clock(builds, monkeypatch, 0)
+    assert len(await left_after(builds, DAY)) == 4
+    assert await left_after(builds, DAY) == ["app:4"]
+
+
+async def test_a_boot_with_an_old_clock_takes_no_image_from_a_backup(builds, monkeypatch):
+    await builds.deploy("shop", "app:2")
+    await left_after(builds, DAY)
+    await back_up(builds)
+    await builds.client.delete(DEPLOYMENTS, "shop", "default")
+    for days in (0, -270, 0):
+        set_clock(builds, monkeypatch, days)
+        await left_after(builds, 0)
+    assert await left_after(builds, 2 * TTL) == ["app:2", "app:4"]
+
+
+async def test_a_backup_keeps_a_tag_that_was_pushed_again_later(builds):
+    await builds.deploy("shop", "app:2")
+    await back_up(builds)
+    await builds.client.delete(DEPLOYMENTS, "shop", "default")
+    for number in (2, 4):
+        await builds.maintain(after=3600)
+        await builds.push(saved(f"app:{number}", b"layer %d" % number))
+    assert await left_after(builds, 2 * TTL) == ["app:2", "app:4"]
+
+
+async def test_a_backup_of_an_earlier_release_keeps_all_that_was_pushed_before_it(builds):
+    await back_up(builds, Backup("0", "cluster", builds.clock.now() - timedelta(hours=2.5)))
+    assert await left_after(builds, 2 * TTL) == ["app:1", "app:2", "app:4"]
+
+
+@pytest.mark.parametrize("event", ["deploy", "backup"])
+async def test_what_happens_while_the_gate_waits_keeps_an_image(builds, event):
+    async def gate():
+        builds.images.pushed.retention._may_purge = AsyncMock(return_value=False)
+        await builds.deploy("shop", "app:2")
+        if event == "backup":
+            await back_up(builds)
+            await builds.client.delete(DEPLOYMENTS, "shop", "default")
+        return True
+
+    builds.images.pushed.retention._may_purge = gate
+    assert await left_after(builds, TTL) == ["app:2", "app:4"]
+
+
+async def test_images_of_one_second_count_as_the_newest_together(world, monkeypatch):
+    world.server.settings.set(Cluster(image_keep_last=1, image_ttl=0))
+    monkeypatch.setattr(world.clock, "now", Mock(return_value=world.clock.now()))
+    for name in ("app:1", "app:2"):
+        await world.push(saved(name, b"layer"))
+    assert await left_after(world, 0) == ["app:1", "app:2"]
+
+
+async def test_an_image_that_has_had_its_time_causes_no_more_writes(builds):
+    await keep_revision(builds, "app:1")
+    await left_after(builds, TTL)
+    revision = await builds.store.revision()
+    await left_after(builds, TTL)
+    assert await builds.store.revision() == revision
 
 
 async def test_an_upgraded_cluster_keeps_all_and_is_offered_the_retention(builds):
@@ -157,6 +231,32 @@ async def test_an_idle_round_reads_no_images_and_still_notices_a_lost_layer(buil
     builds.path("n1", b"layer 4").unlink()
     await builds.maintain(after=15)
     assert builds.holders(b"layer 4") == ["n1", "n2"]
+
+
+async def test_an_idle_master_connects_only_to_nodes_that_have_layers(world, monkeypatch):
+    monkeypatch.setattr(blob_store, "_TIME_STEP", 0.0)
+    dialer = world.images._dialer
+    monkeypatch.setattr(dialer, "connect", connect := AsyncMock(wraps=dialer.connect))
+
+    async def asked_at_rest():
+        for _ in range(3):
+            connect.reset_mock()
+            await world.maintain(after=15)
+        return sorted(call.args[0].node for call in connect.call_args_list)
+
+    async def layer():
+        yield b"abandoned"
+
+    await world.images.pushed.catalog.begin_push(parse("app:1"))
+    assert await asked_at_rest() == []
+    await world.images.pushed.upload(parse("app:1"), Blob(digest_of(b"abandoned"), 9), layer())
+    assert await asked_at_rest() == ["n1"]
+    await world.maintain(after=UNUSED_TIMEOUT)
+    assert (await asked_at_rest(), world.files()) == ([], [])
+    await world.push(saved("app:1", b"layer"))
+    assert await asked_at_rest() == ["n1", "n2"]
+    await world.set_ready("n2", ready=False)
+    assert await asked_at_rest() == ["n1", "n3"]
 
 
 async def test_layers_that_wait_for_their_removal_cause_no_rounds_until_then(builds, monkeypatch):

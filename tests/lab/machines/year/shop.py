@@ -84,7 +84,7 @@ def set_up(world: World) -> None:
         kubectl -n kube-system create secret generic alerts --from-literal=phone=json://{world.receiver.address}/
         kybern config set {" ".join(_SETTINGS)}
         # A release without this setting keeps all builds.
-        kybern config set image_keep_last={BUILDS_PER_MONTH} || true
+        kybern config set image_keep_last={BUILDS_PER_MONTH} image_ttl=86400 || true
         kybern image push --archive postgres.tar
         awk '/^---/ && ++n == 3 {{exit}} 1' examples/tutorial/guestbook.yaml | kubectl apply --filename -
         kybern user add ci --role edit --all-namespaces --out ci.secret

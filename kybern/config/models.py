@@ -285,8 +285,8 @@ class Cluster(_Config):
     image_keep_last: Annotated[int, msgspec.Meta(ge=1, le=MAX_IMAGES), OMIT_DEFAULT] = MAX_IMAGES
     # How long an older pushed image stays after the last workload has stopped using it.
     image_ttl: Annotated[float, msgspec.Meta(ge=0, le=1e9), OMIT_DEFAULT] = 259_200.0
-    # For how many days the backups of a deleted namespace stay, and a user whose kubeconfig has expired. 36500 keeps
-    # them, and `kybern init` gives a new cluster 90.
+    # For how many days the backups of a deleted namespace or claim stay, and a user whose kubeconfig has expired.
+    # 36500 keeps them, and `kybern init` gives a new cluster 90.
     leftover_days: Annotated[int, msgspec.Meta(ge=1, le=KEEP_LEFTOVERS), OMIT_DEFAULT] = KEEP_LEFTOVERS
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)

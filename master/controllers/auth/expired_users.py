@@ -83,6 +83,11 @@ class ExpiredUserController(Controller):
         secrets = [decode(item, Object) for item in tokens.items]
         if is_needed(account, bindings, ledgers, secrets, self.clock.now()):
             return False
+        # A renewal that the cache has missed would leave a valid user without roles.
+        version = account.metadata.resource_version
+        stored = decode(await self.client.get(SERVICE_ACCOUNTS, account.name, USERS_NAMESPACE), Object)
+        if stored.metadata.resource_version != version:
+            return False
         # The bindings go first, because after a crash they would give their roles to a new user of the same name.
         for binding in bindings:
             resource = ROLE_BINDINGS if binding.namespace else CLUSTER_ROLE_BINDINGS
@@ -91,7 +96,6 @@ class ExpiredUserController(Controller):
             except StatusError as error:
                 if error.reason != Reason.NOT_FOUND:
                     raise
-        version = account.metadata.resource_version
         await self.client.delete(SERVICE_ACCOUNTS, account.name, USERS_NAMESPACE, resource_version=version)
         log.info("removed the user %s, whose kubeconfig expired at %s", account.name, _expiry(account))
         return True

@@ -16,10 +16,13 @@ import msgspec
 from kybern import struct
 from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.backup_state import (
+    EMPTIED,
     REPOSITORY,
     REQUEST,
     RESULT,
     STATUS,
+    DeletedClaims,
+    Emptied,
     Orphaned,
     Request,
     Result,
@@ -33,12 +36,14 @@ from kybern.backups import retention, schedule
 from kybern.backups.destination import CLUSTER, OWNER
 from kybern.backups.errors import BackupError, NoRepositoryError, NotOwnerError, WrongPasswordError
 from kybern.backups.keys import SYSTEM
+from kybern.backups.marks import Listing
 from kybern.backups.repository import Repository
 from kybern.client.informer import Informer
 from kybern.clock import is_from_the_future
 from kybern.config.models import KEEP_LEFTOVERS, VolumeBackup
 from kybern.config.retention import LEFTOVER_DAYS
 from kybern.key import Key
+from master.controllers.backups import leftovers
 from master.controllers.backups.backup import Backups
 from master.controllers.backups.cancellation import unless
 from master.controllers.backups.repository import OwnDestination
@@ -143,6 +148,8 @@ class Maintenance:
         # The records and the answers that were last written, which the cache may not show yet.
         self._tended: dict[str, Tended] = {}
         self._answered: set[str] = set()
+        # The names in the record `EMPTIED`, as of the last survey.
+        self._emptied: frozenset[str] = frozenset()
 
     @property
     def _data(self) -> Mapping[str, str]:
@@ -190,11 +197,31 @@ class Maintenance:
         for name, tended in backup_state.records(data, REPOSITORY, Tended).items():
             if tended.destination != settings.destination:
                 changes[REPOSITORY + name] = None
-        if changes:
+        if changes := changes | self._fold_emptied(data):
             await self._destinations.note(changes)
         for name in self._surveyed[1] - {OWNER}:
             self._controller.queue.add(Key("", name))
         return _SURVEY_RETRY_INTERVAL if status.problem else _SURVEY_INTERVAL
+
+    def _fold_emptied(self, data: Mapping[str, str]) -> dict[str, str | None]:
+        """Return the changes of `backup-state` after which empty repositories take only the room of their names."""
+        location, names, keys = self._surveyed
+        if not location:
+            return {}
+        # This master's own records may be newer than `data`.
+        stored = backup_state.records(data, REPOSITORY, Tended)
+        records = stored | {name: self._tended[name] for name in stored.keys() & self._tended.keys()}
+        before, existing = decode(data.get(EMPTIED), Emptied), self._existing_namespaces()
+        emptied = leftovers.emptied(before, records, names - existing, location, keys)
+        self._emptied = frozenset(emptied.names)
+        changes: dict[str, str | None] = {REPOSITORY + name: None for name in self._emptied & records.keys()}
+        if emptied != before and (emptied.names or EMPTIED in data):
+            changes[EMPTIED] = encode(emptied) if emptied.names else None
+        return changes
+
+    def _existing_namespaces(self) -> set[str]:
+        caches = self._backups.caches
+        return {namespace.name for namespace in caches.namespaces.all()} | {c.namespace for c in caches.claims.all()}
 
     async def _inspect_destination(self, status: Status) -> Status:
         """Open the destination, verify ownership and list the repositories. Return the updated status."""
@@ -221,8 +248,16 @@ class Maintenance:
         """Return a repository's maintenance record, or a new record if there is none for this destination."""
         tended = self._tended.get(name) or decode(self._data.get(REPOSITORY + name), Tended)
         if tended is None or tended.destination != location:
-            tended = self._tended[name] = Tended(location, self._controller.clock.now())
+            now = self._controller.clock.now()
+            tended = Tended(location, now)
+            if name in self._emptied and location == self._surveyed[0]:
+                tended = self._idle(location, now, Orphaned(now, 0))
+            self._tended[name] = tended
         return tended
+
+    def _idle(self, location: str, now: datetime, orphaned: Orphaned | None) -> Tended:
+        """Return the record of a repository that needs neither a new key nor a retention run."""
+        return Tended(location, now, self._surveyed[2], now, _policy(self._settings), orphaned=orphaned)
 
     def _due_times(self, name: str) -> dict[Task, datetime]:
         """Return when each maintenance task is due for a repository; none unless the last survey has found it."""
@@ -277,6 +312,32 @@ class Maintenance:
         # While the gate waits for the nodes, the namespace may come back, or a longer retention become known.
         return tended.sound and is_due() and await self._destinations.gate.is_open() and is_due()
 
+    async def _expire_deleted_claims(
+        self, destination: OwnDestination, repository: Repository, tended: Tended, listing: Listing, now: datetime
+    ) -> DeletedClaims | None:
+        """Count a day for a namespace's deleted claims, remove the backups that are due, and return the new count."""
+
+        def deleted() -> dict[str, list[Backup]]:
+            claims = {claim.uid: claim.name for claim in self._backups.caches.claims_in(repository.name)}
+            return leftovers.of_deleted_claims(listing.backups, claims)
+
+        def due() -> list[Backup]:
+            groups = (group for key, group in deleted().items() if days.get(key, 0) >= self._leftover_days)
+            return [backup for group in groups for backup in group]
+
+        if self._leftover_days == KEEP_LEFTOVERS or self._is_orphaned(repository.name):
+            return None
+        count = leftovers.counted(tended.deleted_claims, list(deleted()), now)
+        days = count.days if count is not None else {}
+        # While the gate waits for the nodes, a longer retention may become known.
+        if tended.sound and due() and await self._destinations.gate.is_open() and (backups := due()):
+            await destination.check_owner()
+            await repository.remove(listing.snapshots_of(backups))
+            log.info("removed %d backups of deleted claims of the namespace %s", len(backups), repository.name)
+            removed = {backup.short_id for backup in backups}
+            return leftovers.counted(count, [key for key in deleted() if key not in removed], now)
+        return count
+
     def due_in(self, name: str) -> float | None:
         """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""
         due = min(self._due_times(name).values(), default=None)
@@ -316,8 +377,7 @@ class Maintenance:
                     await self._write(name, _replace(tended, failed=now, error=f"{task}: {error}"))
                 raise
             # The repository is somebody else's or does not exist, so it needs no maintenance.
-            idle = Tended(tended.destination, now, self._surveyed[2], now, _policy(self._settings))
-            await self._write(name, _replace(idle, orphaned=self._orphaned(name, tended, None)))
+            await self._write(name, self._idle(tended.destination, now, self._orphaned(name, tended, None)))
             if foreign:
                 raise
             return "there is no such repository"
@@ -348,11 +408,14 @@ class Maintenance:
             left = await destination.tidy(repository, listing, settings, self._backups.uids_in(repository.name))
             backups = left.backups
             if await self._has_expired(repository.name, tended, backups):
+                await destination.check_owner()
                 await repository.remove(left.snapshots_of(backups))
                 log.info("removed the %d backups of the deleted namespace %s", len(backups), repository.name)
                 backups = []
             orphaned = self._orphaned(repository.name, tended, backups)
-            return _replace(tended, tidied=now, policy=_policy(self._settings), orphaned=orphaned)
+            deleted = await self._expire_deleted_claims(destination, repository, tended, left, now)
+            tended = _replace(tended, orphaned=orphaned, deleted_claims=deleted)
+            return _replace(tended, tidied=now, policy=_policy(self._settings))
         if tended.orphaned is not None:
             tended = _replace(tended, orphaned=self._orphaned(repository.name, tended, listing.backups))
         damage, lacking = await repository.check(repair=task == "repair")

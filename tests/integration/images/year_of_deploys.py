@@ -1,7 +1,7 @@
 """After a year of twenty deploys a day, the disks and the idle work are what they were after the first tenth of it.
 
 The API server, the controllers of Deployments and ReplicaSets, the retention of images and a node's blob store are
-real, on a clock that is moved. Pods become ready without a node. The cluster's daily backups are only their times,
+real, on a clock that is moved. Pods become ready without a node. The cluster's daily backups are only their tags,
 which the real retention thins out. `KYBERN_DEPLOYS` sets the number of deploys.
 """
 
@@ -29,6 +29,7 @@ from kybern.images.manifests import blobs_of
 from kybern.rpc.agents import AgentDialer
 from master.controllers.workloads.deployments.controller import DeploymentController
 from master.controllers.workloads.replicasets import ReplicaSetController
+from master.images.expiry import BackupNeeds, backup_tag
 from tests.image_archives import saved
 
 DEPLOYS = int(os.environ.get("KYBERN_DEPLOYS", "7300"))
@@ -118,13 +119,16 @@ def running_images(revisions):
 async def end_day(world, backups):
     """Returns the backups that are kept."""
     sequence = backups[-1].sequence + 1 if backups else 1
+    key, _, codes = backup_tag(await world.images.pushed.retention.running()).partition("=")
     backups = [
         *backups,
-        Backup(str(sequence), "cluster", world.clock.now(), claim_uid="1", own=True, sequence=sequence),
+        Backup(
+            str(sequence), "cluster", world.clock.now(), claim_uid="1", own=True, sequence=sequence, tags={key: codes}
+        ),
     ]
     gone = retention.expired(backups, retention.policy_of(SETTINGS.volume_backup))
     backups = [backup for backup in backups if backup not in gone]
-    await world.images.pushed.catalog.note_backups(backup.time for backup in backups)
+    await world.images.pushed.catalog.note_backups(BackupNeeds.of(backups))
     # Only events have leases here, and the store's timers for them run on real time.
     for lease in {pair.lease for pair in (await world.store.range(b"/", b"0")).items} - {0}:
         await world.store.lease_revoke(lease)

@@ -27,6 +27,8 @@ PRIVATE = "private"
 # The destination to which this cluster has last written a backup.
 USED = "used"
 STATUS = "status"
+# The record `Emptied`.
+EMPTIED = "emptied"
 # After a theft, no backup is made: anywhere while the keys are replaced, and then at these destinations, one a line.
 HELD_EVERYWHERE = "held-everywhere"
 HELD_AT = "held-at"
@@ -71,6 +73,23 @@ class Orphaned(Record, frozen=True):
     age: Age | None = None
 
 
+class DeletedClaims(Record, frozen=True):
+    """For how long the backups of a namespace's deleted claims have been left over."""
+
+    # Says when the next day is counted.
+    calendar: Age
+    # By the short id of each claim's newest backup. Another one shows that the claim has existed again.
+    days: dict[str, int]
+
+
+class Emptied(Record, frozen=True):
+    """Stands for the `Tended` of all repositories that have neither a namespace nor backups."""
+
+    destination: str
+    keys: str
+    names: tuple[str, ...]
+
+
 class Tended(Record, frozen=True):
     """What has been done for a repository."""
 
@@ -92,6 +111,8 @@ class Tended(Record, frozen=True):
     error: str = ""
     # Set by the first retention run after the namespace has gone.
     orphaned: Orphaned | None = None
+    # None while the namespace has no such claims, or their backups are kept for ever.
+    deleted_claims: DeletedClaims | None = None
 
     @property
     def sound(self) -> bool:

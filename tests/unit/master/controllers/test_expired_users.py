@@ -124,3 +124,37 @@ async def test_a_binding_or_a_token_secret_keeps_the_user(what):
             await world.client.create(resources.SECRETS, secret, USERS_NAMESPACE)
         assert await exists_after(world, 5)
         assert len(world.client.all(ROLE_BINDINGS)) == 1
+
+
+@virtual
+async def test_a_clock_that_goes_back_counts_no_day():
+    async with ada_expires_tomorrow(leftover_days=2) as world:
+        await renew(world, -100)
+        for turn in range(3):
+            world.clock.jump(timedelta(days=-2))
+            patch = {"metadata": {"labels": {"turn": str(turn)}}}
+            await world.client.patch(resources.SERVICE_ACCOUNTS, "ada", patch, USERS_NAMESPACE)
+            assert await exists_after(world, 0.01)
+
+
+@virtual
+async def test_a_renewal_during_the_removal_keeps_the_user_and_the_roles(monkeypatch):
+    async with ada_expires_tomorrow(leftover_days=1) as world:
+        listed = world.client.list
+
+        async def renewing(resource, *args, **options):
+            if resource == resources.SECRETS:
+                await renew(world, 365)
+            return await listed(resource, *args, **options)
+
+        monkeypatch.setattr(world.client, "list", renewing)
+        assert await exists_after(world, 3)
+        assert len(world.client.all(ROLE_BINDINGS)) == len(world.client.all(CLUSTER_ROLE_BINDINGS)) == 1
+
+
+@virtual
+async def test_a_binding_that_another_subject_was_added_to_keeps_the_user():
+    async with ada_expires_tomorrow(leftover_days=1) as world:
+        subjects = [ADA, {"kind": "User", "name": "bob"}]
+        await world.client.patch(ROLE_BINDINGS, "kybern-user:ada", {"subjects": subjects}, "default")
+        assert await exists_after(world, 5)

@@ -1,8 +1,9 @@
-"""The backups of a deleted namespace go after `leftover_days`. Without that, they are named and cost no daily work."""
+"""The backups of a deleted namespace or claim go after `leftover_days`."""
 
 import asyncio
 import contextlib
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -10,15 +11,19 @@ import pytest
 from kybern import struct
 from kybern.api import resources
 from kybern.api.helpers.backups import backup_state
-from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.backups.volume_backups import Backup, encode
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.backups import marks
 from kybern.backups.keys import SYSTEM
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.kinds.backups import findings
+from master.controllers.backups import leftovers
+from master.controllers.backups.gate import PurgeGate
 from tests.jumping_clock import JumpingClock
 from tests.unit.master import cluster
 from tests.unit.master.cluster import NAMESPACE
-from tests.unit.master.controllers.backups.rig import Rig, Step
+from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
 from tests.virtual_time import virtual
 
 COMMAND = "kybern config set leftover_days=90"
@@ -165,3 +170,104 @@ async def test_the_backups_of_another_cluster_never_go():
     async with deleted_namespace(of_another_cluster=True) as rig:
         keep_for(rig, 1)
         assert await backups_on_each_day(rig, 3) == [1, 1, 1]
+
+
+@contextlib.asynccontextmanager
+async def deleted_claim():
+    """The namespace keeps another claim, with a backup of its own."""
+    async with Rig().database(volumes=("data", "log")) as rig:
+        await rig.run("backup")
+        await rig.run("backup", "log-db-0")
+        await rig.client.delete(STATEFUL_SETS, "db", NAMESPACE)
+        await rig.client.delete(PERSISTENT_VOLUME_CLAIMS, CLAIM, NAMESPACE)
+        await rig.until(lambda: not rig.claim())
+        yield rig
+
+
+def claims_with_backups(rig):
+    listing = marks.sort_out([one for one, _ in rig.repositories[LOCATION].snapshots])
+    return {backup.claim for backup in listing.backups}
+
+
+def state(rig):
+    return rig.client.read(resources.CONFIG_MAPS, backup_state.NAME, SYSTEM)["data"]
+
+
+@virtual
+async def test_the_backups_of_a_deleted_claim_go_once_the_setting_is_on():
+    async with deleted_claim() as rig:
+        await backups_on_each_day(rig, 2)
+        assert "calendar" not in state(rig)[backup_state.REPOSITORY + NAMESPACE]
+        keep_for(rig, 3)
+        left = []
+        for days in (1, 400, 1, 1):
+            await after(rig, days)
+            left.append(claims_with_backups(rig))
+        assert left == [{CLAIM, "log-db-0"}] * 3 + [{"log-db-0"}]
+
+
+@pytest.mark.parametrize("deleted", [deleted_namespace, deleted_claim])
+@pytest.mark.parametrize("obstacle", ["gate", "damage"])
+@virtual
+async def test_a_closed_gate_or_a_damaged_repository_keeps_them(deleted, obstacle, monkeypatch):
+    async with deleted() as rig:
+        if obstacle == "gate":
+            monkeypatch.setattr(PurgeGate, "is_open", AsyncMock(return_value=False))
+        else:
+            rig.repositories[LOCATION].damaged = True
+            await ask(rig, "check", NAMESPACE)
+        keep_for(rig, 1)
+        await backups_on_each_day(rig, 3)
+        assert CLAIM in claims_with_backups(rig)
+
+
+@virtual
+async def test_a_namespace_that_comes_back_while_the_gate_waits_keeps_them(monkeypatch):
+    async with deleted_namespace() as rig:
+
+        async def is_open(_):
+            await rig.client.create(resources.NAMESPACES, {"metadata": {"name": NAMESPACE}})
+            await asyncio.sleep(1)
+            return True
+
+        monkeypatch.setattr(PurgeGate, "is_open", is_open)
+        keep_for(rig, 1)
+        assert await backups_on_each_day(rig, 2) == [1, 1]
+
+
+def test_which_claims_count_as_deleted():
+    def backup(uid, name, *, own=True):
+        return Backup(f"of-{uid}", name, datetime(2026, 1, 1, tzinfo=UTC), claim_uid=uid, own=own)
+
+    kept = [backup("1", "exists"), backup("2", "foreign", own=False), backup("", "unknown"), backup("3", "awaited")]
+    backups = [*kept, backup("4", "gone"), backup("5", "exists")]
+    assert list(leftovers.of_deleted_claims(backups, {"1": "exists", "6": "awaited"})) == ["of-4", "of-5"]
+
+
+def test_a_tenant_with_many_deleted_claims_cannot_fill_the_record_or_reset_a_count():
+    now = datetime(2026, 1, 1, tzinfo=UTC)
+    count = leftovers.counted(
+        leftovers.counted(None, ["a"], now), [*map(str, range(999)), "a"], now + timedelta(days=1)
+    )
+    assert count is not None
+    assert (len(count.days), count.days["a"], count.days["0"]) == (leftovers.MAX_COUNTED_CLAIMS, 1, 0)
+
+
+@virtual
+async def test_an_empty_repository_keeps_only_its_name_until_that_is_used_again():
+    async with deleted_namespace() as rig:
+        key = backup_state.REPOSITORY + NAMESPACE
+        await after(rig, 0)
+        assert key in state(rig)
+        await ask(rig, "remove", NAMESPACE, backups(rig))
+        assert [await after(rig, 30) for _ in range(2)] == [set(), set()]
+        assert (key in state(rig), NAMESPACE in state(rig)[backup_state.EMPTIED]) == (False, True)
+        await rig.client.create(resources.NAMESPACES, {"metadata": {"name": NAMESPACE}})
+        assert Step.SNAPSHOTS in await after(rig, 0)
+        assert (key in state(rig), backup_state.EMPTIED in state(rig)) == (True, False)
+
+
+def test_an_empty_repository_is_looked_at_again_for_a_new_password_or_destination():
+    before = backup_state.Emptied("/a", "keys", ("preview",))
+    places = [("/a", "keys"), ("/a", "new keys"), ("/b", "keys")]
+    assert [leftovers.emptied(before, {}, {"preview"}, *place).names for place in places] == [("preview",), (), ()]

@@ -1,0 +1,53 @@
+"""What deleted claims and namespaces leave behind in a destination and in the records of it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
+
+from kybern.api.helpers.backups.backup_state import DeletedClaims, Emptied, Tended
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.leftovers import aged
+
+# All namespaces share one ConfigMap, so the days of further claims are counted only when these have gone.
+MAX_COUNTED_CLAIMS = 200
+
+
+def of_deleted_claims(backups: Iterable[Backup], claims: Mapping[str, str]) -> dict[str, list[Backup]]:
+    """The backups of each claim that is gone, by the short id of its newest, the oldest claim first.
+
+    `claims` has the names of the existing claims by their UIDs. Left out are claims with a backup of another cluster,
+    and those whose name another claim has that lacks backups, because it may be waiting for their restore.
+    """
+    by_claim: dict[str, list[Backup]] = {}
+    for backup in sorted(backups, key=lambda backup: backup.order):
+        by_claim.setdefault(backup.claim_uid, []).append(backup)
+    without_backups = {name for uid, name in claims.items() if uid not in by_claim}
+    return {
+        group[-1].short_id: group
+        for uid, group in by_claim.items()
+        if uid and uid not in claims and all(one.own and one.claim not in without_backups for one in group)
+    }
+
+
+def counted(before: DeletedClaims | None, deleted: Sequence[str], now: datetime) -> DeletedClaims | None:
+    """The days at `now` of the claims with these keys of `of_deleted_claims`."""
+    if not deleted:
+        return None
+    calendar = aged(before.calendar if before is not None else None, now)
+    days = {key: count + calendar.days - before.calendar.days for key, count in before.days.items()} if before else {}
+    chosen = sorted(deleted, key=lambda key: key not in days)[:MAX_COUNTED_CLAIMS]
+    return DeletedClaims(calendar, {key: days.get(key, 0) for key in chosen})
+
+
+def emptied(
+    before: Emptied | None, records: Mapping[str, Tended], gone: Collection[str], destination: str, keys: str
+) -> Emptied:
+    """The repositories that need no record of their own. `gone` are those whose namespace does not exist."""
+    is_current = before is not None and (before.destination, before.keys) == (destination, keys)
+    names = set(before.names if before is not None and is_current else ()) - records.keys()
+    for name, tended in records.items():
+        is_empty = tended.orphaned is not None and tended.orphaned.backups == 0 and tended.tidied is not None
+        if is_empty and tended.sound and not tended.error and (tended.destination, tended.keys) == (destination, keys):
+            names.add(name)
+    return Emptied(destination, keys, tuple(sorted(name for name in names if name in gone)))

@@ -25,7 +25,8 @@ _OVERDUE_SHARE = 0.25
 # Replacing a CA takes planning.
 _CA_NOTICE = timedelta(days=90)
 _MIN_MASTER_NOTICE = timedelta(days=14)
-_NODE_NOTICE, _NODE_URGENCY = timedelta(days=30), timedelta(days=7)
+_NODE_NOTICE = timedelta(days=30)
+_NODE_URGENCY = timedelta(days=7)
 _SITE_NOTICE = timedelta(days=21)
 # The findings that say that a deadline is near, or has passed.
 REASONS = frozenset({reasons.CERTIFICATE_EXPIRING, reasons.CERTIFICATE_EXPIRED, reasons.USER_EXPIRING})

@@ -48,3 +48,7 @@ def test_the_history_begins_anew_after_a_jump_of_the_clock(jump):
     new = Sample(samples[-1].time + jump, 5)
     assert is_due(samples, new.time)
     assert with_sample(samples, new) == [new]
+
+
+def test_what_is_full_and_does_not_grow_has_no_forecast():
+    assert forecast(history(5, lambda _: 100), 0) is None

@@ -9,7 +9,7 @@ from kybern.findings import Ref
 from node.disk.owner import DiskOwner
 from node.disk.policy import Amount, Item, Kind
 from node.disk.space import Space
-from node.health.growth import GrowthCheck
+from node.health.growth import GrowthCheck, findings_of
 from node.volumes.interface import run_in_thread
 
 MB = 1 << 20
@@ -74,3 +74,27 @@ async def test_pushed_images_that_outgrow_the_room_are_named_at_once(machine):
 async def test_damaged_samples_are_measured_anew(machine):
     (machine.folder / "disk-growth.json").write_text("{")
     assert await machine.days_until_warned("database", 200 * MB) == 2
+
+
+async def test_images_that_give_way_count_as_room(machine):
+    machine.images = 300 * MB
+    assert await machine.days_until_warned("database", 100 * MB) == 2
+    assert "full in about 6 days" in (await machine.look())[0].cause
+
+
+async def test_a_disk_on_which_only_images_that_give_way_grow_has_no_trend(machine):
+    machine.database = 500 * MB
+    for _ in range(12):
+        machine.images += 25 * MB
+        machine.now += timedelta(hours=6)
+        assert await machine.look() == []
+
+
+async def test_no_sample_is_taken_while_a_holder_cannot_say_what_it_has(machine):
+    machine.offers = AsyncMock(side_effect=OSError)
+    await machine.look()
+    assert not (machine.folder / "disk-growth.json").exists()
+
+
+def test_a_few_pushed_images_are_not_blamed_for_a_full_disk(tmp_path):
+    assert findings_of(tmp_path, [], room=0, pushed=MB, total=1000 * MB) == []

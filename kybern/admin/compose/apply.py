@@ -437,8 +437,11 @@ class Applier:
         )
         plan.outdated = [name for name in plan.outdated if name[0] not in WORKLOADS or name[1] not in self._scope.idle]
         for document in (each.document for each in converted.workloads):
-            if self._scope.recreated & keeping.services_of(document) and self._scope.starts(document):
-                plan.recreate(document, state.owned.get(name_of(document)))
+            present = state.owned.get(name_of(document))
+            # A task that has ended runs again if the user names it.
+            again = map(naming.label, options.services if present is not None and stopping.has_ended(present) else ())
+            if self._scope.recreated.union(again) & keeping.services_of(document) and self._scope.starts(document):
+                plan.recreate(document, present)
         if options.like_up:
             plan.orphans = orphans.of_removed_services(plan.orphans, converted, state)
         plan.outdated += [name for name in plan.orphans if options.prune or name in unwanted]

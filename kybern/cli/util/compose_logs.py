@@ -108,7 +108,7 @@ async def stay(
     printer: Printer,
     grace: int | None,
 ) -> int:
-    """Follow the logs until the `ending` or a signal, then stop the services. Returns the exit code.
+    """Follow the logs until the `ending` or a signal, which stops the services. Returns the exit code.
 
     Raises:
         StatusError: the API refuses.
@@ -136,7 +136,8 @@ async def stay(
         # A second Ctrl-C ends the command at once.
         for number in _STOP_SIGNALS:
             loop.remove_signal_handler(number)
-        await Lifecycle(client, output).stop(Scope(ending.services, project), grace)
+        if code is None or ending.aborts(code):
+            await Lifecycle(client, output).stop(Scope(ending.services, project), grace)
         # The last lines are still on their way.
         await asyncio.wait([logs], timeout=_POLL_INTERVAL)
     finally:

@@ -10,15 +10,19 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.applying.status import find_services
+from kybern.admin.compose.applying.stopping import has_ended
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service import one_off
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.errors import forbidden
+from kybern.cli.util.compose_logs import ServicePrinter, stay
 from tests.integration.control.compose_shop import Shop, open_shop
 
 WEB = "  web: {image: b, stop_grace_period: 1s, depends_on: [db], deploy: {replicas: %d}}\n"
@@ -106,6 +110,27 @@ async def test_the_job_of_a_scheduled_task_is_not_taken_for_its_service(shop: Sh
     job = spec(shop, "CronJob", "db-dump")["jobTemplate"]
     await shop.world.client.create(RESOURCES["Job"], {**job, "metadata": {"name": "db-dump-1"}}, "shop")
     assert (await find_services(shop.client, ["db"]))["db"]["kind"] == "Deployment"
+
+
+async def test_an_attached_up_of_a_task_runs_it_each_time_and_leaves_its_dependency_running(shop: Shop) -> None:
+    await shop.apply("", "  init: {image: b, restart: 'no', depends_on: [db]}", ApplyOptions(services=["db"]))
+    project, runs = load(LoadOptions([shop.folder], name="shop")), set()
+    printer = ServicePrinter(timestamps=False, coloured=False, prefix=False)
+    for named in (["init"], ["init"], []):
+        await Applier(shop.client, ApplyOptions(services=named, like_up=True), shop).apply(project, ConvertOptions())
+        while not has_ended(job := shop.read(RESOURCES["Job"], "init")):
+            for pod in await shop.client.all("Pod", f"{naming.SERVICE}=init"):
+                ended = {"name": "init", "image": "b", "imageID": "", "ready": False, "restartCount": 0}
+                status = {
+                    "phase": "Succeeded",
+                    "containerStatuses": [{**ended, "state": {"terminated": {"exitCode": 0}}}],
+                }
+                name = pod["metadata"]["name"]
+                await shop.world.client.patch(RESOURCES["Pod"], name, {"status": status}, "shop", subresource="status")
+        runs.add(job["metadata"]["uid"])
+    assert len(runs) == 2
+    assert await stay(shop.client, shop, project, (), Ending(["init", "db"], named=["init"]), printer, None) == 0
+    assert spec(shop, "Deployment", "db")["replicas"] == 1
 
 
 async def test_tasks_are_suspended_until_their_own_service_starts(shop: Shop) -> None:

@@ -22,6 +22,8 @@ class Ending:
     on_exit: bool = False
     on_failure: bool = False
     exit_code_from: str = ""
+    # As in Compose, only the services that the user has named count, and not their dependencies.
+    named: Sequence[str] = ()
     began: datetime = field(default_factory=lambda: datetime.now(UTC))
     # How often each container had ended before.
     before: Mapping[tuple[str, str, str], int] = field(default_factory=dict)
@@ -32,7 +34,7 @@ class Ending:
 
     def exit_code(self, found: Sequence[Container]) -> int | None:
         """The command's exit code, or None while it goes on. Pure."""
-        labels = set(map(naming.label, self.services))
+        labels = set(map(naming.label, filter(None, (*(self.named or self.services), self.exit_code_from))))
         own = [each for each in found if each.service in labels and not each.one_off]
         ended = [each for each in own if each.created_at and _ends(each) > self.before.get(_key(each), 0)]
         causes = [each for each in ended if self.on_exit or (self.on_failure and each.exit_code)]
@@ -43,6 +45,10 @@ class Ending:
             chosen = [each for each in own if each.service == label and each.created_at and _ends(each)]
             return chosen[0].exit_code if chosen else _TERMINATED
         return causes[0].exit_code if causes else 0
+
+    def aborts(self, code: int) -> bool:
+        """Whether the services that still run are stopped when the command ends by itself with this code. Pure."""
+        return self.on_exit or (self.on_failure and code != 0)
 
 
 def _key(container: Container) -> tuple[str, str, str]:

@@ -30,7 +30,6 @@ nav:
       - concepts.md
       - Alternatives: choosing.md
       - From Docker Compose: compose.md
-      - Updating a Compose project: compose-updates.md
       - From k3s: from-k3s.md
       - differences.md
       - production.md
@@ -118,6 +117,7 @@ nav:
           - reference/images.md
           - reference/compose.md
           - reference/compose-commands.md
+          - reference/compose-updates.md
           - reference/compose-data.md
           - reference/compose-networks.md
           - reference/compose-differences.md

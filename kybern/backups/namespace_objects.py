@@ -14,6 +14,7 @@ from kybern.api.helpers import default_classes, replication
 from kybern.api.helpers.backups import namespace_uids, recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
+from kybern.api.helpers.docker_network import SHARED_NETWORK
 from kybern.api.helpers.pods import pod_security
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, VOLUME_HOLD
 from kybern.api.types.ingresses import RESERVED_HOSTS
@@ -188,7 +189,11 @@ def rewritten(stored: Stored, target: str, backup: str) -> Document:
     match stored.plural:
         case "namespaces":
             document["metadata"]["name"] = target
-            document["metadata"].get("labels", {}).pop("kubernetes.io/metadata.name", None)
+            labels = document["metadata"].get("labels", {})
+            labels.pop("kubernetes.io/metadata.name", None)
+            # On a shared network, a copy would use the original's databases, and answer to its names.
+            for key in [key for key in labels if key.startswith(SHARED_NETWORK) and source != target]:
+                del labels[key]
             annotate(document, {namespace_uids.EARLIER_UIDS: None, RESTORING: None})
             annotate(document, {RESERVED_HOSTS: None} if source != target else {})
         case "storageclasses":

@@ -143,3 +143,12 @@ def test_a_tag_that_names_another_image_now_is_reported():
     assert images.wanted(state, pods, []) == {"shop:1": image}
     present.digest = "sha256:other"
     assert images.retagged(state, pods, [present]) == ["shop:1"]
+
+
+def test_a_copy_of_a_namespace_is_not_on_the_originals_shared_networks():
+    labels = {"shared-network.kybern.io/backend": "true", "team": "a"}
+    namespace = stored("namespaces/shop", "Namespace", meta={"labels": labels})
+    assert [rewritten(namespace, name, "abc")["metadata"]["labels"] for name in ("copy", "shop")] == [
+        {"team": "a"},
+        labels,
+    ]

@@ -42,6 +42,7 @@ EXAMPLES = {
     "compose stop": ["", "web"],
     "compose start": ["", "--wait web"],
     "compose restart": ["web"],
+    "compose rm": ["--stop web"],
     "compose pull": ["", "web"],
     "compose build": ["", "--no-cache web"],
     "compose config": ["", "--services"],

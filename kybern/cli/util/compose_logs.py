@@ -20,7 +20,7 @@ from kybern.admin.compose.verbs import containers
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.errors import StatusError
-from kybern.api.helpers.log_records import Line
+from kybern.api.helpers.log_records import Line, Notice
 from kybern.cli.util.log_stream import Printer, harmless, show
 from kybern.duration import parse_duration
 from kybern.errors import UserError
@@ -46,6 +46,12 @@ class ServicePrinter(Printer):
         # A service that shares the network of another is a container in that one's pod.
         name = line.pod if line.pod.startswith(line.container) else f"{line.pod} {line.container}"
         print(f"{self.styled(harmless(f'{name} |'), line)} {text}" if self._has_prefix else text)
+
+    @override
+    def notice(self, notice: Notice) -> None:
+        # Each `up` follows its services before they have started, and that must not look like an error.
+        if not notice.text.endswith("with a log yet"):
+            super().notice(notice)
 
 
 def moment(option: str, text: str) -> datetime:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from kybern.api.helpers.log_records import Notice
 from kybern.cli.arguments import normalize
 from kybern.cli.main import run
+from kybern.cli.util.compose_logs import ServicePrinter
 
 FILE = """
 services:
@@ -81,6 +83,13 @@ def test_only_a_namespace_is_moved_before_the_verb(typed, parsed):
 def test_an_installer_can_see_that_compose_is_there(capsys):
     assert run(["compose"]) == 0
     assert "Commands:" in capsys.readouterr().out
+
+
+def test_a_container_that_is_about_to_start_is_no_news(capsys):
+    printer = ServicePrinter(timestamps=False, coloured=False, prefix=True)
+    for text in ("job/init has no container named init with a log yet", "n1 does not answer"):
+        printer.notice(Notice(text))
+    assert capsys.readouterr().err == "kybern: n1 does not answer\n"
 
 
 def test_only_the_named_service_is_built(tmp_path, monkeypatch):

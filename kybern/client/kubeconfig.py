@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -36,6 +36,8 @@ class Access:
     cluster: str = ""
     # Name and URL of each master that has a context of its own. They are tried when `server` is down.
     masters: tuple[tuple[str, str], ...] = ()
+    # Is called with the text of each warning that the API sends.
+    on_warning: Callable[[str], None] | None = None
 
 
 def default_files(fallback: Path | None = None) -> list[Path]:

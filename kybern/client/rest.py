@@ -12,6 +12,7 @@ import os
 import ssl
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Any, Self
 
 import aiohttp
@@ -34,6 +35,9 @@ _NOT_CONNECTED = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, 
 _IF_CAS_WERE_REPLACED = (
     "If the cluster's CAs have been replaced, run `kybern cluster up`, or ask an administrator for a new kubeconfig"
 )
+_IF_DATES_ARE_WRONG = "Check the clocks of this computer and of the master. If they are right, run `kybern cluster up`"
+# OpenSSL's codes for a certificate that is not valid yet, and for one that has expired.
+_WRONG_DATES = (9, 10)
 
 
 def context_of(access: Access) -> ssl.SSLContext:
@@ -261,12 +265,18 @@ class Api:
                 ssl=self._context,
                 server_hostname=access.server_name or None,
             ) as answer:
+                if access.on_warning is not None:
+                    for header in answer.headers.getall("Warning", ()):
+                        access.on_warning(header.partition('"')[2].removesuffix('"'))
                 if answer.status >= 300:
                     _checked(answer.status, await answer.read())
                 yield answer
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             route = f" through the proxy {URL(proxy).host} (HTTPS_PROXY; NO_PROXY exempts it)" if proxy else ""
-            raise errors.unavailable(f"the API at {server} cannot be reached{route}: {_error_text(error)}") from error
+            # A server that refuses a client's certificate only closes the connection.
+            own = "" if isinstance(error, _NOT_CONNECTED) else _about_dates(access.certificate)
+            message = f"the API at {server} cannot be reached{route}: {_error_text(error)}{own}"
+            raise errors.unavailable(message) from error
         finally:
             if session is not self._session:
                 await session.close()
@@ -275,11 +285,27 @@ class Api:
 def _summary(failures: list[errors.StatusError]) -> errors.StatusError:
     """One error for all servers. A server that is not synced is worth asking again, so its error wins."""
     message = "; ".join(failure.message for failure in failures)
-    if any(isinstance(failure.__cause__, aiohttp.ClientConnectorCertificateError) for failure in failures):
-        message = f"{message}. {_IF_CAS_WERE_REPLACED}"
+    causes = (failure.__cause__ for failure in failures)
+    if untrusted := [each for each in causes if isinstance(each, aiohttp.ClientConnectorCertificateError)]:
+        by_date = all(getattr(each.certificate_error, "verify_code", 0) in _WRONG_DATES for each in untrusted)
+        message = f"{message}. {_IF_DATES_ARE_WRONG if by_date else _IF_CAS_WERE_REPLACED}"
     elif len(failures) == 1:
         return failures[0]
     return next((failure for failure in failures if failure.not_synced), errors.unavailable(message))
+
+
+def _about_dates(pem: bytes) -> str:
+    """What an error should add about a kubeconfig's certificate; empty if there is none, or it is valid today."""
+    from cryptography import x509  # noqa: PLC0415 - slow, and only a failure needs it
+
+    with contextlib.suppress(ValueError):
+        certificate, now = x509.load_pem_x509_certificate(pem), datetime.now(UTC)
+        if (end := certificate.not_valid_after_utc) <= now:
+            advice = "Run `kybern cluster up`, or ask an administrator for a new kubeconfig"
+            return f"; the kubeconfig's certificate expired on {end:%Y-%m-%d}. {advice}"
+        if now < (start := certificate.not_valid_before_utc):
+            return f"; the kubeconfig's certificate is valid only from {start:%Y-%m-%d %H:%M} UTC on. Check the clocks"
+    return ""
 
 
 def _error_text(error: Exception) -> str:

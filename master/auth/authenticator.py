@@ -111,9 +111,8 @@ class TokenAuthenticator(Authenticator):
         entry = self._lookup.cached(resources.SERVICE_ACCOUNTS, USERS_NAMESPACE, name)
         if entry is None or left >= accounts.notice_for(decode(entry.raw, Object), end):
             return ""
-        return (
-            f"this kubeconfig expires on {end:%Y-%m-%d}; an administrator gets a new one with: kybern user renew {name}"
-        )
+        advice = f"an administrator gets a new one with: kybern user renew {name}"
+        return f"{accounts.EXPIRY_WARNING} {end:%Y-%m-%d}; {advice}"
 
     async def _oidc_user(self, token: str, issuer: str) -> User:
         try:

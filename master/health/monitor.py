@@ -132,6 +132,8 @@ class HealthMonitor:
             reported = await self._daemon_findings(await self._plane.get(allow_stale=True))
             if explanation.object.kind == "PersistentVolumeClaim":
                 reported += await self._backups.get(allow_stale=True)
+            if explanation.object.kind == "ServiceAccount":
+                reported += self._expiring_users()
             if explanation.object.kind in _KNOWN_BY_USE:
                 reported += [f for f in await self._findings.get(allow_stale=True) if f.object == explanation.object]
             # Only the nodes tell of their firewalls, and a tenant's explanation was made without them.

@@ -24,6 +24,8 @@ VALID = "valid"
 EXPIRED = "expired"
 # The expiry of a kubeconfig is announced this long ahead.
 NOTICE = timedelta(days=30)
+# The API's warning about that begins with these words.
+EXPIRY_WARNING = "this kubeconfig expires on"
 # Every namespace has this account.
 DEFAULT_ACCOUNT = "default"
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import os
 import sys
 from collections.abc import Coroutine, Mapping, Sequence
@@ -60,31 +61,42 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
     if has_proxy and os.path.isdir(folder) and _is_own_master(access.server, folder):  # noqa: PTH112 - never raises
         access = dataclasses.replace(access, direct=True)
     # A CI job's kubeconfig is a copy of a secret, so a renewal there would only end the warning about that secret.
-    if access.token and sys.stdin.isatty() and sys.stderr.isatty() and not os.environ.get("CI"):
-        _renew_if_due(access, files)
-    return access
+    is_attended = access.token and sys.stdin.isatty() and sys.stderr.isatty() and not os.environ.get("CI")
+    if is_attended and _renew_if_due(access, files):
+        return access
+    return dataclasses.replace(access, on_warning=_tell_of_expiry)
 
 
-def _renew_if_due(access: Access, files: Sequence[Path]) -> None:
-    """The old token stays valid, so the command goes on with it whatever happens here."""
+@functools.cache
+def _tell_of_expiry(warning: str) -> None:
+    """Print once that the kubeconfig expires. A command has its own words for what the other warnings say."""
+    from kybern.api.helpers.accounts import EXPIRY_WARNING  # noqa: PLC0415 - see rest_client
+
+    if warning.startswith(EXPIRY_WARNING):
+        typer.echo(printable(f"warning: {warning}"), err=True)
+
+
+def _renew_if_due(access: Access, files: Sequence[Path]) -> bool:
+    """Return whether it was renewed. The old token stays valid, so the command goes on with it in any case."""
     with contextlib.suppress(RuntimeError):
         asyncio.get_running_loop()
         # A command that reads the file again in the middle of its work has tried at its start.
-        return
+        return False
     import_aiohttp()
     from kybern.admin.users import renewal  # noqa: PLC0415 - see rest_client
 
     if not renewal.is_due(access.token, datetime.now(UTC)):
-        return
+        return False
     try:
         end = run_with_spinner("renewing the kubeconfig", renewal.renew(rest_client(access), access.token, files))
     except (StatusError, OSError, UserError) as error:
         # Only administrators may renew, and a finding tells them of the others.
         if not (isinstance(error, StatusError) and error.code == 403):
             typer.echo(printable(f"warning: the kubeconfig was not renewed: {error}"), err=True)
-    else:
-        if end is not None:
-            typer.echo(f"Renewed this computer's kubeconfig until {end:%Y-%m-%d}.", err=True)
+        return False
+    if end is not None:
+        typer.echo(f"Renewed this computer's kubeconfig until {end:%Y-%m-%d}.", err=True)
+    return end is not None
 
 
 def _is_own_master(server: str, folder: Path) -> bool:

@@ -287,6 +287,8 @@ def _alerts(facts: Facts) -> _Verdict:
 
 def _deadlines(facts: Facts) -> _Verdict:
     if near := [finding for finding in _known(facts.findings) if finding.reason in calendar.REASONS]:
+        if len(near) > 1:
+            return _Verdict("open", f"{near[0].cause} That is one of {len(near)} such findings.", "kybern status")
         return _open_because(near[0])
     return _Verdict("done", "No CA, certificate or user's kubeconfig is about to expire.")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ssl
 from collections.abc import AsyncIterator
@@ -10,10 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks
 from kybern.bootstrap.cluster_file import Layout
 from kybern.bootstrap.membership import load_cluster_cas
 from kybern.cli.main import run
+from kybern.client.kubeconfig import Access
+from kybern.client.rest import Api
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig, Tls
 from kybern.daemon import StartupError
@@ -80,6 +84,44 @@ async def test_an_expired_certificate_is_refused(first: Path, tmp_path: Path) ->
         assert (await health_checks.health(address, expired)).state == "Down"
     with pytest.raises(StartupError, match=r"x\.crt expired at"):
         check_files(expired.cert, expired.key, expired.ca, utc_now())
+
+
+def issued(first: Path, folder: Path, days: int) -> Tls:
+    """A certificate for a server and a client, from a clock that was this far ahead."""
+    then, files = utc_now() + timedelta(days=days), Tls(folder / "x.crt", folder / "x.key", first / "pki" / "ca.crt")
+    pair = issue(load_cluster_cas(first).api, Identity("x", (GROUP_MASTERS,)), then, hosts=["127.0.0.1"], server=True)
+    pair.write(files.cert, files.key)
+    return files
+
+
+async def test_a_daemon_s_certificate_from_the_future_is_not_called_expired(first: Path, tmp_path: Path) -> None:
+    async with serving(issued(first, tmp_path, 30)) as address:
+        assert "not valid yet" in (await health_checks.health(address, tls(first, "admin"))).problem
+
+
+@pytest.mark.parametrize(
+    ("of_server", "of_client", "said"),
+    [
+        (0, -400, "the kubeconfig's certificate expired on"),
+        (0, 30, "the kubeconfig's certificate is valid only from"),
+        (30, 0, "Check the clocks"),
+        (-400, 0, "Check the clocks"),
+    ],
+)
+async def test_a_command_names_the_certificate_whose_dates_are_wrong(first, tmp_path, of_server, of_client, said):
+    own, client = issued(first, tmp_path / "server", of_server), issued(first, tmp_path / "client", of_client)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=own.ca)
+    context.load_cert_chain(own.cert, own.key)
+    context.verify_mode = ssl.CERT_OPTIONAL
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=context) as server:
+        access = Access(
+            f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}",
+            authority=client.ca.read_bytes(),
+            certificate=client.cert.read_bytes(),
+            key=client.key.read_bytes(),
+        )
+        with pytest.raises(StatusError, match=said):
+            await Api(access).get("/version", {})
 
 
 def test_daemon_reports_a_certificate_of_another_cluster(first: Path, tmp_path: Path) -> None:

@@ -10,11 +10,14 @@ import pytest
 
 from kybern import reasons
 from kybern.admin.users import accounts, renewal, tokens
+from kybern.api import resources
 from kybern.cli.util import kubeconfig
 from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.objects import ObjectsClient
 from kybern.config.models import Cluster
+from kybern.explain.control_plane import ControlPlane
+from kybern.explain.fetch import fetch_and_explain
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -90,6 +93,29 @@ async def test_a_renewal_ends_the_finding_but_the_old_kubeconfig_still_warns(use
     await accounts.issue(ObjectsClient(users.access), "ci", YEAR)
     assert await users.announced() == []
     assert await users.warning(file)
+
+
+async def test_a_command_of_kybern_prints_the_warning_once(users, capsys):
+    file = await users.add("ci", "view")
+    users.days = 350
+    api = ObjectsClient(kubeconfig.load_access(file, "", file.parent))
+    for _ in range(2):
+        await api.get("/api", {})
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith("warning: this kubeconfig expires on")
+    assert line.endswith("kybern user renew ci")
+
+
+async def test_why_tells_what_status_tells_about_a_user(users):
+    await users.add("ci", "view")
+    users.days = 350
+    await users.server.lookup.catch_up()
+    monitor = HealthMonitor(users.server, AsyncMock(return_value=ControlPlane({}, {})))
+    client, subject = LocalClient(users.server.handlers, APISERVER), (resources.SERVICE_ACCOUNTS, "kybern-users", "ci")
+    plain = await fetch_and_explain(client, Mock(), users.server.registry, *subject, users.server.clock.now())
+    finding = (await monitor.completed(plain, APISERVER)).finding
+    assert finding is not None
+    assert finding.reason == reasons.USER_EXPIRING
 
 
 async def test_a_guest_for_a_week_is_not_announced(users):

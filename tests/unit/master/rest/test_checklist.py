@@ -152,6 +152,7 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"nodes": [node("n1"), node("n2", restart_pending=True)]}, "node-traffic", "open", "restart"),
         ({"findings": expiring_user("2030-01-20T00:00:00Z")}, "deadlines", "open", "kybern user renew ci"),
         ({"findings": [calendar.of_node(NOW, NOW, Next("Renew", "renew")).warning(NOW)]}, "deadlines", "open", "renew"),
+        ({"findings": 3 * expiring_user("2030-01-20T00:00:00Z")}, "deadlines", "open", "kybern status"),
         ({"users": []}, "accounts", "open", "kybern user add"),
         ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
         ({"plane": plane(encrypts=False)}, "secrets", "open", "kybern cluster encrypt"),

@@ -44,7 +44,7 @@ VIRTUAL_ADDRESS_LEASE = ("kube-system", "kybern-virtual-address")
 _WRONG_PORT = "that port does not speak gRPC: is it the right one?"
 _CONNECTION_ERRORS = {
     "Connection refused": "connection refused: the daemon does not run",
-    "not yet valid": "its certificate is not valid yet: check the clocks, then run `kybern certs renew` there",
+    "not yet valid": "its certificate is not valid yet: check the clocks, then run `kybern cluster up`",
     "CERTIFICATE_VERIFY_FAILED": "its certificate is expired or of another cluster",
     "Hostname Verification": "its certificate is not for this address",
     "missing selected ALPN": _WRONG_PORT,

@@ -83,6 +83,6 @@ async def _request_renewal(masters: list[str], tls: Tls, address: str) -> bytes:
                 return response.bundle
     raise UserError(
         f"no master renewed this host's certificates: {'; '.join(reasons)}",
-        "check this host's clock with `timedatectl`; if it is right and they have expired, run `kybern token create` "
+        "check this host's clock with `timedatectl`; if it is right and they are not valid, run `kybern token create` "
         "on a master, then its command here with --force",
     )

@@ -81,7 +81,7 @@ RECORDS: Mapping[str, type[Record]] = {
 ANNOTATIONS: Mapping[str, Rule] = {
     **_rows(
         Who.TENANT,
-        claim=[transfers.PROVISIONAL, VOLUME_HOLD, recovery.RESTORED_FROM],
+        claim=[transfers.PROVISIONAL, VOLUME_HOLD, recovery.RESTORED_FROM, volume_backups.KEPT_BACKUP],
         namespace=[
             volume_backups.SCHEDULE, transfers.PRE_HOOK, transfers.POST_HOOK, transfers.HOOK_CONTAINER,
             transfers.HOOK_TIMEOUT, transfers.PAUSE,

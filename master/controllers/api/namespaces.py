@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from kybern.api import errors, resources
+from kybern.api import errors, resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import conditions
 from kybern.api.resources import Registry, Resource
@@ -89,6 +89,15 @@ def status_conditions(left: Remaining) -> list[tuple[str, str, str, str]]:
     ]
 
 
+def _needs_contents(pod: Object) -> bool:
+    """Whether the other objects wait for a pod. They do not for one that has ended and that only its Job holds.
+
+    A Job keeps a failed pod until it has a replacement, which a terminating namespace refuses.
+    """
+    has_ended = pod.deleting and not pod.metadata.deletion_grace_period_seconds
+    return not has_ended or set(pod.metadata.finalizers) != {wellknown.FINALIZER_JOB_TRACKING}
+
+
 class NamespaceController(Controller):
     """One key is one Namespace; `contents` are the resources that may be in it."""
 
@@ -142,7 +151,7 @@ class NamespaceController(Controller):
                 left[resource] = await self._empty_kind(resource, name, refused)
             except StatusError as error:
                 refused.append(errors.unavailable(f"{resource} cannot be listed: {error}"))
-            if resource == resources.PODS and (resource not in left or left[resource]):
+            if resource == resources.PODS and (resource not in left or any(map(_needs_contents, left[resource]))):
                 # Pods need their policies, Secrets and claims, and so may whoever holds a pod by a finalizer.
                 break
         else:

@@ -152,7 +152,10 @@ async def costs(world):
 
 
 @pytest.mark.timeout(3600)
-async def test_a_year_costs_what_its_first_tenth_did(one_node):
+async def test_a_year_costs_what_its_first_tenth_did(one_node, monkeypatch):
+    # These pace a controller on real time, in which the deploys follow each other at once.
+    monkeypatch.setattr("kybern.client.queue.KEY_RATE", 1e6)
+    monkeypatch.setattr("master.controllers.workloads.replicasets._RECOUNT_DELAY", 0.001)
     world = one_node
     world.server.settings.set(SETTINGS)
     await world.client.create(kinds.SERVICE_ACCOUNTS.resource, {"metadata": {"name": "default"}}, "default")

@@ -110,7 +110,8 @@ async def test_streams(handlers: DoubleHandlers, agent: FakeAgent, api: Any) -> 
     def forward() -> bytes:
         ports = streams.portforward(core.connect_get_namespaced_pod_portforward, "p", "default", ports="80")
         raw, socket = ports.websocket.sock, ports.socket(80)
-        socket.setblocking(True)
+        # A thread that waits for ever would keep the whole run from ending.
+        socket.settimeout(60)
         socket.sendall(b"quit\n")
         data: bytes = socket.recv(100)
         socket.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import select
+import threading
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
@@ -130,6 +131,10 @@ async def test_streams(handlers: DoubleHandlers, agent: FakeAgent, api: Any, mon
         socket.sendall(b"quit\n")
         data: bytes = socket.recv(100)
         socket.close()
+        # The client's thread closes its end of that socket, unless the connection is closed under it.
+        for thread in threading.enumerate():
+            if thread.name.startswith("Kubernetes port forward proxy"):
+                thread.join(60)
         ports.websocket.close()
         raw.close()
         return data

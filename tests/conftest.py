@@ -11,6 +11,9 @@ from tests.task_guard import crashes, pytest_configure, pytest_runtest_teardown
 
 __all__ = ["crashes", "pytest_configure", "pytest_runtest_setup", "pytest_runtest_teardown"]
 
+# A failed `assert` in a helper module shows its values, as one in a test does.
+pytest.register_assert_rewrite("tests.conformance", "tests.integration", "tests.lab", "tests.property", "tests.unit")
+
 
 def pytest_collection_finish():
     """Modules and collected tests live to the end, so the garbage collector need not look at them again."""

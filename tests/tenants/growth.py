@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from kybern.clock import run_virtual
-from tests.property.test_tenants import fill_cluster
+from tests.property.tenant_objects import fill_cluster
 from tests.tenants.readers import LARGEST, SHAPES, readers, text_of
 
 _FACTOR = 8

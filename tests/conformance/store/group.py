@@ -19,8 +19,9 @@ import msgspec
 from kybern.config.loading import dump
 from kybern.config.models import StoreConfig, Tls
 from tests.integration.store import members
-from tests.integration.store.serving import Certificates
+from tests.integration.store.serving import HOST, Certificates
 from tests.needs import require
+from tests.ports import free_port
 from tests.waiting import eventually
 
 # Seconds that anything may take; how long it took is no matter here.
@@ -210,3 +211,13 @@ def three_members(folder: Path, quota_bytes: int = QUOTA) -> Iterator[Group]:
             process.wait()
         raise
     group.stop()
+
+
+def configure(group: Group, name: str) -> str:
+    """Write a further member's configuration, with the others' in it; its peer address."""
+    peer, client = f"{HOST}:{free_port()}", f"{HOST}:{free_port()}"
+    first = group.configs["s1"]
+    peers, clients = {**first.members, name: peer}, {**first.clients, name: client}
+    settings = {"quota_bytes": first.quota_bytes, "initial_state": "existing"}
+    group.configs[name] = members.configure(group.folder, group.certificates, name, peers, clients, **settings)
+    return peer

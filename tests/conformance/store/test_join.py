@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.store.group import Group, three_members
-from tests.conformance.store.test_members import configure
+from tests.conformance.store.group import Group, configure, three_members
 from tests.waiting import eventually
 
 EX_CONFIG = 78

@@ -9,10 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.store.group import Group, three_members
-from tests.integration.store import members
-from tests.integration.store.serving import HOST
-from tests.ports import free_port
+from tests.conformance.store.group import Group, configure, three_members
 from tests.waiting import eventually
 
 
@@ -21,16 +18,6 @@ def changing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
     """A group of its own, since its members change."""
     with three_members(tmp_path_factory.mktemp("changing")) as store_group:
         yield store_group
-
-
-def configure(group: Group, name: str) -> str:
-    """Write a further member's configuration, with the others' in it; its peer address."""
-    peer, client = f"{HOST}:{free_port()}", f"{HOST}:{free_port()}"
-    first = group.configs["s1"]
-    peers, clients = {**first.members, name: peer}, {**first.clients, name: client}
-    settings = {"quota_bytes": first.quota_bytes, "initial_state": "existing"}
-    group.configs[name] = members.configure(group.folder, group.certificates, name, peers, clients, **settings)
-    return peer
 
 
 def leave(group: Group, name: str) -> None:

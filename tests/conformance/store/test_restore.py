@@ -17,7 +17,7 @@ from store.mvcc.state_machine import StoreMachine
 from tests.conformance.store.group import Group, three_members
 from tests.integration.store.members import NAMES, configure_all
 from tests.integration.store.serving import Certificates
-from tests.unit.store.ops.test_restore import sealed
+from tests.unit.store.ops.snapshots import sealed
 from tests.waiting import eventually
 
 

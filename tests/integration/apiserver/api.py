@@ -8,8 +8,10 @@ from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 import msgspec
+import pytest
 
 from kybern.api import resources
+from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
 from kybern.client.interface import EventType, PatchType, WatchEvent
 from kybern.document import Document
@@ -17,17 +19,7 @@ from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
-from master.interface import (
-    Body,
-    Deleted,
-    DeleteOptions,
-    Listed,
-    ListOptions,
-    Target,
-    User,
-    WatchOptions,
-    WriteOptions,
-)
+from master.interface import Body, Deleted, DeleteOptions, Listed, ListOptions, Target, User, WatchOptions, WriteOptions
 
 ADMIN = User("kubernetes-admin", ("system:masters",))
 
@@ -177,3 +169,16 @@ def service(name: str, **spec: Any) -> Document:
 
 def node(name: str, **spec: Any) -> Document:
     return {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "spec": spec}
+
+
+N1 = User("system:node:n1", ("system:nodes", users.AUTHENTICATED))
+
+
+async def forbidden(call: Any, text: str = "is forbidden") -> None:
+    with pytest.raises(StatusError, match=text) as caught:
+        await call
+    assert caught.value.code == 403, caught.value
+
+
+def at(address: str) -> dict[str, Any]:
+    return {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}

@@ -24,25 +24,8 @@ from kybern.api.kinds.core.limits import LIMIT_RANGES, RESOURCE_QUOTAS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.scheduling import PRIORITY_CLASSES
 from kybern.api.kinds.storage import IS_DEFAULT, STORAGE_CLASSES
+from tests.integration.apiserver.admitting import RULES, configured, pod, refused, webhook
 from tests.integration.apiserver.api import Api
-
-RULES = [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "configmaps"], "operations": ["CREATE"]}]
-
-
-def pod(name: str, container: Mapping[str, Any] = {}, **spec: Any) -> dict[str, Any]:
-    return {"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i", **container}], **spec}}
-
-
-async def configured(api: Api, resource: resources.Resource, document: dict[str, Any]) -> None:
-    """Create what admission goes by, and wait until the cache has it."""
-    await api.create(resource, document)
-    await api.server.cacher.fresh()
-
-
-async def refused(api: Api, document: dict[str, Any], resource: resources.Resource = resources.PODS) -> str:
-    with pytest.raises(StatusError) as caught:
-        await api.create(resource, document)
-    return str(caught.value)
 
 
 async def test_priority_and_other_classes(api: Api) -> None:
@@ -113,14 +96,6 @@ async def test_raising_a_pod_security_level(api: Api) -> None:
     nightly = {"metadata": {"name": "a"}, "spec": {"schedule": "@daily", "jobTemplate": job}}
     await api.create(CRON_JOBS, nightly, warnings=warnings)
     assert warnings[2:] == ['would violate PodSecurity "baseline:latest": host namespaces (hostIPC=true)']
-
-
-def webhook(name: str, **more: Any) -> dict[str, Any]:
-    client = {"url": f"https://hooks.example/{name}"}
-    return {
-        "name": f"{name}.hooks.example", "rules": RULES, "sideEffects": "None", "admissionReviewVersions": ["v1"],
-        "clientConfig": client, **more,
-    }  # fmt: skip
 
 
 async def test_mutating_and_validating_webhooks(api: Api) -> None:

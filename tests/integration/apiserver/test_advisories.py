@@ -13,9 +13,7 @@ from kybern.api.types.pods import MIRROR
 from master.admission.plugins.mountable_secrets import ANNOTATION
 from master.auth.users import APISERVER
 from master.interface import Target, User
-from tests.integration.apiserver.api import Api, node, pod, service
-from tests.integration.apiserver.test_authorization import N1, forbidden
-from tests.integration.apiserver.test_node_restriction import at
+from tests.integration.apiserver.api import N1, Api, at, forbidden, node, pod, service
 
 BASELINE = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}}
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,28 +18,16 @@ from kybern.api.kinds.admissionregistration import (
     VALIDATING_WEBHOOKS,
 )
 from kybern.api.resources import CONFIG_MAPS, NAMESPACES, PODS, SECRETS
-from kybern.clock import SystemClock
-from kybern.config.models import Audit
 from master import audit_annotations
-from master.apiserver.audit import AuditLog
 from master.apiserver.grpc.server import grpc_server
+from tests.integration.apiserver.admitting import RULES, configured, pod, refused, webhook
 from tests.integration.apiserver.api import Api, config_map
+from tests.integration.apiserver.audit_logs import MAPS, audit_log, events
 from tests.integration.apiserver.certificates import Certificates, free_address
-from tests.integration.apiserver.test_admission import RULES, configured, pod, refused, webhook
-from tests.integration.apiserver.test_grpc import connected
+from tests.integration.apiserver.grpc_servers import connected
 from tests.integration.rest.serving import serve
 
-MAPS = "/api/v1/namespaces/default/configmaps"
 DECISION = "authorization.k8s.io/decision"
-
-
-def audit_log(folder: Path, level: str) -> closing[AuditLog]:
-    (folder / "policy.yaml").write_text(f"rules: [{{level: None, users: [quiet]}}, {{level: {level}}}]")
-    return closing(AuditLog(Audit(policy=folder / "policy.yaml", log=folder / "audit.log"), SystemClock()))
-
-
-def events(folder: Path) -> list[Any]:
-    return [json.loads(line) for line in (folder / "audit.log").read_text().splitlines()]
 
 
 async def posted(api: Api, folder: Path, level: str = "Metadata", headers: Mapping[str, str] = {}) -> Any:

@@ -13,7 +13,7 @@ from kybern.api.kinds import rbac
 from master.auth import users
 from master.interface import ANONYMOUS, User
 from tests.integration.apiserver.api import Api, namespace
-from tests.integration.apiserver.test_rbac import ANN, binding, forbidden, role
+from tests.integration.apiserver.roles import ANN, binding, forbidden, role
 
 
 async def test_impersonation_needs_permission(api: Api) -> None:

@@ -15,15 +15,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.api.resources import Resource
 from master.auth import users
 from master.interface import ANONYMOUS, DeleteOptions, ListOptions, Target, User
-from tests.integration.apiserver.api import Api, config_map, node, pod
-
-N1 = User("system:node:n1", ("system:nodes", users.AUTHENTICATED))
-
-
-async def forbidden(call: Any, text: str = "is forbidden") -> None:
-    with pytest.raises(StatusError, match=text) as caught:
-        await call
-    assert caught.value.code == 403, caught.value
+from tests.integration.apiserver.api import N1, Api, config_map, forbidden, node, pod
 
 
 async def test_forbidden_messages_match_kubernetes(api: Api) -> None:

@@ -26,11 +26,11 @@ from kybern.pb.v1 import objects_pb2_grpc
 from kybern.rpc.credentials import open_channel
 from kybern.rpc.errors import from_rpc
 from kybern.rpc.objects import resource_message
-from kybern.rpc.server import RpcServer
 from master.apiserver.grpc.server import grpc_server
 from tests.integration.apiserver.api import Api, config_map, deployment, node, pod, read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
+from tests.integration.apiserver.grpc_servers import connected, serving
 
 
 @pytest.fixture
@@ -41,25 +41,6 @@ def certificates(tmp_path: Path) -> Certificates:
 @pytest.fixture
 def admin(certificates: Certificates) -> Tls:
     return certificates.issue("kubernetes-admin", "system:masters")
-
-
-@asynccontextmanager
-async def serving(api: Api, certificates: Certificates, address: str = "") -> AsyncIterator[RpcServer]:
-    server = grpc_server(api.handlers, address or free_address(), certificates.issue("kube-apiserver", server=True))
-    await server.start()
-    try:
-        yield server
-    finally:
-        await server.stop(0)
-
-
-@asynccontextmanager
-async def connected(addresses: list[str], tls: Tls) -> AsyncIterator[GrpcClient]:
-    client = GrpcClient(addresses, tls)
-    try:
-        yield client
-    finally:
-        await client.close()
 
 
 @pytest.fixture

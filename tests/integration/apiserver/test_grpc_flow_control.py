@@ -9,7 +9,7 @@ from kybern.api.errors import StatusError
 from master.apiserver.flowcontrol.fair_queuing import FairQueues, PriorityLevel
 from master.apiserver.grpc.server import grpc_server
 from tests.integration.apiserver.certificates import Certificates, free_address
-from tests.integration.apiserver.test_grpc import connected
+from tests.integration.apiserver.grpc_servers import connected
 
 
 async def test_a_node_is_refused_under_overload_but_renews_its_lease(api, tmp_path):

@@ -32,8 +32,8 @@ from master.rest import lists
 from master.rest.http import uploads
 from master.storage.entry import Entry
 from tests.integration.apiserver.api import Api, config_map
+from tests.integration.apiserver.audit_logs import MAPS, audit_log, events
 from tests.integration.apiserver.conftest import api_server
-from tests.integration.apiserver.test_audit import MAPS, audit_log, events
 from tests.integration.rest.serving import Served, serve
 
 

@@ -11,8 +11,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers import node_findings
 from kybern.api.helpers.node_claims import CLAIM, TWIN, UNREGISTERED, Claim, Twin, encode
 from kybern.api.kinds.admissionregistration import VALIDATING_WEBHOOKS
-from tests.integration.apiserver.api import Api, node, pod
-from tests.integration.apiserver.test_authorization import N1, forbidden
+from tests.integration.apiserver.api import N1, Api, forbidden, node, pod
 
 HELD = Claim(2, "new", "b", "192.168.7.2")
 STATUS = {"status": {"phase": "Running"}}

@@ -24,17 +24,12 @@ from kybern.api.types.pods import MIRROR
 from master.apiserver.bootstrap.controller import api_slices
 from master.apiserver.bootstrap.master_leases import Address
 from master.interface import Target
-from tests.integration.apiserver.api import Api, node, pod, read
+from tests.integration.apiserver.api import N1, Api, at, forbidden, node, pod, read
 from tests.integration.apiserver.certificates import Certificates
-from tests.integration.apiserver.test_authorization import N1, forbidden
-from tests.integration.apiserver.test_grpc import connected, serving
+from tests.integration.apiserver.grpc_servers import connected, serving
 
 SIZE = {"storage": "1Mi"}
 USES_CLAIM = [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]
-
-
-def at(address: str) -> dict[str, Any]:
-    return {"status": {"addresses": [{"type": "InternalIP", "address": address}]}}
 
 
 async def csi_volume(api: Api, **csi: Any) -> None:

@@ -24,12 +24,12 @@ from master.admission.policy.validating import ValidatingPolicyAdmission
 from master.apiserver.registry.pod_location import choose_container
 from master.interface import User
 from tests.integration.apiserver.api import Api, node, pod
-from tests.integration.apiserver.test_certificate_requests import NODE
-from tests.integration.apiserver.test_certificate_requests import request as signing_request
-from tests.integration.apiserver.test_pod_certificates import WANTED, mount
-from tests.integration.control.test_custom_resources import definition
-from tests.unit.kybern.api.custom.test_resources import no_webhook
-from tests.unit.master.admission.test_dynamic_admission import CONFIG_MAP, RULE
+from tests.integration.apiserver.certificate_requests import NODE
+from tests.integration.apiserver.certificate_requests import request as signing_request
+from tests.integration.apiserver.pod_certificates import WANTED, mount
+from tests.integration.control.custom_kinds import definition
+from tests.unit.kybern.api.custom.crontabs import no_webhook
+from tests.unit.master.admission.rules import CONFIG_MAP, RULE
 from tests.unit.master.lookups import KINDS, denial, lookup_of, stored
 from tests.unit.master.usage.readings import reading
 from tests.unit.master.usage.readings import running as running_pod

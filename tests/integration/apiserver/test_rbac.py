@@ -3,34 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
-
-import pytest
 
 from kybern.api import resources
-from kybern.api.errors import StatusError
 from kybern.api.kinds import rbac
-from master.auth import users
-from master.interface import User
 from tests.integration.apiserver.api import Api, config_map, namespace
-
-ANN = User("ann", (users.AUTHENTICATED,))
-
-
-def role(name: str, resource: str, *verbs: str, **more: Any) -> dict[str, Any]:
-    rule = {"apiGroups": [""], "resources": [resource], "verbs": list(verbs), **more}
-    return {"metadata": {"name": name}, "rules": [rule]}
-
-
-def binding(name: str, kind: str, role: str, user: str = "ann") -> dict[str, Any]:
-    subjects = [{"kind": "User", "name": user}]
-    return {"metadata": {"name": name}, "roleRef": {"kind": kind, "name": role}, "subjects": subjects}
-
-
-async def forbidden(call: Any, text: str = "is forbidden") -> None:
-    with pytest.raises(StatusError, match=text) as caught:
-        await call
-    assert caught.value.code == 403, caught.value
+from tests.integration.apiserver.roles import ANN, binding, forbidden, role
 
 
 async def test_role_binding_grants_and_revokes_immediately(api: Api) -> None:

@@ -11,7 +11,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds import authentication, authorization, rbac
 from tests.integration.apiserver.api import Api
-from tests.integration.apiserver.test_rbac import ANN, binding, forbidden, role
+from tests.integration.apiserver.roles import ANN, binding, forbidden, role
 
 
 def asked(verb: str, resource: str, where: str = "default", **more: Any) -> dict[str, Any]:

@@ -18,9 +18,7 @@ from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
 from master.apiserver.local_client import LocalClient
 from master.auth.users import CONTROLLERS, SCHEDULER
 from master.interface import Target, User
-from tests.integration.apiserver.api import Api, node, pod
-from tests.integration.apiserver.test_authorization import N1
-from tests.integration.apiserver.test_node_restriction import at
+from tests.integration.apiserver.api import N1, Api, at, node, pod
 
 
 async def test_the_mirror_annotation_does_not_lead_to_another_pod(api: Api) -> None:

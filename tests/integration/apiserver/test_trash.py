@@ -10,8 +10,7 @@ from master.apiserver.local_client import LocalClient
 from master.interface import User
 from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
-from tests.integration.apiserver.api import Api
-from tests.integration.apiserver.test_authorization import N1
+from tests.integration.apiserver.api import N1, Api
 
 ENTRY = {"node": "n1", "entry": "20260101-00000000"}
 REQUESTS: list[tuple[str, dict[str, str]]] = [

@@ -13,7 +13,7 @@ from master.apiserver.local_client import LocalClient
 from master.controllers.network.acme.controller import ACCOUNT
 from master.controllers.network.acme.hosts import needed_hosts
 from master.interface import User
-from tests.integration.control.test_gateways import GATEWAYS, installed, make, problems, read, table
+from tests.integration.control.gateways import GATEWAYS, installed, make, problems, read, table
 
 
 def test_a_listener_needs_no_secret_once_acme_is_on_and_nodes_get_no_account_key() -> None:

@@ -12,8 +12,8 @@ from kybern import pki
 from kybern.api import resources
 from kybern.api.types import acme
 from kybern.clock import run_virtual
+from tests.integration.control.findings import Checked
 from tests.integration.control.served import serving
-from tests.integration.control.test_health import Checked
 from tests.unit.master.cluster import NAMESPACE
 
 HOST, WILD = "x.a.org", "*.a.org"

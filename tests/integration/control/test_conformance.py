@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import jwt
@@ -15,39 +14,20 @@ from kybern.api import discovery, resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds.admissionregistration import MUTATING_WEBHOOKS, VALIDATING_WEBHOOKS
 from kybern.client.interface import EventType, PatchType
-from kybern.clock import run_virtual
 from kybern.document import Document
 from master.interface import Body, Target, WriteOptions
+from tests.integration.apiserver.admitting import webhook
 from tests.integration.apiserver.api import ADMIN, Api, deployment, pod
-from tests.integration.apiserver.test_admission import webhook
-from tests.integration.control import test_jobs as jobs
-from tests.integration.control import test_quotas as quotas
-from tests.integration.control import test_workloads as workloads
-from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_custom_resources import CRON, GROUP, SCHEMA, SPEC, cron, definition
-from tests.integration.control.test_workloads import kind, template
+from tests.integration.control import jobs, quotas, workloads
+from tests.integration.control.custom_kinds import CRON, GROUP, SCHEMA, SPEC, cron
+from tests.integration.control.scenarios import define, play
+from tests.integration.control.served import ServedWorld
+from tests.integration.control.workloads import kind, template
 from tests.unit.master.cluster import NAMESPACE
 
 OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 EMBEDDED = {**OPEN, "x-kubernetes-embedded-resource": True}
 CRON_TAB = f"apiVersion: {GROUP}/v1\nkind: CronTab\n"
-
-
-def play(steps: Callable[[ServedWorld, Api], Awaitable[None]]) -> None:
-    async def main() -> None:
-        async with serving() as world, world.reign("m1"):
-            await world.until(lambda: world.client.read(resources.SERVICE_ACCOUNTS, "default", NAMESPACE) is not None)
-            await steps(world, Api(world.server))
-
-    run_virtual(main())
-
-
-async def define(world: ServedWorld, schema: Document, **more: Any) -> None:
-    document = definition()
-    served = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}, **more}
-    document["spec"]["versions"] = [served]
-    await world.client.create(resources.CUSTOM_RESOURCE_DEFINITIONS, document)
-    await world.until(lambda: world.server.registry.find(GROUP, "v1", "crontabs") is not None)
 
 
 def test_discovery_has_built_in_and_custom_resources_in_both_forms() -> None:

@@ -13,7 +13,7 @@ from kybern.api.resources import NODES, SECRETS, SERVICE_ACCOUNTS
 from kybern.clock import run_virtual
 from master.controllers.auth import token_secrets
 from tests.integration.apiserver.api import Api
-from tests.integration.apiserver.test_lifecycles import made
+from tests.integration.apiserver.valid import made
 from tests.integration.control.served import serving
 from tests.unit.master.cluster import CA
 

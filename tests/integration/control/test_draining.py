@@ -14,9 +14,9 @@ from kybern.clock import run_virtual
 from kybern.config.models import ControllersConfig
 from kybern.errors import UserError
 from kybern.host import drain
+from tests.integration.control.evictions import BUDGETS
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_evictions import BUDGETS
-from tests.integration.control.test_workloads import kind
+from tests.integration.control.workloads import kind
 from tests.unit.master.cluster import NAMESPACE, deployment
 
 

@@ -9,23 +9,16 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.resources import Resource
 from kybern.clock import run_virtual
+from tests.integration.control.evictions import BUDGETS, define_herds, evict
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_workloads import fail, kind, template
+from tests.integration.control.workloads import fail, template
 from tests.unit.master.cluster import NAMESPACE, deployment
-
-BUDGETS = kind("PodDisruptionBudget")
 
 
 def allowed(world: ServedWorld) -> int:
     budget = world.client.read(BUDGETS, "web", NAMESPACE) or {}
     return int((budget.get("status") or {}).get("disruptionsAllowed", -1))
-
-
-async def evict(world: ServedWorld, name: str) -> None:
-    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": NAMESPACE}}
-    await world.client.create(resources.PODS, eviction, NAMESPACE, name=name, subresource="eviction")
 
 
 def test_eviction_waits_for_its_disruption_budget() -> None:
@@ -67,23 +60,6 @@ def test_disruption_budget_holds_while_its_status_is_stale() -> None:
                 await evict(world, second)
 
     run_virtual(main())
-
-
-async def define_herds(world: ServedWorld, *, scalable: bool = False) -> Resource:
-    scale = {"scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}}
-    version = {
-        "name": "v1", "served": True, "storage": True, "subresources": scale if scalable else {},
-        "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
-    }  # fmt: skip
-    spec = {
-        "group": "a.test",
-        "scope": "Namespaced",
-        "names": {"kind": "Herd", "plural": "herds"},
-        "versions": [version],
-    }
-    await world.client.create(kind("CustomResourceDefinition"), {"metadata": {"name": "herds.a.test"}, "spec": spec})
-    await asyncio.sleep(5)
-    return Resource("a.test", "v1", "Herd", "herds")
 
 
 @pytest.mark.parametrize("scalable", [True, False])

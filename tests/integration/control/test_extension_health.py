@@ -20,9 +20,9 @@ from kybern.api.kinds.admissionregistration import (
 from kybern.api.resources import CONFIG_MAPS, CUSTOM_RESOURCE_DEFINITIONS
 from kybern.findings import Finding
 from kybern.problems import PROBLEMS, Problems, problems
-from tests.integration.control.test_custom_resources import CRON, GROUP, cron, definition
-from tests.integration.control.test_health import Checked, checked, service
-from tests.integration.control.test_webhooks import EVERYTHING, answers, hook, register
+from tests.integration.control.custom_kinds import CRON, GROUP, cron, definition
+from tests.integration.control.findings import Checked, checked, service
+from tests.integration.control.webhooks import EVERYTHING, answers, hook, register
 from tests.unit.master.cluster import NAMESPACE, image_patch
 from tests.virtual_time import virtual
 

@@ -25,9 +25,9 @@ from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.server import ApiServer
 from master.controllers.nodes import power_off
 from master.controllers.nodes.legacy_tolerations import rewrite_at_start
+from tests.integration.control.power_off import HOOKED, Switch
 from tests.integration.control.served import SIGNING_KEY, ServedWorld
-from tests.integration.control.test_settings import HOOKED, Switch
-from tests.integration.control.test_workloads import CLAIMS, JOBS, SETS, create, kind, template
+from tests.integration.control.workloads import CLAIMS, JOBS, SETS, create, kind, template
 from tests.seeds import tiered
 from tests.unit.master.cluster import NAMESPACE, is_ready
 

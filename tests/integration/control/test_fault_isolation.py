@@ -15,42 +15,23 @@ from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.resources import CONFIG_MAPS, CUSTOM_RESOURCE_DEFINITIONS, LEASES, NAMESPACES, NODES, SECRETS, Resource
 from kybern.client.interface import Propagation
-from kybern.client.store import Put
 from kybern.clock import run_virtual
 from kybern.document import Document
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.interface import User
-from master.storage import keys
-from tests.integration.apiserver.api import deployment, read
+from tests.integration.apiserver.api import deployment
+from tests.integration.control.broken_kinds import DEFINITION, corrupt, create, define, named
+from tests.integration.control.custom_kinds import CRON, GROUP, cron, version
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_custom_resources import CRON, GROUP, cron, definition, version
-from tests.integration.control.test_webhooks import answers, hook, register
+from tests.integration.control.webhooks import answers, hook, register
 
-DEFINITION = f"crontabs.{GROUP}"
 NODE = User("system:node:n1", ("system:nodes", "system:authenticated"))
-
-
-def named(name: str, owner: Document | None = None, **more: Any) -> Document:
-    metadata: Document = {"name": name}
-    if owner is not None:
-        identity = {key: owner["metadata"][key] for key in ("name", "uid")}
-        metadata["ownerReferences"] = [{"apiVersion": owner["apiVersion"], "kind": owner["kind"], **identity}]
-    return {**more, "metadata": metadata}
-
-
-async def create(world: ServedWorld, resource: Resource, document: Document, namespace: str = "default") -> Document:
-    return read(await world.client.create(resource, document, namespace if resource.namespaced else ""))
 
 
 def exists(world: ServedWorld, resource: Resource, name: str, namespace: str = "default") -> bool:
     return world.client.read(resource, name, namespace if resource.namespaced else "") is not None
-
-
-async def define(world: ServedWorld) -> None:
-    await create(world, CUSTOM_RESOURCE_DEFINITIONS, definition())
-    await world.until(lambda: world.server.registry.find(GROUP, "v1", "crontabs") is not None)
 
 
 async def break_conversion(world: ServedWorld) -> None:
@@ -59,11 +40,6 @@ async def break_conversion(world: ServedWorld) -> None:
     versions = [version("v1"), version("v2", storage=True)]
     spec = {"versions": versions, "conversion": {"strategy": "Webhook", "webhook": webhook}}
     await world.client.patch(CUSTOM_RESOURCE_DEFINITIONS, DEFINITION, {"spec": spec})
-
-
-async def corrupt(world: ServedWorld, resource: Resource, name: str, namespace: str = "default") -> None:
-    value = b'{"apiVersion":"v1","kind":"Cut","metadata":{"name":"cut off in the mid'
-    await world.server.storage.store.txn((), [Put(keys.object_key(resource, namespace, name), value)])
 
 
 def hang(world: ServedWorld) -> None:

@@ -3,121 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from base64 import b64encode
-from collections.abc import AsyncIterator, Mapping
 from datetime import timedelta
-from typing import Any
 
 import pytest
 
 from kybern import pki, reasons
 from kybern.api import resources
-from kybern.api.helpers import node_findings
 from kybern.api.kinds.apps import DAEMON_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
-from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
+from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.api.types.acme import AcmeTable, Attempts
 from kybern.api.types.base import Object, decode
 from kybern.api.types.ingresses import SERVING
 from kybern.client.interface import Propagation
 from kybern.clock import LoopClock, rfc3339, run_virtual
 from kybern.config.models import Acme
-from kybern.explain.cluster_state import Ports, Tail
-from kybern.explain.control_plane import ControlPlane, MasterReport
-from kybern.explain.fetch import fetch_and_explain
-from kybern.explain.model import Explanation
+from kybern.explain.control_plane import ControlPlane
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.struct import replace
-from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
 from master.controllers.network.acme import schedule
 from master.health import examination, objects
 from master.health.monitor import HealthMonitor
 from master.interface import User
-from tests.integration.control.served import SIGNING_KEY, ServedWorld, serving
+from tests.integration.control.findings import TENANT, WEB, Checked, checked, job_spec, service
+from tests.integration.control.served import SIGNING_KEY, serving
 from tests.unit.master.cluster import NAMESPACE, deployment, image_patch
 from tests.virtual_time import virtual
-
-WEB = Ref("Deployment", "web", NAMESPACE)
-NO_IMAGE = {"reason": "ErrImagePull", "message": "manifest unknown"}
-NO_SECRET = {"reason": "CreateContainerConfigError", "message": 'secret "login" not found'}
-TENANT = User("anna", ("system:authenticated",))
-
-
-class Checked:
-    """A cluster with its monitor; it also stands in for the nodes' agents."""
-
-    def __init__(self, world: ServedWorld) -> None:
-        self.world, self.client = world, world.client
-        self.plane = ControlPlane({"m1": MasterReport("m1", True)}, {}, leader="m1")
-        self.node_settings: dict[str, Any] = {}
-        self.monitor = HealthMonitor(world.server, self._gather)
-        self.monitor.agents = self
-
-    async def _gather(self) -> ControlPlane:
-        return self.plane
-
-    async def ports(self, question: Ports) -> Mapping[int, bool]:
-        return {8080: True}
-
-    async def tail(self, question: Tail) -> list[str]:
-        return ["a secret"]
-
-    async def settings(self, node: str) -> dict[str, Any]:
-        return self.node_settings
-
-    async def output(self, namespace: str, pod: str) -> list[str]:
-        return [f"the log of {pod}"]
-
-    async def found(self) -> list[str]:
-        return [f"{finding.reason} {finding.object}" for finding in await self.monitor.findings()]
-
-    async def watch(self, seconds: int) -> set[tuple[str, ...]]:
-        """All that is found meanwhile."""
-        seen = set()
-        for _ in range(seconds // 4):
-            await asyncio.sleep(4)
-            seen.add(tuple(await self.found()))
-        return seen
-
-    async def why(self, resource: resources.Resource, name: str, user: User = users.APISERVER) -> Explanation:
-        server, namespace = self.world.server, NAMESPACE if resource.namespaced else ""
-        client, now = LocalClient(server.handlers, user), self.world.clock.now()
-        explanation = await fetch_and_explain(client, self, server.registry, resource, namespace, name, now)  # type: ignore[arg-type]
-        return await self.monitor.completed(explanation, user)
-
-    async def deploy(self, name: str = "web", replicas: int = 3, image: str = "v1", namespace: str = NAMESPACE) -> None:
-        document = deployment(name, replicas, image)
-        document["metadata"]["namespace"] = namespace
-        await self.client.create(resources.DEPLOYMENTS, document, namespace)
-
-    async def publish(self, node: str, *findings: Finding) -> None:
-        annotations = {node_findings.ANNOTATION: node_findings.encode(findings)}
-        await self.client.patch(resources.NODES, node, {"metadata": {"annotations": annotations}})
-
-    async def let_tenant_view(self) -> None:
-        role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}
-        binding = {"metadata": {"name": "anna"}, "roleRef": role, "subjects": [{"kind": "User", "name": "anna"}]}
-        await self.client.create(ROLE_BINDINGS, binding, NAMESPACE)
-
-
-@contextlib.asynccontextmanager
-async def checked() -> AsyncIterator[Checked]:
-    async with serving() as world, world.reign("m1"):
-        world.agents.waits |= {"absent": NO_IMAGE, "locked": NO_SECRET}
-        yield Checked(world)
-
-
-def job_spec(image: str) -> dict[str, Any]:
-    pod = {"restartPolicy": "Never", "containers": [{"name": "c", "image": image}]}
-    return {"backoffLimit": 1, "template": {"spec": pod}}
-
-
-def service(name: str, app: str, port: int = 8080) -> dict[str, Any]:
-    return {"metadata": {"name": name}, "spec": {"selector": {"app": app}, "ports": [{"port": port}]}}
 
 
 @virtual

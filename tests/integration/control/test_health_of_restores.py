@@ -9,7 +9,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.findings import Finding, Next, Ref
 from kybern.reasons import DRILL, IMAGE_LAYERS_MISSING
 from master.alerts import rules
-from tests.integration.control.test_health import checked
+from tests.integration.control.findings import checked
 from tests.virtual_time import virtual
 
 NO_LAYER = {"reason": "ErrImagePull", "message": "no node that answers has the layer sha256:1 of the pushed image"}

@@ -8,7 +8,7 @@ import pytest
 from kybern.api import resources
 from kybern.clock import run_virtual
 from tests.integration.control.served import serving
-from tests.integration.control.test_workloads import CLAIMS, DAEMONS, DATA, JOBS, create, images, kind, names, template
+from tests.integration.control.workloads import CLAIMS, DAEMONS, DATA, JOBS, create, images, kind, names, template
 from tests.unit.master.cluster import NAMESPACE, image_patch
 
 # The dash and the dot stand where a derived name is cut.

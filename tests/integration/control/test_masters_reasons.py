@@ -34,9 +34,9 @@ from master.storage.cache import resource
 from master.usage.scraper import Scraper
 from master.virtual_address import keeper
 from master.workers import pool
-from tests.integration.apiserver.test_certificate_requests import decided, request
+from tests.integration.apiserver.certificate_requests import decided, request
+from tests.integration.control.custom_kinds import definition
 from tests.integration.control.served import serving
-from tests.integration.control.test_custom_resources import definition
 
 ANY: Any = SimpleNamespace
 

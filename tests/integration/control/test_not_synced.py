@@ -25,12 +25,12 @@ from master.auth import users
 from master.interface import Target
 from master.rest.server import RestServer
 from tests.integration.apiserver.api import read
+from tests.integration.control.broken_kinds import DEFINITION, corrupt, create, define, named
+from tests.integration.control.custom_kinds import CRON, GROUP, cron, definition, version
 from tests.integration.control.served import ServedClient, ServedWorld, serving
-from tests.integration.control.test_custom_resources import CRON, GROUP, cron, definition, version
-from tests.integration.control.test_fault_isolation import DEFINITION, corrupt, create, define, named
-from tests.integration.control.test_webhooks import hook, register
+from tests.integration.control.webhooks import hook, register
 from tests.integration.rest.serving import Served, make_config, tls
-from tests.unit.kybern.client.test_controller import background
+from tests.unit.kybern.client.running import background
 
 
 class LaggingStore:

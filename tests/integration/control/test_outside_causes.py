@@ -14,8 +14,8 @@ from kybern.clock import rfc3339
 from kybern.explain import control_plane
 from kybern.findings import REGISTRY, STORE, Finding, Next, Ref, Severity
 from master.alerts.model import key_of
+from tests.integration.control.findings import TENANT, WEB, checked, job_spec
 from tests.integration.control.served import serving
-from tests.integration.control.test_health import TENANT, WEB, checked, job_spec
 from tests.unit.master.cluster import NAMESPACE, deployment
 from tests.virtual_time import virtual
 

@@ -8,7 +8,7 @@ from typing import Any
 from kybern.api import resources
 from kybern.clock import run_virtual
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_workloads import kind
+from tests.integration.control.workloads import kind
 from tests.unit.master.cluster import NAMESPACE
 
 CLAIMS, VOLUMES = kind("PersistentVolumeClaim"), kind("PersistentVolume")

@@ -10,28 +10,17 @@ import pytest
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kind import Resource
-from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.clock import run_virtual
 from kybern.explain.kinds.admission import refused
 from kybern.findings import Ref
-from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_evictions import define_herds
-from tests.integration.control.test_workloads import kind
+from tests.integration.control.evictions import define_herds
+from tests.integration.control.quotas import limit, used
+from tests.integration.control.served import serving
+from tests.integration.control.workloads import kind
 from tests.unit.master.cluster import NAMESPACE, deployment
 
 LABELS = {"app": "web"}
 TEMPLATE = {"metadata": {"labels": LABELS}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
-
-
-def used(world: ServedWorld, quota: str = "q") -> dict[str, str]:
-    document = world.client.read(RESOURCE_QUOTAS, quota, NAMESPACE) or {}
-    return dict((document.get("status") or {}).get("used") or {})
-
-
-async def limit(world: ServedWorld, name: str, hard: dict[str, str], *scopes: str) -> None:
-    spec: dict[str, Any] = {"hard": hard, **({"scopes": list(scopes)} if scopes else {})}
-    await world.client.create(RESOURCE_QUOTAS, {"metadata": {"name": name}, "spec": spec}, NAMESPACE)
-    await world.until(lambda: set(used(world, name)) == set(hard))
 
 
 def pod(name: str, requests: dict[str, str] | None = None, **spec: Any) -> dict[str, Any]:

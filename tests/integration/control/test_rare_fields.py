@@ -21,10 +21,10 @@ from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.clock import run_virtual
 from kybern.document import Document
 from tests.integration.apiserver.api import Api, pod, read
+from tests.integration.control.custom_kinds import CRON, definition
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_custom_resources import CRON, definition
 from tests.unit.master.cluster import NAMESPACE, deployment, is_ready
-from tests.unit.master.controllers.storage.test_persistent_volumes import claim
+from tests.unit.master.controllers.storage.claims import claim
 
 
 def play(steps: Callable[[ServedWorld], Awaitable[None]]) -> None:

@@ -14,7 +14,7 @@ from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.resources import Resource
 from kybern.client.interface import PatchType, WriteOptions
 from kybern.clock import run_virtual
-from tests.integration.apiserver.test_certificate_requests import request
+from tests.integration.apiserver.certificate_requests import request
 from tests.integration.control.served import serving
 
 FIRST, SECOND = WriteOptions(field_manager="first"), WriteOptions(field_manager="second")

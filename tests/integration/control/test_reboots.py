@@ -14,9 +14,9 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer
 from kybern.api.helpers.reboots import Phase
 from kybern.errors import UserError
+from tests.integration.control.evictions import BUDGETS
 from tests.integration.control.rebooting import Site, site
-from tests.integration.control.test_evictions import BUDGETS
-from tests.unit.kybern.admin.fleet.test_removal import VOLUMES, volume
+from tests.unit.kybern.admin.fleet.volumes import VOLUMES, volume
 from tests.unit.master.cluster import NAMESPACE, deployment
 from tests.virtual_time import virtual
 

@@ -17,7 +17,7 @@ from kybern.client.memory_store import MemoryStore
 from kybern.clock import run_virtual
 from tests.integration.apiserver.api import Api, config_map, deployment
 from tests.integration.control.served import ServedWorld, serving
-from tests.unit.kybern.client.test_controller import background
+from tests.unit.kybern.client.running import background
 
 
 def back_up(world: ServedWorld) -> Callable[[int], None]:

@@ -11,7 +11,7 @@ from kybern.api.types.ingresses import Ingress
 from kybern.client.interface import PatchType, WriteOptions
 from kybern.clock import run_virtual
 from tests.integration.control.served import serving
-from tests.unit.node.proxy.ingress.test_ingress import path
+from tests.unit.node.proxy.ingress.backends import path
 
 
 def manifest(*hosts: str, **annotations: str) -> dict[str, Any]:

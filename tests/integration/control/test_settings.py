@@ -11,24 +11,10 @@ from kybern.clock import run_virtual
 from kybern.config.models import ControllersConfig, PowerOffHook
 from master.controllers.main import check_controllers
 from master.controllers.nodes import power_off
+from tests.integration.control.power_off import HOOKED, Switch
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_workloads import SETS, create, template
+from tests.integration.control.workloads import SETS, create, template
 from tests.unit.master.cluster import NAMESPACE, deployment
-
-HOOKED = ControllersConfig(power_off=PowerOffHook(["true"]))
-
-
-class Switch:
-    """Stands in for the hook's process, which virtual time would not wait for."""
-
-    def __init__(self) -> None:
-        self.asked: list[str] = []
-        self.failure = ""
-
-    async def __call__(self, _: PowerOffHook, node: str) -> str:
-        self.asked.append(node)
-        await asyncio.sleep(3)
-        return self.failure
 
 
 @pytest.fixture

@@ -11,24 +11,13 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pull_faults import PullFault, annotations_of
 from kybern.api.kinds import events
-from kybern.api.kinds.rbac import ROLE_BINDINGS
 from kybern.document import Document
-from master.apiserver.local_client import LocalClient
 from master.interface import DeleteOptions, ListOptions, Target
-from tests.integration.control.test_health import TENANT, Checked, checked
+from tests.integration.control.findings import TENANT, Checked, checked, editor
 from tests.unit.master.cluster import NAMESPACE
 from tests.virtual_time import virtual
 
 FORGED = annotations_of(PullFault("Denied", secret="chosen", of_cluster=True))
-
-
-async def editor(cluster: Checked, namespace: str) -> LocalClient:
-    """The client of a user who has the role `edit` in one namespace."""
-    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"}
-    binding = {"metadata": {"name": "edit"}, "roleRef": role, "subjects": [{"kind": "User", "name": TENANT.name}]}
-    await cluster.client.create(ROLE_BINDINGS, binding, namespace)
-    await asyncio.sleep(2)
-    return LocalClient(cluster.world.server.handlers, TENANT)
 
 
 async def failed_pull(cluster: Checked) -> Document:

@@ -16,9 +16,9 @@ from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.validation import storage
 from kybern.client.interface import PatchType
-from tests.integration.apiserver.test_certificate_requests import request
-from tests.integration.control.test_conformance import define, play
-from tests.integration.control.test_custom_resources import CRON, GROUP, SCHEMA, cron
+from tests.integration.apiserver.certificate_requests import request
+from tests.integration.control.custom_kinds import CRON, GROUP, SCHEMA, cron
+from tests.integration.control.scenarios import define, play
 from tests.unit.master.cluster import NAMESPACE
 
 

@@ -16,9 +16,9 @@ from kybern.client.interface import EventType, PatchType
 from kybern.clock import run_virtual
 from kybern.document import Document
 from tests.integration.apiserver.api import Api, read
+from tests.integration.control.custom_kinds import conditions
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_custom_resources import conditions
-from tests.integration.control.test_webhooks import answers, hook, register
+from tests.integration.control.webhooks import answers, hook, register
 
 GROUP, NAME = "shop.example", "boxes.shop.example"
 NUMBER = {"type": "integer"}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Mapping
 from typing import Any
 
@@ -17,20 +16,12 @@ from kybern.document import Document
 from master.interface import Body, Target, User, WriteOptions
 from tests.integration.apiserver import api as objects
 from tests.integration.apiserver.api import Api
+from tests.integration.control.custom_kinds import CRON, cron, defined, definition
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_custom_resources import CRON, cron, defined, definition
+from tests.integration.control.webhooks import EVERYTHING, answers, hook, register
 from tests.unit.master.cluster import NAMESPACE
 
 ADMIN = User("kubernetes-admin", ("system:masters",))
-EVERYTHING = {"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"], "operations": ["*"]}
-
-
-def hook(*resources: str, operations: tuple[str, ...] = ("*",), **more: Any) -> dict[str, Any]:
-    rule = {**EVERYTHING, "resources": list(resources), "operations": list(operations)}
-    return {
-        "name": "a.hooks.example", "rules": [rule], "sideEffects": "None", "admissionReviewVersions": ["v1"],
-        "clientConfig": {"url": "https://hooks.example/"}, **more,
-    }  # fmt: skip
 
 
 async def addressed(world: ServedWorld) -> None:
@@ -38,26 +29,6 @@ async def addressed(world: ServedWorld) -> None:
     status = {"status": {"addresses": [{"type": "InternalIP", "address": "192.168.7.11"}]}}
     await world.client.patch(resources.NODES, "n1", status, subresource="status")
     await world.until(lambda: bool((world.client.read(resources.NODES, "n1") or {})["status"].get("addresses")))
-
-
-async def register(world: ServedWorld, resource: resources.Resource, *hooks: dict[str, Any]) -> None:
-    await world.client.create(resource, {"metadata": {"name": "hooks"}, "webhooks": list(hooks)})
-    await world.until(lambda: world.client.read(resource, "hooks") is not None)
-
-
-def answers(world: ServedWorld, patch: list[dict[str, Any]] | None = None, *, allowed: bool = True) -> list[Document]:
-    """Webhooks answer so; what they are asked."""
-    reviews: list[Document] = []
-
-    async def post(config: Mapping[str, Any], body: Document, seconds: float) -> Document:
-        reviews.append(body["request"])
-        response: Document = {"uid": body["request"]["uid"], "allowed": allowed}
-        if patch is not None:
-            response |= {"patchType": "JSONPatch", "patch": base64.b64encode(msgspec.json.encode(patch)).decode()}
-        return {"response": response}
-
-    world.server.webhooks.post = post
-    return reviews
 
 
 def test_custom_resources_definitions_and_attaching() -> None:

@@ -115,3 +115,15 @@ async def scene_in(folder: Path) -> AsyncIterator[Scene]:
         for namespace in "ab":
             result.service(f"{namespace}/web", await result.serve(namespace))
         yield result
+
+
+def add_route(proxy: Proxy, table: dict[str, Any], key: str, listener: str, url: str, **rule: Any) -> None:
+    """A Gateway with one listener, and a route on it."""
+    namespace, (host, _, path), now = key.partition("/")[0], url.partition("/"), proxy.tick()
+    entry = {"port": proxy.ports[0], "hostname": listener, "gateway": key.split("/"), "since": now}
+    table.setdefault("listeners", []).append(entry | {"routes": {key: [host]}})
+    backend = {"namespace": namespace, "name": "web", "port": proxy.backend_ports[namespace]}
+    rule = {"matches": [{"path": {"value": f"/{path}"}}], "backendRefs": [backend], **rule}
+    table.setdefault("routes", {})[key] = [rule]
+    table.setdefault("origins", {})[key] = {"uid": key, "created": now}
+    proxy.table(table)

@@ -34,7 +34,7 @@ from node.health.masters import MasterCheck
 from tests.integration.apiserver.api import read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
-from tests.integration.apiserver.test_grpc import connected, serving
+from tests.integration.apiserver.grpc_servers import connected, serving
 from tests.waiting import eventually_async
 
 CLUSTER = Cluster(node_lease_interval=0.5)

@@ -21,7 +21,7 @@ from node.heartbeat import BackupHeartbeat
 from tests.integration.apiserver.api import Api, read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
-from tests.integration.apiserver.test_grpc import connected, serving
+from tests.integration.apiserver.grpc_servers import connected, serving
 
 
 def config_of(tls: Tls, **cluster: Any) -> NodeConfig:

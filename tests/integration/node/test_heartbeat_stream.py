@@ -27,7 +27,7 @@ from master.controllers.nodes.relay import Relay
 from tests.integration.apiserver.api import read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
-from tests.integration.apiserver.test_grpc import connected, serving
+from tests.integration.apiserver.grpc_servers import connected, serving
 
 
 async def beat(channel: grpc.aio.Channel, steps: int = 0) -> pb.HeartbeatResponse:

@@ -15,6 +15,7 @@ from kybern.api.types.ingresses import RESERVED_HOSTS
 from node.proxy.ingress.config import gateways
 from node.proxy.ingress.haproxy.process import Haproxy
 from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
+from tests.integration.node.ingress_scene import add_route
 from tests.waiting import eventually_async
 
 NGINX = "nginx.ingress.kubernetes.io"
@@ -24,18 +25,6 @@ NGINX = "nginx.ingress.kubernetes.io"
 async def proxy(tmp_path: Path) -> AsyncIterator[Proxy]:
     async with proxy_in(tmp_path) as running:
         yield running
-
-
-def add_route(proxy: Proxy, table: dict[str, Any], key: str, listener: str, url: str, **rule: Any) -> None:
-    """A Gateway with one listener, and a route on it."""
-    namespace, (host, _, path), now = key.partition("/")[0], url.partition("/"), proxy.tick()
-    entry = {"port": proxy.ports[0], "hostname": listener, "gateway": key.split("/"), "since": now}
-    table.setdefault("listeners", []).append(entry | {"routes": {key: [host]}})
-    backend = {"namespace": namespace, "name": "web", "port": proxy.backend_ports[namespace]}
-    rule = {"matches": [{"path": {"value": f"/{path}"}}], "backendRefs": [backend], **rule}
-    table.setdefault("routes", {})[key] = [rule]
-    table.setdefault("origins", {})[key] = {"uid": key, "created": now}
-    proxy.table(table)
 
 
 async def test_newer_ingress_takes_no_requests_from_another_namespace(proxy: Proxy) -> None:

@@ -13,8 +13,7 @@ from aiohttp import web
 from kybern.api import resources
 from kybern.config.models import Cluster
 from tests.integration.node.ingress_proxy import until
-from tests.integration.node.ingress_scene import Scene, scene_in
-from tests.integration.node.test_ingress_isolation import add_route
+from tests.integration.node.ingress_scene import Scene, add_route, scene_in
 from tests.unit.node.proxy.objects import service_document
 
 OFFICE = {"whitelist_source_range": "192.0.2.0/24"}

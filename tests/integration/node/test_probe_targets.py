@@ -15,7 +15,7 @@ from kybern.api.types.pods import Container, Pod, Probe
 from kybern.clock import SystemClock
 from node.agent.prober.prober import NetworkProber
 from node.runtime.fake.runtime import FakeRuntime
-from tests.integration.node.test_prober import ask
+from tests.integration.node.probing import ask
 
 
 def test_an_https_probe_accepts_any_certificate(tmp_path: Path) -> None:

@@ -13,13 +13,13 @@ from aiohttp import web
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 from kybern.api.types import Container as ContainerSpec
-from kybern.api.types import Pod
-from kybern.api.types.pods import LifecycleHandler, Probe
+from kybern.api.types.pods import LifecycleHandler
 from kybern.clock import SystemClock
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import ProbeResult
 from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import DeadlineError
+from tests.integration.node.probing import ask
 from tests.ports import free_port
 
 
@@ -57,13 +57,6 @@ async def port() -> AsyncIterator[int]:
     yield port
     released.set()
     await runner.cleanup()
-
-
-async def ask(prober: NetworkProber, port: int, **action: Any) -> ProbeResult:
-    # The default of one second is too short for a busy machine.
-    probe = msgspec.convert({"timeoutSeconds": 30, **action}, Probe)
-    spec = msgspec.convert({"name": "main", "ports": [{"name": "web", "containerPort": port}]}, ContainerSpec)
-    return await prober.probe(probe, Pod(), spec, "none", "127.0.0.1")
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ from tests.integration.releases.catalog import Format
 from tests.integration.releases.stored import Stored, each_release_with
 from tests.property.node.replication.kernel import Side
 from tests.unit.node.agent.bench import Bench, scenario
-from tests.unit.node.volumes.test_identity import refusal, runs, start, use
-from tests.unit.node.volumes.test_replicated import Site
+from tests.unit.node.volumes.local_volumes import refusal, runs, start, use
+from tests.unit.node.volumes.replicated_site import Site
 from tests.virtual_time import virtual
 
 

@@ -25,7 +25,7 @@ from kybern.api import resources, schema
 from kybern.api.resources import Resource
 from kybern.client.memory_store import MemoryStore
 from master.apiserver.server import ApiServer
-from tests.integration.apiserver import test_lifecycles as valid
+from tests.integration.apiserver import valid
 from tests.integration.apiserver.api import Api
 from tests.integration.apiserver.variants import variants
 from tests.integration.rest.serving import serve

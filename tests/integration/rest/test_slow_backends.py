@@ -23,7 +23,7 @@ from master.rest import webhook_client
 from master.rest.aggregation.transport import _response_header_timeout
 from master.slow_backends import MAX_SLOW_CALLS
 from master.webhooks import Webhooks
-from tests.unit.kybern.client.test_controller import background
+from tests.unit.kybern.client.running import background
 
 
 def test_hanging_webhook_does_not_hold_flow_control_seats() -> None:

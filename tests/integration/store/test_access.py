@@ -14,25 +14,17 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kybern.config.models import Tls
-from kybern.pb.etcd import kv_pb2, watch_pb2
+from kybern.pb.etcd import watch_pb2
 from kybern.pb.v1 import store_pipe_pb2
 from kybern.rpc.credentials import open_channel
 from kybern.rpc.server import HANDSHAKE_TIMEOUT
 from kybern.rpc.streams import send
 from store.server.member import SERVICES
+from tests.integration.store.requests import range_call
 from tests.integration.store.serving import Certificates, Endpoint
 
 # Its messages are made at run time, which type checkers do not see.
 reflection: Any = reflection_pb2
-
-
-def range_call(channel: grpc.aio.Channel) -> grpc.aio.UnaryUnaryCall[kv_pb2.RangeRequest, kv_pb2.RangeResponse]:
-    call: grpc.aio.UnaryUnaryMultiCallable[kv_pb2.RangeRequest, kv_pb2.RangeResponse] = channel.unary_unary(
-        "/etcdserverpb.KV/Range",
-        request_serializer=lambda message: message.SerializeToString(),
-        response_deserializer=kv_pb2.RangeResponse.FromString,
-    )
-    return call(kv_pb2.RangeRequest(key=b"a"), timeout=5)
 
 
 async def test_masters_and_members_are_served(ours: Endpoint, certificates: Certificates) -> None:

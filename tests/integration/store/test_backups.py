@@ -20,8 +20,8 @@ from store.main import main
 from store.mvcc.outcomes import PutOutcome
 from store.ops.state import read_file
 from store.server.backups import Backups
+from tests.integration.store.requests import get
 from tests.integration.store.serving import HOST, Certificates, our_store, store_config
-from tests.integration.store.test_http import get
 from tests.ports import free_port
 from tests.unit.store.driver import put
 

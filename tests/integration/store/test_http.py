@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 import time
 from collections.abc import AsyncIterator
 
@@ -10,12 +9,13 @@ import aiohttp
 import msgspec
 import pytest
 
-from kybern.config.models import StoreConfig, Tls
+from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
 from kybern.pb.etcd.maintenance_pb2 import NOSPACE, AlarmRequest
 from kybern.pb.v1.store_pipe_pb2 import StoreCommand
 from store.mvcc.outcomes import AlarmOutcome, PutOutcome
 from store.server.member import StoreMember
+from tests.integration.store.requests import get
 from tests.integration.store.serving import HOST, Certificates, our_store, store_config
 from tests.local_raft import LocalRaft
 from tests.ports import free_port
@@ -33,17 +33,6 @@ async def running(certificates: Certificates) -> AsyncIterator[Running]:
     config = with_metrics(store_config(certificates), f"{HOST}:{free_port()}")
     async with our_store(config) as (member, raft):
         yield config, member, raft
-
-
-async def get(config: StoreConfig, tls: Tls | None, path: str) -> tuple[int, str]:
-    context = ssl.create_default_context(cafile=str(config.tls.ca))
-    if tls is not None:
-        context.load_cert_chain(tls.cert, tls.key)
-    async with (
-        aiohttp.ClientSession() as session,
-        session.get(f"https://{config.metrics_address}{path}", ssl=context) as response,
-    ):
-        return response.status, await response.text()
 
 
 async def test_metrics_report_the_members_state(running: Running, certificates: Certificates) -> None:

@@ -25,8 +25,8 @@ from store.raft.interface import Levels
 from store.raft.node import RaftNode
 from store.server.member import StoreMember
 from tests.integration.store.daemons import start
+from tests.integration.store.requests import get
 from tests.integration.store.serving import HOST, Certificates, our_store, store_config
-from tests.integration.store.test_http import get
 from tests.ports import free_port
 from tests.unit.store.driver import put
 

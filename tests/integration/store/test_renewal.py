@@ -13,8 +13,8 @@ from kybern.client.store import Compare, Put, StoreUnavailableError, Target
 from kybern.config.models import Tls
 from kybern.rpc.credentials import open_channel
 from tests.integration.store.daemons import Daemons
+from tests.integration.store.requests import range_call
 from tests.integration.store.serving import Certificates, our_store, store_config
-from tests.integration.store.test_access import range_call
 
 
 async def served(address: str, tls: Tls) -> bool:

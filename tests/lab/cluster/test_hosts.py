@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.cluster.test_faults import kept, names, write
+from tests.lab.cluster.writes import kept, names, write
 
 pytestmark = pytest.mark.lab
 

@@ -1,29 +1,14 @@
 """`kybern config` on a running cluster: no file is edited, and no daemon is restarted."""
 
 import json
-import os
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from lab.environment import environment
+from tests.lab.cluster.host_commands import on_host, shell
 from tests.manual import session
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
-
-
-def shell(cluster, command, *, check=True):
-    variables = {**os.environ, **environment(cluster.lab)}
-    variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
-    done = subprocess.run(["bash", "-c", command], env=variables, capture_output=True, text=True, check=False)
-    assert done.returncode == 0 or not check, done.stderr
-    return done
-
-
-def on_host(cluster, host, command):
-    return shell(cluster, f"kybern-lab exec --name {cluster.command.name} {host} -- {command}", check=False)
 
 
 def test_the_page_about_settings(cluster):

@@ -19,7 +19,7 @@ from kybern.client.rest import Api
 from lab.host import network
 from tests.lab.cluster.clusters import Cluster
 from tests.lab.cluster.failures import FAILURES
-from tests.lab.cluster.test_kybern import kybern
+from tests.lab.cluster.user_commands import kybern
 from tests.lab.labs import ROOT
 
 MANIFEST = Path(__file__).with_name("failures.yaml").read_text()

@@ -1,10 +1,11 @@
 """The guide on Helm prints what it shows. It needs `helm` on the PATH."""
 
-from tests.lab.guides import test_guides
+import pytest
 
-pytestmark = test_guides.pytestmark
-lab = test_guides.lab
+from tests.lab.guides.reader import check_guide
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 
 def test_the_helm_guide_shows_what_its_commands_print(lab, tmp_path):
-    test_guides.test_a_guide_shows_what_its_commands_print(lab, "docs/helm.md", tmp_path)
+    check_guide(lab, "docs/helm.md", tmp_path)

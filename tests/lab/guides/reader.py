@@ -16,6 +16,7 @@ from lab.cluster.state import Lab
 from lab.environment import environment
 from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
+from tests.manual import ROOT
 from tests.transcripts import Command, File, Hidden, Until, shows, steps, with_outputs
 from tests.waiting import eventually
 
@@ -107,6 +108,12 @@ class Reader:
             stdout=subprocess.PIPE, text=True, check=False, timeout=3 * TIMEOUT,
         )  # fmt: skip
         return done.returncode, done.stdout.replace(f"@{self._lab}", "@kybern").replace(str(self._folder), "/home/you")
+
+
+def check_guide(lab: Lab, page: str, folder: Path) -> None:
+    """Type the guide `page` in `folder`, and fail if a command prints something other than the guide shows."""
+    different = Reader(lab, folder).follow((ROOT / page).read_text())
+    assert not different, "".join(f"$ {command.line}\n{printed}" for command, printed in different.items())
 
 
 def main() -> None:

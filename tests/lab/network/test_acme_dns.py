@@ -26,7 +26,7 @@ from master.controllers.network.acme.dns01.messages import Record
 from master.controllers.network.acme.schedule import AcmeError
 from tests.bind import Bind, bind_in
 from tests.integration.node.ingress_proxy import Proxy, until
-from tests.lab.network.test_acme import isolated, leading, new_serial, proxy, reported, table
+from tests.lab.network.acme import isolated, leading, new_serial, proxy, reported, table
 from tests.pebble import Pebble, pebble_in
 
 __all__ = ["isolated", "proxy"]

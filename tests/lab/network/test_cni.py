@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
 
+from tests.lab.network.cni import configure
+from tests.lab.network.host_ports import OUTSIDE, pod_document
 from tests.lab.network.hosts import ECHO_PORT, lab, retry
-from tests.lab.network.test_host_ports import OUTSIDE, pod_document
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 WEB = "10.96.7.7"
-
-
-def configure(folder: Path, *chained: dict[str, object]) -> None:
-    ipam = {"type": "host-local", "subnet": "10.244.1.0/24", "routes": [{"dst": "0.0.0.0/0"}], "dataDir": str(folder)}
-    config = {"cniVersion": "0.4.0", "name": "theirs", "plugins": [{"type": "ptp", "ipam": ipam}, *chained]}
-    (folder / "net.d").mkdir(exist_ok=True)
-    (folder / "net.d/10-theirs.conflist").write_text(json.dumps(config), encoding="utf-8-sig")
 
 
 @pytest.mark.parametrize("routing", ["iptables", "nftables"])

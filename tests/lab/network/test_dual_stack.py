@@ -3,33 +3,20 @@
 from __future__ import annotations
 
 from functools import partial
-from ipaddress import IPv4Address
 from typing import Any
 
 import pytest
 
-from kybern.config.models import Cluster
-from kybern.config.rules.dualstack import ipv6_ranges
+from tests.lab.network.dual_stack import CLUSTER, second
+from tests.lab.network.findings import dropping, finds
+from tests.lab.network.host_ports import pod_document
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, Node, lab, node_document, retry
-from tests.lab.network.test_findings import dropping, finds
-from tests.lab.network.test_host_ports import pod_document
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
 BALANCER = "fd00:78::f1"
-CLUSTER: dict[str, Any] = {
-    "pod_cidr_v6": "fd00:10:244::/112",
-    "service_cidr_v6": "fd00:10:96::/112",
-    "load_balancer_addresses": ["fd00:78::f0/124"],
-}
 WEB = "fd00:10:96::77"
-
-
-def second(address: str) -> str:
-    family = ipv6_ranges(Cluster(pod_cidr_v6=CLUSTER["pod_cidr_v6"], service_cidr_v6=CLUSTER["service_cidr_v6"]))
-    assert family is not None
-    return str(family.address(IPv4Address(address)))
 
 
 def ask(client: Namespace, address: str, port: int = ECHO_PORT) -> str:

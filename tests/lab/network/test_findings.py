@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
-
 import pytest
 
-from tests.lab.network.hosts import Lab, Namespace, retry
+from tests.lab.network.findings import dropping, finds
+from tests.lab.network.hosts import Lab
 from tests.unit.node.proxy.objects import service_document
 
 pytestmark = pytest.mark.lab
@@ -22,27 +20,6 @@ def cluster(network: Lab) -> None:
         node.ns.sysctl("net/ipv4/icmp_ratelimit", "0")
     network.put("services", service_document("kubernetes", "10.96.0.1"))
     network.in_force()
-
-
-@contextlib.contextmanager
-def dropping(host: Namespace, hook: str, match: str) -> Iterator[None]:
-    chain = f"add chain inet fault c {{ type filter hook {hook} priority -300; }}"
-    host.run("nft", f"add table inet fault; {chain}; add rule inet fault c {match} drop")
-    try:
-        yield
-    finally:
-        host.run("nft", "delete table inet fault")
-
-
-def finds(network: Lab, *expected: tuple[str, str], with_pod: bool = True) -> None:
-    n1 = network.nodes[0]
-    pods = {"a": network.pod("a", n1)[0]} if with_pod else {}
-
-    def holds() -> bool:
-        assert n1.findings(**pods) == list(expected)
-        return True
-
-    retry(holds, 30)
 
 
 @pytest.mark.parametrize("with_pod", [True, False])

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 import struct
 import time
-from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any
 
@@ -14,16 +12,16 @@ import pytest
 
 from node.network.ipam import mac_of
 from node.network.source_guard import ALLOWED_SOURCES
+from tests.lab.network.dual_stack import CLUSTER, second
 from tests.lab.network.hosts import Lab, Namespace, Node, lab, retry
-from tests.lab.network.test_dual_stack import CLUSTER, second
-from tests.lab.network.test_policies import policy, reaches
+from tests.lab.network.packets import listening, mac, send, udp_packet
+from tests.lab.network.policies import policy, reaches
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
 
 __all__ = ["CLUSTER"]
 
-PORT = 7000
 GATEWAY = "10.244.1.1"
 Pods = dict[str, tuple[Namespace, str]]
 
@@ -45,22 +43,6 @@ def pods(network: Lab) -> Pods:
     return by_name
 
 
-@contextlib.contextmanager
-def listening(where: Namespace, port: int = PORT) -> Iterator[socket.socket]:
-    with where.socket(socket.SOCK_DGRAM, ("::", port), socket.AF_INET6) as server:
-        server.settimeout(30)
-        yield server
-
-
-def send(sender: Namespace, source: str, destination: str, data: bytes, port: int = PORT) -> None:
-    six = ":" in source
-    with sender.socket(socket.SOCK_DGRAM, None, socket.AF_INET6 if six else socket.AF_INET) as client:
-        # IPV6_TRANSPARENT, IP_TRANSPARENT: bind to any address.
-        client.setsockopt(*((socket.IPPROTO_IPV6, 75) if six else (socket.IPPROTO_IP, 19)), 1)
-        client.bind((source, 0))
-        client.sendto(data, (destination, port))
-
-
 def forged_arrives(pods: Pods, source: str, destination: str, own: str) -> bool:
     """An honest packet follows the forged one on the same path, so nothing has to be waited out."""
     sender = pods["vpn"][0]
@@ -75,18 +57,6 @@ def forged_arrives(pods: Pods, source: str, destination: str, own: str) -> bool:
 def send_frame(sender: Namespace, frame: bytes) -> None:
     with sender.socket(socket.SOCK_RAW, None, socket.AF_PACKET) as raw:
         raw.sendto(frame, ("eth0", 0))
-
-
-def mac(address: str) -> bytes:
-    return bytes.fromhex(mac_of(IPv4Address(address)).replace(":", ""))
-
-
-def udp_packet(source: str, destination: str, data: bytes) -> bytes:
-    addresses = IPv4Address(source).packed + IPv4Address(destination).packed
-    header = struct.pack("!BBHIBBH", 0x45, 0, 28 + len(data), 0, 64, 17, 0) + addresses
-    total = sum(struct.unpack("!10H", header))
-    checksum = struct.pack("!H", 0xFFFF - total % 0xFFFF)
-    return header[:10] + checksum + header[12:] + struct.pack("!HHHH", PORT, PORT, 8 + len(data), 0) + data
 
 
 def test_a_pod_cannot_forge_its_source_address_unless_its_namespace_allows_it(network: Lab, pods: Pods) -> None:

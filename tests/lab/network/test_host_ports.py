@@ -3,25 +3,15 @@
 from __future__ import annotations
 
 import socket
-from typing import Any
 
 import pytest
 
 from kybern.api.helpers.docker_network import DOCKER_DNS, LOCALHOST
-from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, retry
+from tests.lab.network.host_ports import OUTSIDE, pod_document
+from tests.lab.network.hosts import ECHO_PORT, Lab, retry
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
-
-OUTSIDE = f"{NETWORK}.100"
-
-
-def pod_document(name: str, address: str, ports: list[dict[str, Any]], phase: str = "Running") -> dict[str, Any]:
-    return {
-        "metadata": {"namespace": "default", "name": name},
-        "spec": {"nodeName": "n1", "containers": [{"name": "c", "ports": ports}]},
-        "status": {"phase": phase, "podIP": address},
-    }
 
 
 def test_host_ports_lead_to_their_pod(network: Lab) -> None:

@@ -13,11 +13,10 @@ from functools import partial
 
 import pytest
 
+from tests.lab.network.exposing import expose
 from tests.lab.network.hosts import ECHO_PORT, Namespace, Node
+from tests.lab.network.packets import PORT, frames, listening, send
 from tests.lab.network.sites import HOME_HOST, INTERNET, Sites, dropping, ip, transfer, until
-from tests.lab.network.test_firewall import PORT, listening, send
-from tests.lab.network.test_perimeter import expose
-from tests.lab.network.test_wireguard import frames
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]

@@ -19,7 +19,7 @@ from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.config.models import Cluster
 from tests.integration.node.ingress_proxy import proxy_in, until
-from tests.lab.network.test_acme import isolated
+from tests.lab.network.acme import isolated
 
 __all__ = ["isolated"]
 pytestmark = pytest.mark.lab

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from node.network.overlay.vxlan import VNI
-from tests.lab.network.hosts import ECHO_PORT, NETWORK, Hosts, Lab, Namespace, exchange_keys, lab, node_document, retry
-from tests.lab.network.test_cni import configure
-from tests.lab.network.test_dual_stack import CLUSTER, second
-from tests.lab.network.test_firewall import PORT, listening, mac, send, udp_packet
-from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
+from tests.lab.network.cni import configure
+from tests.lab.network.dual_stack import CLUSTER, second
+from tests.lab.network.exposing import expose
+from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, Namespace, exchange_keys, lab, node_document, retry
+from tests.lab.network.packets import PORT, listening, mac, send, udp_packet
 
 pytestmark = pytest.mark.lab
 
@@ -30,15 +30,6 @@ SERVICE, SERVICE6, NODE_PORT = "10.96.3.3", "fd00:10:96::33", 30700
 VXLAN_PORT, WIREGUARD_PORT = 4789, 51820
 # linux/udp.h
 _UDP_SEGMENT = 103
-
-
-def expose(network: Hosts, name: str, cluster_ip: str, target: str, port: int, node_port: int, protocol: str) -> None:
-    offered = [{"name": "p", "port": port, "protocol": protocol}]
-    document = slice_document([endpoint(target, "")], service=name, ports=offered)
-    network.put("endpointslices", {**document, "addressType": "IPv6" if ":" in target else "IPv4"})
-    ports = [{"name": "p", "port": PORT, "protocol": protocol, "nodePort": node_port}]
-    network.put("services", service_document(name, cluster_ip, type="NodePort", ports=ports))
-    network.in_force()
 
 
 def prepare(network: Lab) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, retry
+from tests.lab.network.policies import policy, reaches
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 
 pytestmark = pytest.mark.lab
@@ -33,13 +34,6 @@ def pod_document(name: str, address: str) -> dict[str, Any]:
     }
 
 
-def policy(name: str, selector: dict[str, str], **spec: Any) -> dict[str, Any]:
-    return {
-        "metadata": {"namespace": "shop", "name": name},
-        "spec": {"podSelector": {"matchLabels": selector}, **spec},
-    }
-
-
 @pytest.fixture
 def pods(network: Lab) -> Iterator[dict[str, tuple[Namespace, str]]]:
     by_name = {}
@@ -52,13 +46,6 @@ def pods(network: Lab) -> Iterator[dict[str, tuple[Namespace, str]]]:
     for name in ("a", "b"):
         network.remove("networkpolicies", name, "shop")
     network.in_force()
-
-
-def reaches(client: Namespace, address: str, port: int = ECHO_PORT) -> bool:
-    try:
-        return bool(client.ask(address, port, timeout=0.3))
-    except TimeoutError:
-        return False
 
 
 @pytest.fixture

@@ -9,10 +9,10 @@ from functools import partial
 
 import pytest
 
+from tests.lab.network.dual_stack import CLUSTER, second
+from tests.lab.network.exposing import expose
 from tests.lab.network.hosts import ECHO_PORT, Namespace
 from tests.lab.network.sites import INTERNET, Sites, dropping, ip, transfer, until
-from tests.lab.network.test_dual_stack import CLUSTER, second
-from tests.lab.network.test_perimeter import expose
 from tests.unit.node.proxy.objects import service_document
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]

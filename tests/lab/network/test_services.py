@@ -2,112 +2,23 @@
 
 from __future__ import annotations
 
-import re
 import time
-from collections.abc import Iterator, Sequence
-from functools import partial
-from typing import Any
 
 import pytest
 
-from kybern.api.helpers.docker_network import ALL_PORTS
-from tests.lab.network.hosts import ECHO_PORT, NETWORK, Lab, Namespace, Node, answers, retry
+from tests.lab.network import routing_cases as same
+from tests.lab.network.hosts import Lab, Namespace, answers, retry
+from tests.lab.network.routed import WEB, Services, reach, services
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
+
+__all__ = ["services"]
 
 pytestmark = pytest.mark.lab
 
-WEB = "10.96.1.1"
-OUTSIDE = f"{NETWORK}.100"
-LOST = "somebody else"
 
-
-class Services:
-    """Makes Services of pods and takes them away again."""
-
-    def __init__(self, lab: Lab) -> None:
-        self.lab = lab
-        self._made: list[str] = []
-
-    def put(self, name: str, ip: str, pods: Sequence[str], **spec: Any) -> None:
-        """A Service with these pods as its endpoints, on port 80 of TCP and UDP."""
-        node_port = spec.pop("node_port", 0)
-        protocols = spec.pop("protocols", ("TCP", "UDP"))
-        states: dict[str, dict[str, bool]] = spec.pop("states", {})
-        ports = [
-            {"name": p.lower(), "port": 80, "protocol": p, **({"nodePort": node_port} if node_port else {})}
-            for p in protocols
-        ]
-        endpoints = []
-        for pod in pods:
-            address = self.lab.pods[pod][1]
-            node = "n1" if address.startswith("10.244.1.") else "n2"
-            endpoints.append(endpoint(address, node, **states.get(pod, {})))
-        offered = [{"name": p.lower(), "port": ECHO_PORT, "protocol": p} for p in protocols]
-        self.lab.put("endpointslices", slice_document(endpoints, service=name, ports=offered))
-        if node_port:
-            spec.setdefault("type", "NodePort")
-        self.lab.put("services", service_document(name, ip, ports=ports, **spec))
-        self.lab.in_force()
-        self._made.append(name)
-
-    def remove_all(self) -> None:
-        """Delete what was made."""
-        for name in set(self._made):
-            self.lab.remove("services", name, "default")
-            self.lab.remove("endpointslices", f"{name}-1", "default")
-        self.lab.in_force()
-
-
-@pytest.fixture
-def services(network: Lab) -> Iterator[Services]:
-    n1, n2 = network.nodes
-    for name, node in (("a", n1), ("b", n1), ("c", n2), ("client", n1)):
-        network.pod(name, node)
-    lab_services = Services(network)
-    yield lab_services
-    lab_services.remove_all()
-
-
-def reach(client: Namespace, address: str, port: int = 80, *, udp: bool = False) -> str:
-    """The answer; the rules are in force by now."""
-    return client.ask(address, port, udp=udp)
-
-
-def test_a_service_on_all_ports_follows_its_pods(services: Services, network: Lab) -> None:
-    client = network.pods["client"][0]
-    put = partial(services.put, "web", WEB, protocols=["UDP"], annotations={ALL_PORTS: "true"})
-    for pod in ("a", "c"):
-        put([pod])
-        assert client.ask(WEB, ECHO_PORT).split()[0] == pod
-        assert client.ask(WEB, ECHO_PORT, udp=True, source=4222).split()[0] == pod
-    put(["a", "b", "c"], states={"b": {"ready": True, "terminating": True}})
-    assert {client.ask(WEB, ECHO_PORT).split()[0] for _ in range(40)} == {"a", "c"}
-    put([])
-    with pytest.raises(ConnectionRefusedError):
-        client.ask(WEB, ECHO_PORT)
-
-
-@pytest.mark.parametrize("bridged", ["0", "1"])
-def test_pods_reach_a_service_under_their_own_address(services: Services, network: Lab, bridged: str) -> None:
-    for node in network.nodes:
-        node.ns.sysctl("net/bridge/bridge-nf-call-iptables", bridged)
-    client, client_ip = network.pods["client"]
-    services.put("web", WEB, ["a", "c"])
-    for udp in (False, True):
-        reach(client, WEB, udp=udp)
-        seen = {client.ask(WEB, 80, udp=udp) for _ in range(40)}
-        # One endpoint is on the client's node, the other is not; neither sees a translated address.
-        assert seen == {f"a {client_ip}", f"c {client_ip}"}
-
-
-@pytest.mark.parametrize("bridged", ["0", "1"])
-def test_hairpin_traffic_reaches_its_own_pod(services: Services, network: Lab, bridged: str) -> None:
-    for node in network.nodes:
-        node.ns.sysctl("net/bridge/bridge-nf-call-iptables", bridged)
-    a, _ = network.pods["a"]
-    services.put("web", WEB, ["a"])
-    assert reach(a, WEB) == "a 10.244.1.1"
-    assert a.ask(WEB, 80, udp=True) == "a 10.244.1.1"
+test_a_service_on_all_ports_follows_its_pods = same.test_a_service_on_all_ports_follows_its_pods
+test_pods_reach_a_service_under_their_own_address = same.test_pods_reach_a_service_under_their_own_address
+test_hairpin_traffic_reaches_its_own_pod = same.test_hairpin_traffic_reaches_its_own_pod
 
 
 def test_a_pod_reaches_itself_through_endpoints_written_by_hand(services: Services, network: Lab) -> None:
@@ -119,102 +30,12 @@ def test_a_pod_reaches_itself_through_endpoints_written_by_hand(services: Servic
     assert reach(a, "10.96.1.9").startswith("a ")
 
 
-def test_nodes_reach_services(services: Services, network: Lab) -> None:
-    services.put("web", WEB, ["a", "c"])
-    for node in network.nodes:
-        reach(node.ns, WEB)
-        assert set(answers(partial(node.ns.ask, WEB, 80), 30)) == {"a", "c"}
-        assert node.ns.ask(WEB, 80, udp=True)
-
-
-def test_a_service_of_hosts_outside_of_the_cluster(services: Services, network: Lab) -> None:
-    """As `kubernetes.default`: its endpoints are masters, which have no routes to pods."""
-    network.outside.serve("master", 6443)
-    ports = [{"name": "https", "port": 6443}]
-    network.put("endpointslices", slice_document([endpoint(OUTSIDE, LOST)], service="api", ports=ports))
-    network.put("services", service_document("api", "10.96.0.1", ports=[{"name": "https", "port": 443}]))
-    network.in_force()
-    n1, n2 = network.nodes
-    assert reach(n1.ns, "10.96.0.1", 443) == f"master {n1.address}"
-    assert reach(network.pods["a"][0], "10.96.0.1", 443) == f"master {n1.address}"
-    assert reach(network.pods["c"][0], "10.96.0.1", 443) == f"master {n2.address}"
-
-
-def test_node_ports_answer_on_every_node_from_everywhere(services: Services, network: Lab) -> None:
-    n1, n2 = network.nodes
-    services.put("web", WEB, ["c"], node_port=30080)
-    reach(network.outside, n1.address, 30080)
-    reach(network.outside, n2.address, 30080)
-    # The pod is on n2: there the client is seen, by way of n1 it is n1.
-    assert network.outside.ask(n2.address, 30080) == f"c {OUTSIDE}"
-    assert network.outside.ask(n1.address, 30080) == f"c {n1.address}"
-    assert network.outside.ask(n1.address, 30080, udp=True) == f"c {n1.address}"
-    for client in (n1.ns, n2.ns, network.pods["a"][0], network.pods["c"][0]):
-        for node in (n1, n2):
-            assert client.ask(node.address, 30080).startswith("c ")
-    # Every address of the node, but no loopback address.
-    assert n1.ns.ask("10.244.1.1", 30080).startswith("c ")
-    with pytest.raises(ConnectionRefusedError):
-        n1.ns.ask("127.0.0.1", 30080)
-
-
-def test_node_ports_work_beside_a_docker_engines_policy(services: Services, network: Lab) -> None:
-    n1 = network.nodes[0]
-    n1.ns.run("iptables", "-P", "FORWARD", "DROP")
-    try:
-        services.put("web", WEB, ["a", "c"], node_port=30081)
-        reach(network.outside, n1.address, 30081)
-        assert set(answers(lambda: network.outside.ask(n1.address, 30081), 30)) == {"a", "c"}
-    finally:
-        n1.ns.run("iptables", "-P", "FORWARD", "ACCEPT")
-
-
-def test_external_addresses_and_those_of_a_load_balancer(services: Services, network: Lab) -> None:
-    n1 = network.nodes[0]
-    services.put(
-        "web",
-        WEB,
-        ["a", "c"],
-        type="LoadBalancer",
-        node_port=30082,
-        externalIPs=["198.51.100.1"],
-        ingress=[{"ip": "198.51.100.2"}],
-        loadBalancerSourceRanges=["192.0.2.0/24"],
-    )
-    network.outside.run("ip", "route", "replace", "198.51.100.0/24", "via", n1.address)
-    reach(network.outside, "198.51.100.1")
-    assert set(answers(lambda: network.outside.ask("198.51.100.1", 80), 30)) == {"a", "c"}
-    # The load balancer's address is open to another range alone, and silently closed to the rest.
-    with pytest.raises(TimeoutError):
-        network.outside.ask("198.51.100.2", 80, timeout=0.5)
-    network.outside.run("ip", "addr", "add", "192.0.2.7/32", "dev", "lo")
-    n1.ns.run("ip", "route", "replace", "192.0.2.7/32", "via", OUTSIDE)
-    network.nodes[1].ns.run("ip", "route", "replace", "192.0.2.7/32", "via", OUTSIDE)
-    network.outside.run("ip", "route", "replace", "198.51.100.2/32", "via", n1.address, "src", "192.0.2.7")
-    assert network.outside.ask("198.51.100.2", 80).split()[0] in "ac"
-
-
-def test_session_affinity_keeps_clients_on_their_endpoint(services: Services, network: Lab) -> None:
-    config = {"clientIP": {"timeoutSeconds": 60}}
-    services.put("web", WEB, ["a", "b", "c"], sessionAffinity="ClientIP", sessionAffinityConfig=config, node_port=30083)
-    client = network.pods["client"][0]
-    first = reach(client, WEB).split()[0]
-    assert set(answers(lambda: client.ask(WEB, 80), 20)) == {first}
-    # UDP and TCP are two ports of the Service, each with its own memory; within one it holds.
-    assert len(set(answers(lambda: client.ask(WEB, 80, udp=True), 20))) == 1
-    # By the ClusterIP or by a NodePort: it is the client that is remembered.
-    n1 = network.nodes[0]
-    assert set(answers(lambda: client.ask(n1.address, 30083), 10)) == {first}
-    # Others go elsewhere, and a change of other endpoints moves nobody.
-    rest = [pod for pod in ("a", "b", "c") if pod != first]
-    services.put(
-        "web", WEB, [first, rest[0]], sessionAffinity="ClientIP", sessionAffinityConfig=config, node_port=30083
-    )
-    assert set(answers(lambda: client.ask(WEB, 80), 20)) == {first}
-    services.put("web", WEB, rest, sessionAffinity="ClientIP", sessionAffinityConfig=config, node_port=30083)
-    retry(lambda: client.ask(WEB, 80).split()[0] in rest)
-    second = client.ask(WEB, 80).split()[0]
-    assert set(answers(lambda: client.ask(WEB, 80), 20)) == {second}
+test_nodes_reach_services = same.test_nodes_reach_services
+test_a_service_of_hosts_outside_of_the_cluster = same.test_a_service_of_hosts_outside_of_the_cluster
+test_node_ports_answer_on_every_node_from_everywhere = same.test_node_ports_answer_on_every_node_from_everywhere
+test_node_ports_work_beside_a_docker_engines_policy = same.test_node_ports_work_beside_a_docker_engines_policy
+test_external_addresses_and_those_of_a_load_balancer = same.test_external_addresses_and_those_of_a_load_balancer
+test_session_affinity_keeps_clients_on_their_endpoint = same.test_session_affinity_keeps_clients_on_their_endpoint
 
 
 def test_udp_conntrack_entries_go_with_their_endpoint(services: Services, network: Lab) -> None:
@@ -242,68 +63,12 @@ def test_a_udp_client_that_was_there_before_the_node_port(services: Services, ne
         network.nodes[0].ns.silence()
 
 
-def test_a_service_without_endpoints_refuses_at_once(services: Services, network: Lab) -> None:
-    services.put("web", WEB, ["a"], node_port=30086)
-    clients = [
-        (network.pods["client"][0], WEB, 80),
-        (network.nodes[0].ns, WEB, 80),
-        (network.outside, network.nodes[0].address, 30086),
-        (network.outside, network.nodes[1].address, 30086),
-        (network.pods["client"][0], network.nodes[0].address, 30086),
-    ]
-    for client, address, port in clients:
-        reach(client, address, port)
-    services.put("web", WEB, ["a"], node_port=30086, states={"a": {"ready": False}})
-    for client, address, port in clients:
-        assert _refuses(client, address, port)
-    services.put("web", WEB, ["a"], node_port=30086)
-    for client, address, port in clients:
-        reach(client, address, port)
-
-
-def _refuses(client: Namespace, address: str, port: int) -> bool:
-    try:
-        client.ask(address, port)
-    except ConnectionRefusedError:
-        return True
-    return False
-
-
-def test_unknown_service_addresses_and_ports_are_refused_at_once(services: Services, network: Lab) -> None:
-    services.put("web", WEB, ["a"])
-    client = network.pods["client"][0]
-    reach(client, WEB)
-    for asker in (client, network.nodes[1].ns):
-        for address, port in (("10.96.200.200", 80), (WEB, 81)):
-            with pytest.raises(ConnectionRefusedError):
-                asker.ask(address, port)
-
-
-def test_terminating_endpoints_serve_while_none_is_ready(services: Services, network: Lab) -> None:
-    client = network.pods["client"][0]
-    ending = {"ready": False, "serving": True, "terminating": True}
-    services.put("web", WEB, ["a", "c"], states={"a": ending})
-    reach(client, WEB)
-    assert set(answers(lambda: client.ask(WEB, 80), 20)) == {"c"}
-    services.put("web", WEB, ["a", "c"], states={"a": ending, "c": {"ready": False}})
-    retry(lambda: client.ask(WEB, 80).startswith("a "))
-    assert set(answers(lambda: client.ask(WEB, 80), 20)) == {"a"}
-
-
-def test_local_traffic_policies(services: Services, network: Lab) -> None:
-    n1, n2 = network.nodes
-    services.put("web", WEB, ["c"], node_port=30087, externalTrafficPolicy="Local", internalTrafficPolicy="Local")
-    reach(network.pods["c"][0], WEB)
-    # Inside: the node without an endpoint has no Service.
-    assert _refuses(network.pods["a"][0], WEB, 80)
-    assert _refuses(n1.ns, WEB, 80)
-    # Outside: the client is seen as it is, and a load balancer sees which node to leave out.
-    assert reach(network.outside, n2.address, 30087) == f"c {OUTSIDE}"
-    with pytest.raises(TimeoutError):
-        network.outside.ask(n1.address, 30087, timeout=0.5)
-    # Pods and the nodes themselves are not outside.
-    assert network.pods["a"][0].ask(n1.address, 30087).startswith("c ")
-    assert n1.ns.ask(n1.address, 30087).startswith("c ")
+test_a_service_without_endpoints_refuses_at_once = same.test_a_service_without_endpoints_refuses_at_once
+test_unknown_service_addresses_and_ports_are_refused_at_once = (
+    same.test_unknown_service_addresses_and_ports_are_refused_at_once
+)
+test_terminating_endpoints_serve_while_none_is_ready = same.test_terminating_endpoints_serve_while_none_is_ready
+test_local_traffic_policies = same.test_local_traffic_policies
 
 
 def test_the_rules_of_a_lost_node_go_as_soon_as_its_slices_say_so(services: Services, network: Lab) -> None:
@@ -315,31 +80,9 @@ def test_the_rules_of_a_lost_node_go_as_soon_as_its_slices_say_so(services: Serv
     assert set(answers(lambda: client.ask(WEB, 80), 20)) == {"a"}
 
 
-def test_an_agent_that_dies_leaves_its_rules_and_one_that_comes_back_does_not_touch_them(
-    services: Services, network: Lab
-) -> None:
-    n1 = network.nodes[0]
-    client = network.pods["client"][0]
-    services.put("web", WEB, ["a", "c"], node_port=30088)
-    services.put("other", "10.96.1.2", ["a"], sessionAffinity="ClientIP")
-    services.put("sctp", "10.96.1.3", ["a"], protocols=("SCTP",))
-    reach(client, WEB)
-    reach(client, "10.96.1.2")
-    before, handles = n1.rules(), _handles(n1)
-    assert "sctp" in before
-    n1.kill()
-    assert client.ask(WEB, 80)
-    assert n1.rules() == before
-    n1.start()
-    n1.ready()
-    assert n1.rules() == before
-    # Not even written anew: the rules' handles are the same.
-    assert _handles(n1) == handles
-    assert client.ask(WEB, 80)
-
-
-def _handles(node: Node) -> list[str]:
-    return re.findall(r"# handle \d+", node.ns.run("nft", "-a", "list", "ruleset"))
+test_an_agent_that_dies_leaves_its_rules_and_one_that_comes_back_does_not_touch_them = (
+    same.test_an_agent_that_dies_leaves_its_rules_and_one_that_comes_back_does_not_touch_them
+)
 
 
 def test_a_full_resync_repairs_outside_changes(services: Services, network: Lab) -> None:

@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from tests.lab.network import test_services as same
+from tests.lab.network import routing_cases as same
 from tests.lab.network.hosts import Lab, retry
-from tests.lab.network.test_services import Services, reach, services
+from tests.lab.network.routed import WEB, Services, reach, services
 
 pytestmark = pytest.mark.lab
 
@@ -35,11 +35,11 @@ test_an_agent_that_dies = same.test_an_agent_that_dies_leaves_its_rules_and_one_
 def test_a_table_that_somebody_changed_is_repaired(services: Services, network: Lab) -> None:
     n1 = network.nodes[0]
     client = network.pods["client"][0]
-    services.put("web", same.WEB, ["a", "c"])
-    reach(client, same.WEB)
+    services.put("web", WEB, ["a", "c"])
+    reach(client, WEB)
     time.sleep(3)
     assert "changed by somebody else" not in n1.log()
     n1.ns.run("nft", "flush", "map", "ip", "kybern", "services")
     n1.ns.run("iptables", "-F", "FORWARD")
-    retry(lambda: client.ask(same.WEB, 80, timeout=0.5))
+    retry(lambda: client.ask(WEB, 80, timeout=0.5))
     retry(lambda: "KYB-FORWARD" in n1.ns.run("iptables", "-S", "FORWARD"))

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, node_document, retry
-from tests.lab.network.test_services import Services
+from tests.lab.network.routed import Services
 
 pytestmark = pytest.mark.lab
 

@@ -2,43 +2,23 @@
 
 from __future__ import annotations
 
-import os
 import socket
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 
 import pytest
 
-from node.network.linux.netlink import in_namespace
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, exchange_keys, retry
-from tests.lab.network.test_services import Services
+from tests.lab.network.packets import frames
+from tests.lab.network.routed import Services
 
 pytestmark = pytest.mark.lab
 
 ROUTED = True
 CLUSTER = {"pod_transport": "wireguard"}
-_ALL_FRAMES = 3
 
 
 def ask(client: Namespace, address: str, port: int = ECHO_PORT) -> str:
     return client.ask(address, port)
-
-
-@contextmanager
-def frames(host: Namespace, interface: str) -> Iterator[list[bytes]]:
-    """All that passes an interface while the block runs."""
-    descriptor = os.open(host.path, os.O_RDONLY)
-    seen: list[bytes] = []
-    # Without a protocol until it is bound: with one, it would meanwhile get the frames of all interfaces.
-    with in_namespace(descriptor, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)) as sock:
-        os.close(descriptor)
-        sock.bind((interface, _ALL_FRAMES))
-        yield seen
-        # Probes never end, so this takes what is there.
-        sock.setblocking(False)
-        with suppress(BlockingIOError):
-            while True:
-                seen.append(sock.recv(2000))
 
 
 def test_nothing_passes_between_nodes_in_the_clear(network: Lab) -> None:

@@ -10,7 +10,7 @@ from functools import cache
 
 import pytest
 
-from tests.unit.docs.test_names import PACKAGES, ROOT, missing_names
+from tests.unit.docs.names import PACKAGES, ROOT, missing_names
 
 # Other projects' names, and examples, that occur nowhere in our code.
 _FOREIGN = frozenset(

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kybern import linux
-from tests.unit.store.raft.storage.test_journal import contents, expected, fill, opened
+from tests.unit.store.raft.storage.journals import contents, expected, fill, opened
 
 
 @pytest.fixture(autouse=True)

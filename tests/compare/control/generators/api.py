@@ -18,7 +18,7 @@ from kybern.document import Document
 from master.auth.default_roles import default_objects
 from tests.compare.control.generators.script import HOLD, Script
 from tests.compare.scenario import Scenario, Step
-from tests.integration.apiserver.test_lifecycles import STORED, made
+from tests.integration.apiserver.valid import STORED, made
 from tests.integration.apiserver.variants import nearby, variants
 
 SAMPLES = Path(__file__).with_name("samples.yaml").read_text()

@@ -14,7 +14,7 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.resources import NODES
 from kybern.clock import run_virtual
-from tests.unit.node.volumes.test_replicated import Site
+from tests.unit.node.volumes.replicated_site import Site
 
 
 async def _replicated_volume() -> dict[str, object]:

@@ -16,9 +16,8 @@ from kybern.daemon import StartupError
 from store.raft.interface import Levels, MembershipError, MembershipReason
 from store.raft.storage.durable_state import PeerStates
 from store.raft.transport.tls import Listener
+from tests.integration.store.raft.changes import ends, joining
 from tests.integration.store.raft.cluster import CuttableTransport, Group, changed, configurations, until
-from tests.integration.store.raft.test_lost_disk import ends
-from tests.integration.store.raft.test_membership import joining
 from tests.unit.store.raft.nodes import replica_of
 
 OLDER, NEWER, NEWEST = Levels(), Levels(1, 2), Levels(1, 3)

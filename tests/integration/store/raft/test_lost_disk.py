@@ -6,43 +6,15 @@ What they acknowledged is not theirs any more, so they must not help to elect a 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import shutil
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from kybern.config.models import StoreConfig
-from kybern.daemon import StartupError
 from store.raft.interface import NoLeaderError, RaftUnavailableError
-from tests.integration.store.raft.cluster import Group, changed, configurations, until
-
-
-@contextlib.asynccontextmanager
-async def acquainted(configs: list[StoreConfig]) -> AsyncIterator[Group]:
-    """A group whose members have all heard of each other's data directories."""
-    group = Group(configs, request_timeout=3.0)
-    await group.start()
-    try:
-        await (await group.leader()).propose(b"before")
-        await until(lambda: all(knows_all(group, name) for name in group.nodes), "the directories are known")
-        yield group
-    finally:
-        await group.stop()
-
-
-def knows_all(group: Group, name: str) -> bool:
-    return all(member.directory_id for member in group.nodes[name].status().members)
-
-
-async def ends(group: Group, name: str) -> str:
-    """What a member says that ends by itself."""
-    async with asyncio.timeout(20):
-        with pytest.raises(StartupError) as caught:
-            await group.nodes[name].failed()
-    return str(caught.value)
+from tests.integration.store.raft.changes import acquainted, ends, knows_all
+from tests.integration.store.raft.cluster import changed, configurations, until
 
 
 async def test_wiped_member_elects_no_stale_leader(tmp_path: Path) -> None:

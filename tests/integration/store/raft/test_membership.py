@@ -18,8 +18,8 @@ from store.raft.interface import Member, MembershipError, MembershipReason, Raft
 from store.raft.node import RaftNode
 from store.raft.storage.durable_state import PeerStates
 from store.raft.transport.tls import Listener
-from tests.integration.store.raft.cluster import Group, Recorder, changed, configurations, issue, until
-from tests.ports import free_ports
+from tests.integration.store.raft.changes import joining
+from tests.integration.store.raft.cluster import Group, Recorder, changed, configurations, until
 from tests.unit.store.raft.nodes import replica_of
 
 
@@ -66,22 +66,6 @@ async def running(configs: list[StoreConfig]) -> AsyncIterator[Group]:
         yield group
     finally:
         await group.stop()
-
-
-def joining(directory: Path, group: Group, name: str, disk: str) -> StoreConfig:
-    """The configuration of a member that joins: it knows the others, and is not to make a group of its own."""
-    some = next(iter(group.configs.values()))
-    members = {config.name: config.peer_address for config in group.configs.values()}
-    members[name] = f"127.0.0.1:{free_ports(1)[0]}"
-    return changed(
-        some,
-        name=name,
-        data_dir=directory / (disk or name),
-        peer_address=members[name],
-        members=members,
-        tls=issue(directory / "pki", name),
-        initial_state="existing",
-    )
 
 
 async def join(directory: Path, group: Group, name: str, *, learner: bool = False, disk: str = "") -> Member:

@@ -15,8 +15,8 @@ import pytest
 from kybern.daemon import StartupError
 from store.raft import messages
 from store.raft.interface import NoLeaderError, RaftUnavailableError
+from tests.integration.store.raft.changes import acquainted, ends
 from tests.integration.store.raft.cluster import CuttableTransport, Group, configurations, until
-from tests.integration.store.raft.test_lost_disk import acquainted, ends
 from tests.unit.store.raft.nodes import replica_of
 
 

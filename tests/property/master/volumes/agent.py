@@ -39,7 +39,7 @@ from tests.property.master.volumes.ledger import Container, Mount
 from tests.property.master.volumes.programs import FakeRestic, FakeTar
 from tests.property.master.volumes.store import NodeClient
 from tests.unit.master.cluster import node, ready_condition, running
-from tests.unit.node.volumes.test_replicated import Around
+from tests.unit.node.volumes.replicated_site import Around
 
 _MOUNT_RETRY_INTERVAL = 10.0
 # Provisioned volumes without hooks need no mounter and no CSI driver.

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from kybern.client.interface import Propagation
 from kybern.document import Document
 from tests.integration.control.served import ServedWorld
-from tests.integration.control.test_workloads import JOBS, kind, template
+from tests.integration.control.workloads import JOBS, kind, template
 from tests.unit.master.cluster import IMAGE_THAT_FAILS, NAMESPACE, is_ready
 
 NODES = ("n1", "n2", "n3", "n4")

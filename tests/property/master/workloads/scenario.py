@@ -25,9 +25,9 @@ from master.controllers.main import run_controllers
 from master.interface import Handlers
 from master.scheduler.main import run_scheduler
 from master.storage.entry import Entry
+from tests.integration.control.evictions import BUDGETS, evict
 from tests.integration.control.served import ServedWorld, serving
-from tests.integration.control.test_evictions import BUDGETS, evict
-from tests.integration.control.test_workloads import JOBS, fail
+from tests.integration.control.workloads import JOBS, fail
 from tests.property.master.workloads import models
 from tests.property.master.workloads.link import Link
 from tests.property.master.workloads.models import NODES, Workload, amount, live, serves

@@ -12,8 +12,8 @@ import pytest
 from pysyncobj import syncobj as stock
 
 from store.raft.consensus import replication
-from tests.property.store.raft import test_hosts, test_membership, test_world
-from tests.property.store.raft.test_membership import ChangingWorld
+from tests.property.store.raft import changing_world, disturbances, hosted_cluster
+from tests.property.store.raft.changing_world import ChangingWorld
 from tests.property.store.raft.world import World
 
 _ROUNDS = 30
@@ -40,15 +40,15 @@ def main(folder: Path, seed: int) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(replication, "_APPEND_BYTES", 60)
         plain = World(_made(folder / "plain"), random.Random(seed), ("a", "b", "c", "d", "e"))
-        print("plain", _digest_of(plain, patched, lambda: test_world.play(plain, seed, _ROUNDS)))
+        print("plain", _digest_of(plain, patched, lambda: disturbances.play(plain, seed, _ROUNDS)))
         founders = ("a", "b", "c")
         changing = ChangingWorld(_made(folder / "changing"), random.Random(seed), founders, founders=founders)
-        print("changing", _digest_of(changing, patched, lambda: test_membership.play(changing, seed, _ROUNDS)))
+        print("changing", _digest_of(changing, patched, lambda: changing_world.play(changing, seed, _ROUNDS)))
     with pytest.MonkeyPatch.context() as patched:
-        cluster = test_hosts.make(_made(folder / "hosts"), seed, patched)
+        cluster = hosted_cluster.make(_made(folder / "hosts"), seed, patched)
         digest = Digest()
         cluster.hosts.heard = digest.add
-        test_hosts.play(cluster, founders, _ROUNDS)
+        hosted_cluster.play(cluster, founders, _ROUNDS)
         print("hosts", digest)
 
 

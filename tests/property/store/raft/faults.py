@@ -14,7 +14,7 @@ from store.raft import failpoints
 from tests.property.store.raft.hosts import Process
 
 if TYPE_CHECKING:
-    from tests.property.store.raft.test_hosts import Cluster
+    from tests.property.store.raft.hosted_cluster import Cluster
 
 _STEPS = [
     name

@@ -2,46 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.property.store.raft.test_hosts import Cluster, end, make
+from tests.property.store.raft.hosted_cluster import Cluster, make
+from tests.property.store.raft.steps import found, leader, run, until
 from tests.unit.store.raft.nodes import configuration_of
-
-# Seconds of virtual time.
-_LONG = 60
 
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return make(tmp_path, 0, monkeypatch)
-
-
-async def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for a condition, or fail saying what did not happen."""
-    for _ in range(_LONG * 10):
-        if condition():
-            return
-        await asyncio.sleep(0.1)
-    pytest.fail(f"not within {_LONG} s: {what}")
-
-
-async def found(world: Cluster, *founders: str) -> None:
-    """A group that has a leader."""
-    for name in founders:
-        world.configs[name] = world.configure(name, founders)
-    for name in founders:
-        world.start(name)
-    await until(lambda: leader(world) != "", "a leader")
-
-
-def leader(world: Cluster) -> str:
-    """Who leads."""
-    return next((name for name, life in world.lives.items() if life.node.is_leader), "")
 
 
 async def votes(world: Cluster, name: str) -> None:
@@ -58,12 +30,6 @@ async def add(world: Cluster, name: str) -> None:
     )
     await until(lambda: world.counts["add"] > 0, "the member is awaited")
     world.counts["add"] = 0
-
-
-def run(world: Cluster, scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run it to its end, and end everybody."""
-    end(world, scenario())
-    assert not world.wrong
 
 
 def test_joining_member_is_found_by_a_leader_missing_from_its_config(world: Cluster) -> None:

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from store.raft import messages
-from tests.property.store.raft.test_hosts import Cluster, _settle, check, end, make
-from tests.property.store.raft.test_scenarios import found, leader, until
+from tests.property.store.raft.hosted_cluster import Cluster, check, end, make, settle
+from tests.property.store.raft.steps import found, leader, until
 from tests.seeds import tiered
 
 _SEEDS = int(os.environ.get("KYBERN_SEEDS", "6"))
@@ -148,7 +148,7 @@ def test_rollback_loses_nothing_while_a_peer_remembers(
             world.start(goes_back)
         # A leader that they elect now would be without what the third has.
         await asyncio.sleep(30)
-        await _settle(world)
+        await settle(world)
 
     end(world, scenario())
     check(world)
@@ -185,7 +185,7 @@ def test_group_recovers_from_a_rollback(tmp_path: Path, monkeypatch: pytest.Monk
                 world.start(name)
             await until(owes_nothing(world, goes_back), "it has everything again")
             await acquainted(world)
-        await _settle(world)
+        await settle(world)
 
     end(world, scenario())
     check(world)

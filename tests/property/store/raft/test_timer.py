@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.property.store.raft.test_hosts import Cluster, make
-from tests.property.store.raft.test_scenarios import found, leader, run
+from tests.property.store.raft.hosted_cluster import Cluster, make
+from tests.property.store.raft.steps import found, leader, run
 from tests.unit.store.raft.nodes import replica_of
 
 

@@ -13,7 +13,7 @@ from kybern.api.validation.warnings import warnings_of
 from kybern.formats import manifest_yaml
 from master.apiserver.bootstrap import flowcontrol_defaults
 from tests.integration.apiserver.api import deployment, pod
-from tests.integration.apiserver.test_lifecycles import STORED, made
+from tests.integration.apiserver.valid import STORED, made
 from tests.manual import ROOT
 
 

@@ -14,7 +14,7 @@ from kybern.api.metadata import copy_json
 from kybern.api.schema import load, load_definition
 from kybern.api.validation import struct_rules, validate
 from tests.compare.control.generators.api import SAMPLES
-from tests.integration.apiserver.test_lifecycles import STORED, made
+from tests.integration.apiserver.valid import STORED, made
 
 KINDS = {resource.kind: resource for resource in STORED}
 

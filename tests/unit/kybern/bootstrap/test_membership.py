@@ -15,12 +15,7 @@ from kybern.cli.main import run
 from kybern.config.loading import load
 from kybern.config.models import DockerRuntime, MasterConfig, NodeConfig, StoreConfig
 from kybern.pki import check_files, identity_of_pem, load_certificates, utc_now
-
-
-def init(folder: Path, *more: str) -> int:
-    members = ["--member", "m1=192.168.1.11", "--member", "m2=192.168.1.12", "--member", "m3=192.168.1.13"]
-    where = ["--dir", str(folder), "--data-dir", str(folder / "data")]
-    return run(["init", "--name", "m1", "--address", "192.168.1.11", *members, *where, *more])
+from tests.unit.kybern.bootstrap.commands import changed, contents, init
 
 
 @pytest.fixture
@@ -223,14 +218,6 @@ def test_wrong_usage_is_2_and_help_is_0(capsys: pytest.CaptureFixture[str]) -> N
     assert run(["store", "snapshot", "restore", "--help"]) == 0
     # A docstring's lines are no lines of the help.
     assert "Members of the old group, and\n" not in "\n".join(map(str.rstrip, capsys.readouterr().out.splitlines()))
-
-
-def contents(folder: Path) -> dict[str, bytes]:
-    return {str(p.relative_to(folder)): p.read_bytes() for p in folder.rglob("*") if p.is_file()}
-
-
-def changed(folder: Path, before: dict[str, bytes]) -> list[str]:
-    return sorted(name for name, data in contents(folder).items() if before.get(name) != data)
 
 
 def test_first_master_that_is_also_a_node_renews_its_certificates(first: Path, tmp_path: Path) -> None:

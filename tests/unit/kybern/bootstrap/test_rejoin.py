@@ -24,7 +24,7 @@ from kybern.config.settings import for_nodes
 from kybern.pki import check_files, utc_now
 from kybern.struct import replace
 from tests.seeds import tiered
-from tests.unit.kybern.bootstrap.test_membership import contents, init
+from tests.unit.kybern.bootstrap.commands import contents, init
 
 Capture = pytest.CaptureFixture[str]
 

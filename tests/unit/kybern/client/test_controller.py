@@ -24,6 +24,7 @@ from kybern.client.fenced import FencedClient
 from kybern.client.informer import Informer, Informers
 from kybern.clock import LoopClock, run_virtual
 from kybern.key import Key
+from tests.unit.kybern.client.running import background
 
 Reconcile = Callable[[Key], Awaitable[float | None]]
 
@@ -44,17 +45,6 @@ class Probe(Controller):
             # Lets a test fail instead of hang.
             return None
         return await self._reconcile(key)
-
-
-@contextlib.asynccontextmanager
-async def background(*runs: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-    tasks = [asyncio.ensure_future(run()) for run in runs]
-    try:
-        yield
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @contextlib.asynccontextmanager

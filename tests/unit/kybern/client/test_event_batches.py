@@ -15,7 +15,7 @@ from kybern.api.types.base import ObjectMeta
 from kybern.client.events import EventRecorder
 from kybern.client.fake import FakeClient
 from kybern.clock import LoopClock, run_virtual
-from tests.unit.kybern.client.test_controller import background
+from tests.unit.kybern.client.running import background
 
 _STEPS = ["Pulled", "Created", "Started"]
 

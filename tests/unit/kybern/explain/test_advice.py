@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.kybern.explain.clusters import Cluster
-from tests.unit.kybern.explain.test_failures import with_pod
-from tests.unit.kybern.explain.test_hidden_failures import document
+from tests.unit.kybern.explain.pods import document, with_pod
 
 LONG_AGO = "2026-01-01T00:00:00Z"
 

@@ -10,6 +10,7 @@ from kybern.api.helpers.volume_faults import VolumeFault, annotations_of
 from kybern.api.resources import EVENTS, PODS, SERVICES
 from tests.lab.cluster.failures import FAILURES, Expected
 from tests.unit.kybern.explain.clusters import THEN, Cluster, recorded
+from tests.unit.kybern.explain.pods import READY, with_pod
 
 LOGS = {
     "crash": ["connecting to the database", "fatal: DATABASE_URL is not set"],
@@ -139,29 +140,6 @@ async def test_an_image_name_stays_one_word_of_the_suggested_command() -> None:
     spec = {"nodeName": "n", "containers": [{"name": "c", "image": "app; date"}]}
     finding = await finding_for(spec, {"phase": "Pending", "containerStatuses": [waiting]})
     assert finding.next.command == "docker pull NAME"
-
-
-def with_pod(status, *events) -> Cluster:
-    cluster = Cluster()
-    ready = {"conditions": [{"type": "Ready", "status": "True"}]}
-    cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "uid": "n"}, "status": ready})
-    about = {"name": "p", "namespace": "default", "uid": "p"}
-    spec = {"nodeName": "n", "containers": [{"name": "c"}]}
-    cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": spec, "status": status})
-    for number, (reason, message, notes) in enumerate(events):
-        metadata = {"name": f"e{number}", "namespace": "default", "annotations": notes}
-        event = {
-            "involvedObject": about | {"fieldPath": "spec.containers{c}"},
-            "lastTimestamp": THEN.isoformat(),
-            "type": "Warning",
-            "reason": reason,
-            "message": message,
-        }
-        cluster.add({"apiVersion": "v1", "kind": "Event", "metadata": metadata, **event})
-    return cluster
-
-
-READY = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
 
 
 async def test_a_ready_pod_that_has_just_crashed_is_not_called_unready() -> None:

@@ -11,15 +11,7 @@ import pytest
 from kybern import pki
 from kybern.clock import rfc3339
 from tests.unit.kybern.explain.clusters import THEN, Cluster
-from tests.unit.kybern.explain.test_failures import with_pod
-
-
-def document(version: str, kind: str, name: str, **metadata: Any) -> dict[str, Any]:
-    return {
-        "apiVersion": version,
-        "kind": kind,
-        "metadata": {"name": name, "namespace": "default", "uid": name} | metadata,
-    }
+from tests.unit.kybern.explain.pods import document, with_pod
 
 
 @pytest.mark.parametrize(

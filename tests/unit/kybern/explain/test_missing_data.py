@@ -13,7 +13,7 @@ from kybern.findings import Ref
 from kybern.formats.trash import Entry
 from kybern.struct import replace
 from node.health import directories, trash
-from tests.unit.kybern.explain.test_backups import database
+from tests.unit.kybern.explain.databases import database
 
 OTHER = Path("/v/pv2_blog_data")
 STRAYS = directories._finding([OTHER, Path("/v/pv_shop_data_1")])

@@ -14,7 +14,7 @@ from kybern.explain.dispatch import with_reported
 from kybern.findings import Finding, Next
 from kybern.formatting import sentence
 from tests.unit.kybern.explain.clusters import Cluster
-from tests.unit.kybern.explain.test_hidden_failures import document
+from tests.unit.kybern.explain.pods import document
 
 DOWN = 'Internal error occurred: failed calling webhook "bind.x.io": no endpoints available'
 

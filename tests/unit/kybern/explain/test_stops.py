@@ -9,7 +9,7 @@ import pytest
 
 from kybern.clock import rfc3339
 from tests.unit.kybern.explain.clusters import THEN, Cluster
-from tests.unit.kybern.explain.test_failures import READY, with_pod
+from tests.unit.kybern.explain.pods import READY, with_pod
 
 POD = {"name": "p", "namespace": "default", "uid": "p"}
 

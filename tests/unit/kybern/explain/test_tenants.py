@@ -19,7 +19,7 @@ from kybern.explain.kinds.containers import configuration, container_problem
 from kybern.findings import Ref
 from kybern.formatting import kubectl
 from tests.unit.kybern.explain.clusters import THEN
-from tests.unit.kybern.explain.test_failures import READY, with_pod
+from tests.unit.kybern.explain.pods import READY, with_pod
 
 WHERE = Ref("Pod", "p", "default")
 

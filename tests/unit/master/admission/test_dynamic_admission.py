@@ -17,11 +17,10 @@ from master.admission.policy.validating import ValidatingPolicyAdmission
 from master.admission.webhook import versioned_attributes
 from master.admission.webhook.dispatcher import MutatingWebhookAdmission, ValidatingWebhookAdmission
 from master.webhooks import Webhooks
+from tests.unit.master.admission.rules import CONFIG_MAP, RULE
 from tests.unit.master.lookups import ALICE, KINDS, check, denial, lookup_of, stored
 
 REGISTRY = resources.built_in()
-RULE = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"], "operations": ["CREATE"]}
-CONFIG_MAP: Document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "x", "labels": {"a": "b"}}}
 BROKEN = "object.missing == 1"
 IGNORE = {"failurePolicy": "Ignore"}
 MATCHING, OTHER = {"matchLabels": {"a": "b"}}, {"matchLabels": {"a": "c"}}

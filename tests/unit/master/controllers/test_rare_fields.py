@@ -12,7 +12,7 @@ from kybern.api.kinds.autoscaling import HORIZONTAL_POD_AUTOSCALERS
 from kybern.clock import run_virtual
 from kybern.pb.v1 import cloud_pb2 as pb
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.autoscaling.test_autoscaling import autoscaler, load, status, web
+from tests.unit.master.controllers.autoscaling.autoscalers import autoscaler, load, status, web
 
 
 @pytest.mark.parametrize(("tolerance", "desired"), [("0.1", 1), ("0.01", 2)])

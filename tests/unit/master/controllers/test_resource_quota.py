@@ -14,7 +14,7 @@ from kybern.key import Key
 from master.controllers.api import resource_quota
 from master.controllers.api.resource_quota import ResourceQuotaController
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.storage.test_stale_caches import frozen
+from tests.unit.master.controllers.storage.stale_caches import frozen
 
 HARD = {"pods": "100", "requests.cpu": "100"}
 

@@ -15,7 +15,7 @@ from kybern.api.kinds.core.volumes import PROVISIONER, SELECTED_NODE, VOLUME_NOD
 from kybern.api.kinds.storage import STORAGE_CLASSES, VOLUME_ATTACHMENTS
 from kybern.clock import run_virtual
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.storage.test_persistent_volumes import claim, on_driver, phase, user, volume
+from tests.unit.master.controllers.storage.claims import claim, on_driver, phase, user, volume
 
 # What differs from a volume that fits, and whether it binds: found by the controller, named by the claim, reserved by
 # the volume, and both named and reserved.

@@ -17,8 +17,8 @@ from master.scheduler.profile import Profile, Shared, check_profiles, make_plugi
 from master.scheduler.snapshot import Snapshot
 from master.scheduler.volumes import JsonObject
 from tests.property.master.checker import REQUIRED
+from tests.unit.master.scheduler.cluster import Cluster
 from tests.unit.master.scheduler.objects import NAMESPACE, info, node, snapshot
-from tests.unit.master.scheduler.test_scheduler import Cluster
 
 WEB = {"app": "web"}
 TERM: dict[str, Any] = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": WEB}}

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from master.scheduler.profile import Refusal
+from tests.unit.master.scheduler.decisions import decide, possible
 from tests.unit.master.scheduler.objects import info, node, snapshot
-from tests.unit.master.scheduler.test_profile import decide, possible
 
 
 def test_pods_add_no_columns() -> None:

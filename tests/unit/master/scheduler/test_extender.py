@@ -18,9 +18,9 @@ from master.scheduler.extender import ExtenderError, Extenders
 from master.scheduler.plugins.base import Handle
 from master.scheduler.profile import standard
 from master.scheduler.rebalancer import plan
+from tests.unit.master.scheduler.cluster import Cluster
 from tests.unit.master.scheduler.objects import info, node, snapshot
-from tests.unit.master.scheduler.test_scheduler import Cluster
-from tests.unit.master.scheduler.test_waiting import POD_GROUPS, group
+from tests.unit.master.scheduler.prerequisites import POD_GROUPS, group
 
 URL = "http://extender.test"
 

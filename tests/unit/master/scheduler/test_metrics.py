@@ -7,7 +7,7 @@ import asyncio
 from kybern.client.metrics import REGISTRY, QueueMetrics
 from kybern.client.queue import WorkQueue
 from kybern.clock import run_virtual
-from tests.unit.master.scheduler.test_scheduler import Cluster
+from tests.unit.master.scheduler.cluster import Cluster
 
 
 def test_scheduler_metrics_count_attempts_and_pending_pods() -> None:

@@ -15,8 +15,8 @@ from master.scheduler.pods import PodInfo
 from master.scheduler.profile import Profile, Shared, make_plugins
 from master.scheduler.snapshot import Snapshot
 from master.scheduler.volumes import JsonObject
+from tests.unit.master.scheduler.decisions import EXPRESSIONS, pod_term
 from tests.unit.master.scheduler.objects import info, node, snapshot
-from tests.unit.master.scheduler.test_profile import EXPRESSIONS, pod_term
 
 
 def preempt(pod: PodInfo, on: Snapshot, budgets: Budgets | None = None) -> tuple[str, set[str]] | None:

@@ -14,30 +14,15 @@ from kybern.config.models import SchedulerConfig, SchedulerProfile
 from master.scheduler.plugins.base import Handle
 from master.scheduler.pods import PodInfo, compile_pod
 from master.scheduler.profile import Profile, Refusal, Shared, check_profiles, make_plugins, standard
-from master.scheduler.snapshot import Snapshot
+from tests.unit.master.scheduler.decisions import EXPRESSIONS, decide, pod_term, possible
 from tests.unit.master.scheduler.objects import info, node, node_document, pod_document, snapshot
 
-EXPRESSIONS = "requiredDuringSchedulingIgnoredDuringExecution"
 WISHES = "preferredDuringSchedulingIgnoredDuringExecution"
-
-
-def decide(pod: PodInfo, on: Snapshot) -> str | Refusal:
-    return standard(Handle(rng=random.Random(0))).decide(pod, on)
-
-
-def possible(pod: PodInfo, on: Snapshot) -> set[str]:
-    """Every node that the filters let the pod go to."""
-    mask = standard(Handle(rng=random.Random(0))).feasible(pod, on)
-    return {name for name, row in on.rows.items() if mask[row]}
 
 
 def node_affinity(*expressions: dict[str, Any]) -> dict[str, Any]:
     terms = [{"matchExpressions": [e]} for e in expressions]
     return {"nodeAffinity": {EXPRESSIONS: {"nodeSelectorTerms": terms}}}
-
-
-def pod_term(key: str = "kubernetes.io/hostname", **labels: str) -> dict[str, Any]:
-    return {"labelSelector": {"matchLabels": labels}, "topologyKey": key}
 
 
 def test_reasons_are_counted_by_node_as_kubernetes_words_them() -> None:

@@ -12,7 +12,7 @@ from master.scheduler.pods import compile_pod
 from master.scheduler.rebalancer import movable
 from master.scheduler.volumes import JsonObject, reachable
 from tests.unit.master.scheduler.objects import info, node, pod_document, snapshot
-from tests.unit.master.scheduler.test_whatif import ask
+from tests.unit.master.scheduler.questions import ask
 
 WEB = {"labelSelector": {"matchLabels": {"app": "web"}}, "topologyKey": "kubernetes.io/hostname"}
 NEW = {"app": "web", "version": "2"}

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -15,50 +13,12 @@ from kybern.api.errors import StatusError, unavailable
 from kybern.client.controller import ControllerContext
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
-from kybern.clock import LoopClock, run_virtual
-from kybern.config.models import SchedulerConfig
+from kybern.clock import run_virtual
 from master.scheduler.main import run_scheduler
 from master.scheduler.pods import PodInfo
 from master.scheduler.scheduler import Scheduler, ScheduleResult
-from tests.unit.master.scheduler.objects import NAMESPACE, node_document, pod_document
-
-
-class Cluster:
-    def __init__(self, settings: SchedulerConfig | None = None) -> None:
-        self.clock = LoopClock()
-        self.client = FakeClient(self.clock)
-        context = ControllerContext(self.client, Informers(self.client), clock=self.clock, rng=random.Random(1))
-        self.informers = context.informers
-        self.scheduler = Scheduler(context, settings)
-
-    def node(self, name: str, **more: Any) -> None:
-        self.client.put(resources.NODES, node_document(name, **more))
-
-    async def pod(self, name: str, **more: Any) -> None:
-        await self.client.create(resources.PODS, pod_document(name, **more), NAMESPACE)
-
-    def where(self, name: str) -> str:
-        stored_pod = self.client.read(resources.PODS, name, NAMESPACE)
-        assert stored_pod is not None
-        return str(stored_pod["spec"].get("nodeName", ""))
-
-    def condition(self, name: str) -> dict[str, Any]:
-        stored_pod = self.client.read(resources.PODS, name, NAMESPACE)
-        assert stored_pod is not None
-        (condition,) = stored_pod["status"]["conditions"]
-        assert isinstance(condition, dict)
-        return condition
-
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        tasks = [asyncio.create_task(self.informers.run()), asyncio.create_task(self.scheduler.run())]
-        try:
-            yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            self.scheduler.close()
+from tests.unit.master.scheduler.cluster import Cluster
+from tests.unit.master.scheduler.objects import NAMESPACE
 
 
 def test_unschedulable_condition_is_set_until_there_is_room() -> None:

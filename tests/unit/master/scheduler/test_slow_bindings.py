@@ -9,7 +9,7 @@ import pytest
 
 from kybern.clock import run_virtual
 from master.scheduler import scheduler
-from tests.unit.master.scheduler.test_scheduler import Cluster
+from tests.unit.master.scheduler.cluster import Cluster
 
 
 def test_hanging_bindings_give_their_slots_back(monkeypatch: pytest.MonkeyPatch) -> None:

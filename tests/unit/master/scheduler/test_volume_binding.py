@@ -14,9 +14,9 @@ from kybern.api.kinds.storage import CSI_DRIVERS, CSI_NODES, CSI_STORAGE_CAPACIT
 from kybern.clock import run_virtual
 from master.scheduler.plugins.volumes import BIND_TIMEOUT
 from master.scheduler.volumes import MAX_UNBOUND
+from tests.unit.master.scheduler.cluster import Cluster
 from tests.unit.master.scheduler.objects import NAMESPACE
-from tests.unit.master.scheduler.test_scheduler import Cluster
-from tests.unit.master.scheduler.test_waiting import CLAIM, CLAIMS, POD_GROUPS, VOLUMES, bind, claimed, group, storage
+from tests.unit.master.scheduler.prerequisites import CLAIM, CLAIMS, POD_GROUPS, VOLUMES, bind, claimed, group, storage
 
 NODES = ("n1", "n2", "n3")
 PODS = ("a", "b", "c", "d")

@@ -15,20 +15,10 @@ from kybern.clock import run_virtual
 from kybern.config.models import SchedulerConfig, SchedulerProfile
 from master.scheduler.event_handlers import SYNC_TIMEOUT
 from master.scheduler.scheduler import Scheduler
+from tests.unit.master.scheduler.cluster import Cluster
+from tests.unit.master.scheduler.decisions import EXPRESSIONS, pod_term
 from tests.unit.master.scheduler.objects import NAMESPACE
-from tests.unit.master.scheduler.test_profile import EXPRESSIONS, pod_term
-from tests.unit.master.scheduler.test_scheduler import Cluster
-
-CLAIMS, VOLUMES = (
-    r for k in ("PersistentVolumeClaim", "PersistentVolume") if (r := resources.built_in().by_kind("v1", k)) is not None
-)
-(POD_GROUPS,) = (r for r in resources.BUILT_IN if r.kind == "PodGroup")
-(STORAGE_CLASSES,) = (r for r in resources.BUILT_IN if r.kind == "StorageClass")
-
-
-def group(name: str, least: int) -> dict[str, Any]:
-    spec = {"schedulingPolicy": {"gang": {"minCount": least}}}
-    return {"metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec}
+from tests.unit.master.scheduler.prerequisites import CLAIM, CLAIMS, POD_GROUPS, VOLUMES, bind, claimed, group, storage
 
 
 def test_pod_affinity_requeues_the_waiting_pod() -> None:
@@ -199,27 +189,6 @@ def test_each_profile_has_its_pods_and_others_are_left_alone() -> None:
             assert {cluster.where(f"x{n}") for n in range(4)} == {""}
 
     run_virtual(main())
-
-
-CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": "local"}
-
-
-def storage(cluster: Cluster, provisioner: str) -> None:
-    """A class whose volumes are bound once a pod needs them."""
-    waiting = {"provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}
-    cluster.client.put(STORAGE_CLASSES, {"metadata": {"name": "local"}, **waiting})
-
-
-def claimed(name: str) -> dict[str, Any]:
-    return {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]}
-
-
-def bind(cluster: Cluster, name: str, volume: str) -> None:
-    """What the volume controller does."""
-    claim = cluster.client.read(CLAIMS, name, NAMESPACE)
-    assert claim is not None
-    claim["spec"]["volumeName"] = volume
-    cluster.client.put(CLAIMS, {**claim, "status": {"phase": "Bound"}})
 
 
 def test_wait_for_first_consumer_binds_a_volume_of_the_chosen_node() -> None:

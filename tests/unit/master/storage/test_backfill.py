@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from dataclasses import replace
 
 import msgspec
@@ -11,39 +10,14 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.client.memory_store import MemoryStore
-from kybern.client.store import Delete, Put
+from kybern.client.store import Delete
 from kybern.clock import run_virtual
 from master.storage import keys
 from master.storage.cache.backfill import REVISIONS_PER_NODE
-from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import Selection
-from master.storage.store import Storage
+from tests.unit.master.storage.restarts import cluster, put, started
 
 NODES = Selection(resources.NODES)
-
-
-async def put(store, name, value=None):
-    node = msgspec.json.encode({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}})
-    return (await store.txn([], [Put(keys.object_key(resources.NODES, "", name), value or node)])).revision
-
-
-async def cluster(nodes=3):
-    store = MemoryStore()
-    for number in range(nodes):
-        await put(store, f"n{number}")
-    return store, await store.revision()
-
-
-@contextlib.asynccontextmanager
-async def started(store):
-    cacher = Cacher(Storage(store), resources.built_in())
-    task = asyncio.create_task(cacher.run())
-    await cacher.synced()
-    try:
-        yield cacher
-    finally:
-        task.cancel()
 
 
 async def resumed(cacher, since):

@@ -11,7 +11,7 @@ from kybern.clock import run_virtual
 from master.storage import keys
 from master.storage.cache.cacher import MAX_ADMISSION_LAG
 from master.storage.store import Change
-from tests.unit.master.storage.test_backfill import cluster, put, started
+from tests.unit.master.storage.restarts import cluster, put, started
 
 
 @pytest.mark.parametrize("writes", [False, True])

@@ -11,7 +11,7 @@ from kybern.api.errors import StatusError
 from kybern.client.interface import EventType
 from master.storage.cache import watcher
 from master.storage.cache.resource import ResourceCache
-from tests.unit.master.storage.test_watch_cache import PODS, entry, put
+from tests.unit.master.storage.entries import PODS, entry, put
 
 
 def stalled(changes: int) -> watcher.Watcher:

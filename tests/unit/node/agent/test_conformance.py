@@ -10,9 +10,9 @@ import pytest
 
 from kybern.api import resources
 from tests.unit.node.agent.bench import Bench, container, scenario
-from tests.unit.node.agent.containers.test_env import build
+from tests.unit.node.agent.containers.environments import build
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
-from tests.unit.node.proxy.test_model import routes, targets
+from tests.unit.node.proxy.routing import routes, targets
 
 
 def test_any_printable_prefix_and_the_hosts_addresses_become_variables() -> None:

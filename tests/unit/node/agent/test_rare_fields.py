@@ -18,9 +18,9 @@ from node.agent.staticpods.file_source import parse
 from node.runtime.interface import Image
 from tests.unit.node.agent import facts
 from tests.unit.node.agent.bench import NODE, Bench, container, scenario
-from tests.unit.node.agent.staticpods.test_file_source import FILE
+from tests.unit.node.agent.staticpods.manifests import FILE
 from tests.unit.node.proxy.objects import service_document
-from tests.unit.node.volumes import test_persistent as volumes
+from tests.unit.node.volumes import claims
 
 
 def test_terminal_sub_path_expression_and_service_links(tmp_path: Path) -> None:
@@ -80,8 +80,8 @@ def test_fs_group_change_policy_can_spare_a_volume_whose_root_is_right(tmp_path:
     (data / "rows").touch(0o600)
 
     context = {"fsGroup": os.getgid(), "fsGroupChangePolicy": policy}
-    user = volumes.pod({"persistentVolumeClaim": {"claimName": "data"}}, securityContext=context)
-    volumes.Node(tmp_path, volumes.claim(), local={"path": str(data)}).set_up(user)
+    user = claims.pod({"persistentVolumeClaim": {"claimName": "data"}}, securityContext=context)
+    claims.Node(tmp_path, claims.claim(), local={"path": str(data)}).set_up(user)
     assert stat.S_IMODE((data / "rows").stat().st_mode) == mode
 
 

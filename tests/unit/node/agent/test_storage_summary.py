@@ -8,7 +8,7 @@ from kybern.clock import SystemClock
 from node.agent.eviction.manager import PodUsage
 from node.agent.storage_summary import StorageSummary
 from node.volumes.interface import run_inline
-from tests.unit.node.volumes.test_csi import pod
+from tests.unit.node.volumes.csi_volumes import pod
 
 
 async def test_the_summary_has_ephemeral_storage_and_counts_files_once(tmp_path):

@@ -19,7 +19,7 @@ from node.dns.services import InformerDirectory
 from node.dns.zone import Zone
 from node.network.informers import NetworkInformers
 from node.network.local_pods import LocalPods
-from tests.unit.node.dns.test_responder import World
+from tests.unit.node.dns.responding import World
 from tests.unit.node.proxy.objects import SETTINGS, endpoint, service_document, slice_document
 
 APP = "10.244.1.2"

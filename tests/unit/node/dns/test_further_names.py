@@ -8,7 +8,7 @@ from kybern.api import resources, wellknown
 from kybern.clock import run_virtual
 from node.dns.records import Rcode
 from tests.unit.node.dns.cluster import pod
-from tests.unit.node.dns.test_responder import World, texts
+from tests.unit.node.dns.responding import World, texts
 from tests.unit.node.proxy.objects import service_document, slice_document
 
 

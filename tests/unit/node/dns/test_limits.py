@@ -11,7 +11,7 @@ from node.dns import cache, responder, wire, zone
 from node.dns.cache import Entry, ZoneCache
 from node.dns.records import Rcode
 from tests.unit.node.dns.cluster import pod
-from tests.unit.node.dns.test_responder import World, texts
+from tests.unit.node.dns.responding import World, texts
 from tests.unit.node.proxy.objects import service_document, slice_document
 
 LARGE = "large.default.svc.cluster.local"

@@ -5,7 +5,7 @@ import dnslib
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster, ClusterDns
 from node.dns.overrides import OverridingResolver
-from tests.unit.node.dns.test_responder import FakeForwarder
+from tests.unit.node.dns.responding import FakeForwarder
 
 DNS = ClusterDns(
     stub_domains={"Corp.example.": ["192.0.2.53"], "lab.corp.example": ["192.0.2.54"]},

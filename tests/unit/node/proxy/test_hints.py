@@ -11,7 +11,7 @@ from kybern.api import resources
 from kybern.clock import run_virtual
 from node.proxy.model import entries_of, resolve
 from tests.unit.node.proxy.objects import as_service, as_slice, endpoint, service_document, slice_document
-from tests.unit.node.proxy.test_proxier import WEB, World
+from tests.unit.node.proxy.world import WEB, World
 
 
 def hinted(number: int, zone: str = "", node: str = "", on: str = "", **conditions: Any) -> dict[str, Any]:

@@ -6,16 +6,8 @@ from typing import Any
 
 import pytest
 
-from node.proxy.model import PortRoute, resolve
-from tests.unit.node.proxy.objects import as_service, as_slice, endpoint, service_document, slice_document
-
-
-def routes(document: dict[str, Any], *slices: dict[str, Any]) -> tuple[PortRoute, ...]:
-    return resolve(as_service(document), [as_slice(s) for s in slices], "n1")
-
-
-def targets(found: tuple[Any, ...]) -> list[str]:
-    return [str(t) for t in found]
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
+from tests.unit.node.proxy.routing import routes, targets
 
 
 def test_ports_are_matched_by_name_and_protocol() -> None:

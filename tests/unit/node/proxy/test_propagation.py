@@ -8,7 +8,7 @@ from kybern.api import resources
 from kybern.clock import run_virtual
 from node.serving.listening_ports import parse
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
-from tests.unit.node.proxy.test_proxier import WEB, World
+from tests.unit.node.proxy.world import WEB, World
 
 
 def test_a_change_is_known_first_and_then_in_force() -> None:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Iterable
 from ipaddress import IPv4Address
 from typing import Any
 
@@ -12,61 +11,13 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.types import EndpointSlice, Service
-from kybern.client.fake import FakeClient
-from kybern.client.informer import Informers
-from kybern.clock import LoopClock, run_virtual
-from kybern.key import Key
-from node.network.informers import NetworkInformers
+from kybern.clock import run_virtual
 from node.proxy import planner
-from node.proxy.conntrack import ExpectedFlows, Flow
-from node.proxy.interface import FakeRouting
+from node.proxy.conntrack import Flow
 from node.proxy.model import PortRoute, Target, resolve
-from node.proxy.proxier import RESYNC_INTERVAL, Proxier
+from node.proxy.proxier import RESYNC_INTERVAL
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
-
-WEB = Key("default", "web")
-
-
-class FakeFlows:
-    """Notes what it was told to expect."""
-
-    def __init__(self) -> None:
-        self.seen: list[ExpectedFlows] = []
-        self.fail = 0
-
-    async def clear_stale(self, expected: ExpectedFlows) -> int:
-        if self.fail:
-            self.fail -= 1
-            raise OSError(1, "not allowed")
-        self.seen.append(expected)
-        return 0
-
-
-class World:
-    def __init__(self) -> None:
-        self.client = FakeClient()
-        self.backend = FakeRouting()
-        self.flows = FakeFlows()
-        shared = Informers(self.client)
-        self.informers = shared
-        self.proxier = Proxier("n1", NetworkInformers(shared), self.backend, self.flows, LoopClock())
-
-    def put(self, service: dict[str, Any], *slices: dict[str, Any]) -> None:
-        for document in slices:
-            self.client.put(resources.ENDPOINT_SLICES, document)
-        self.client.put(resources.SERVICES, service)
-
-    @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        tasks = [asyncio.create_task(self.informers.run()), asyncio.create_task(self.proxier.run())]
-        try:
-            yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            for task in tasks:
-                with suppress(asyncio.CancelledError):
-                    await task
+from tests.unit.node.proxy.world import WEB, World
 
 
 def udp(*addresses: str) -> tuple[dict[str, Any], dict[str, Any]]:

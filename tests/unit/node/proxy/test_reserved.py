@@ -23,7 +23,7 @@ from node.proxy.model import MAX_SERVICE_ENTRIES, entries_of, resolve
 from node.proxy.planner import Plan, Planner, ServiceInput
 from node.proxy.reserved import reserved_of
 from tests.unit.node.proxy.objects import SETTINGS, as_service, as_slice, endpoint, service_document, slice_document
-from tests.unit.node.proxy.test_proxier import WEB, World
+from tests.unit.node.proxy.world import WEB, World
 
 OWN, SECOND_NIC, OTHER_NODE, MASTER = "192.168.7.11", "172.20.0.5", "192.168.7.12", "192.168.7.1"
 NODE = {

@@ -11,7 +11,7 @@ from kybern.clock import SystemClock
 from node.agent.api_sources import ApiSources
 from node.volumes.csi import DriverError
 from node.volumes.csi_expansion import NodeExpander
-from tests.unit.node.volumes.test_csi import pod
+from tests.unit.node.volumes.csi_volumes import pod
 
 POD = pod("a", volumes=[{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}])
 PENDING = {

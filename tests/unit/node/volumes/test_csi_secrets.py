@@ -14,7 +14,7 @@ from kybern.api import resources
 from node.agent.api_sources import ApiSources
 from node.volumes import csi
 from node.volumes.interface import Token
-from tests.unit.node.volumes.test_csi import DISK, Volumes, pod
+from tests.unit.node.volumes.csi_volumes import DISK, Volumes, pod
 
 TOKENS = "csi.storage.k8s.io/serviceAccount.tokens"
 

@@ -5,23 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
-from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER
 from kybern.clock import SystemClock
 from node.volumes import identity
 from node.volumes.fs import tree
 from node.volumes.reclaimer import directory_of, is_reclaimable, remove_directory
 from node.volumes.trash import Trash
+from tests.unit.node.volumes.deletable import volume
 
 DIRECTORY = "/volumes/pv_default_data"
-
-
-def volume(name: str, status: Any = None, metadata: Any = None, **spec: Any) -> StorageObject:
-    document = {"metadata": {"name": name, "uid": name, **(metadata or {})}, "spec": spec, "status": status or {}}
-    return msgspec.convert(document, StorageObject)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from kybern import command
 from node.volumes.fs import devices, tree
 from node.volumes.interface import VolumeError
 from tests.unit.node.agent.bench import Bench, scenario
-from tests.unit.node.volumes.test_identity import accept, make_local, provision, refusal, runs, start, use
+from tests.unit.node.volumes.local_volumes import accept, make_local, provision, refusal, runs, start, use
 
 
 class Disk:

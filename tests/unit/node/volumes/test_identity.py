@@ -14,78 +14,24 @@ from typing import Any
 import pytest
 
 from kybern.api import errors, resources
-from kybern.api.helpers.volume_faults import fault_of
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, SELECTED_NODE, VOLUME_IDENTITY
-from kybern.explain import legacy
-from kybern.explain.kinds.volumes import finding_of
-from kybern.findings import Finding
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from node.volumes import identity
-from tests.unit.node.agent.bench import Bench, container, scenario
-from tests.unit.node.volumes.test_reclaimer import volume
-
-
-def provision(node: Bench, root: Path, name: str = "data", /, mode: str = "ReadWriteOnce", **more: Any) -> Path:
-    """A bound claim and its volume, as the controller makes them for a first pod; returns the directory."""
-    path = root / f"pv-{name}_default_{name}"
-    metadata = {"name": name, "namespace": "default", "annotations": more.pop("annotations", {SELECTED_NODE: "n"})}
-    spec = {"volumeName": f"pv-{name}", "accessModes": [mode]}
-    claim = node.client.put(
-        PERSISTENT_VOLUME_CLAIMS, {"metadata": metadata, "spec": spec, "status": {"phase": "Bound"}}
-    )
-    reference = {"namespace": "default", "name": name, "uid": claim["metadata"]["uid"]}
-    document = volume(f"pv-{name}", path, claimRef=reference, **more)
-    node.client.put(PERSISTENT_VOLUMES, {**document, "status": {"phase": "Bound"}})
-    return path
-
-
-def use(
-    node: Bench, name: str, claim: str = "data", *, read_only: bool = False, sub_path: str = "", **spec: Any
-) -> None:
-    source = {"name": "v", "persistentVolumeClaim": {"claimName": claim, "readOnly": read_only}}
-    mounts = [{"name": "v", "mountPath": "/data", "subPath": sub_path}]
-    node.pod(name, containers=[container(volumeMounts=mounts)], volumes=[source], **spec)
-
-
-async def start(node: Bench) -> None:
-    node.start()
-    await asyncio.sleep(5)
+from tests.unit.node.agent.bench import Bench, scenario
+from tests.unit.node.volumes.local_volumes import (
+    accept,
+    make_local,
+    provision,
+    refusal,
+    runs,
+    start,
+    use,
+    volume_problem,
+)
 
 
 async def delete(node: Bench, name: str) -> None:
     await node.client.delete(resources.PODS, name, "default", grace_seconds=0)
     await asyncio.sleep(10)
-
-
-async def refusal(node: Bench, name: str) -> str:
-    """Why a pod still has no running container after many tries; its event and its status say the same."""
-    await asyncio.sleep(40)
-    assert not await node.containers(name)
-    message: str = node.entry(name)["state"]["waiting"]["message"]
-    events = node.client.all(resources.EVENTS)
-    assert message in [e["message"] for e in events if e["reason"] == "FailedMount"]
-    return message
-
-
-def volume_problem(node: Bench, message: str) -> Finding:
-    """What `kybern why` makes of the event; an earlier agent's message alone must give the same."""
-    event = next(e for e in node.client.all(resources.EVENTS) if e["message"] == message)
-    fault = fault_of(event["metadata"]["annotations"])
-    assert fault is not None
-    assert fault == legacy.volume_fault(message)
-    return finding_of(fault)
-
-
-async def accept(node: Bench, message: str) -> None:
-    """Do what `kybern why` suggests."""
-    finding = volume_problem(node, message)
-    assert message.endswith(finding.next.command)
-    *_, name, _, annotation = finding.next.command.split()
-    key, value = annotation.split("=")
-    await node.client.patch(PERSISTENT_VOLUMES, name, {"metadata": {"annotations": {key: value}}})
-
-
-async def runs(node: Bench, name: str) -> None:
-    await node.until(lambda: "running" in node.entry(name).get("state", {}), 400)
 
 
 def recorded(node: Bench, name: str = "pv-data") -> str:
@@ -289,14 +235,6 @@ def test_a_pod_that_names_its_node_is_checked_for_node_affinity_and_single_use(t
         await runs(node, "second")
 
     scenario(tmp_path / "node", steps)
-
-
-def make_local(node: Bench, path: Path, name: str = "data") -> None:
-    """Turn a claim's volume into a static `local` one at a path."""
-    document = node.client.read(PERSISTENT_VOLUMES, f"pv-{name}") or {}
-    del document["spec"]["hostPath"], document["metadata"]["annotations"]
-    document["spec"]["local"] = {"path": str(path)}
-    node.client.put(PERSISTENT_VOLUMES, document)
 
 
 def test_a_read_only_claim_is_not_written_and_fs_group_is_applied_once(tmp_path: Path) -> None:

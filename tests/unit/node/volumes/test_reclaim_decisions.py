@@ -15,8 +15,8 @@ from node.volumes.fs import tree
 from node.volumes.identity import UNKNOWN, DataLoss, DirectoryState, decide
 from node.volumes.reclaimer import directory_of, is_reclaimable
 from tests.unit.node.agent.bench import Bench, scenario
-from tests.unit.node.volumes import test_reclaimer
-from tests.unit.node.volumes.test_deletion import volume
+from tests.unit.node.volumes.deletable import volume
+from tests.unit.node.volumes.reclaimable import volume as released_volume
 
 ABSENT, BLANK, OURS = DirectoryState(False), DirectoryState(True), DirectoryState(True, "a")
 MISSING, REPLACED = "does not exist", "is not the directory that held its data"
@@ -94,7 +94,7 @@ def test_reclaim_keeps_a_replaced_directory_although_the_volume_has_no_identity(
     data.mkdir()
 
     async def steps(node: Bench) -> None:
-        await node.client.create(PERSISTENT_VOLUMES, test_reclaimer.volume("pv", data))
+        await node.client.create(PERSISTENT_VOLUMES, released_volume("pv", data))
         await node.client.delete(PERSISTENT_VOLUMES, "pv")
         node.start()
         await node.until(lambda: not node.client.all(PERSISTENT_VOLUMES))

@@ -9,28 +9,14 @@ from typing import Any
 import pytest
 
 from kybern.api import errors, resources
-from kybern.api.kinds.core.volumes import (
-    LOCAL_FINALIZER,
-    PERSISTENT_VOLUMES,
-    PROVISIONED_BY,
-    PROVISIONER,
-    VOLUME_IDENTITY,
-)
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.clock import SystemClock
 from kybern.formats.trash import Claim
 from node.volumes import identity
 from node.volumes.reclaimer import remove_directory
 from node.volumes.trash import Trash
-from tests.unit.node.agent.bench import NODE, Bench, scenario
-
-
-def volume(name: str, path: Path, policy: str = "Delete", node: str = NODE, **spec: Any) -> dict[str, Any]:
-    expression = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}
-    affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}}
-    metadata = {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}, "finalizers": [LOCAL_FINALIZER]}
-    claim = {"namespace": "default", "name": "data", "uid": "c"}
-    pv_spec = {"hostPath": {"path": str(path)}, "nodeAffinity": affinity, "persistentVolumeReclaimPolicy": policy}
-    return {"metadata": metadata, "spec": {**pv_spec, "claimRef": claim, **spec}, "status": {"phase": "Released"}}
+from tests.unit.node.agent.bench import Bench, scenario
+from tests.unit.node.volumes.reclaimable import volume
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from kybern.api.helpers.replication import DEVICE_HANGS, DISK_HANGS, Fault, Policy, Replication, Standing
 from kybern.explain.kinds.replication import findings
 from node.health import copies
-from tests.unit.node.volumes.test_replicated import CLAIM, Site
+from tests.unit.node.volumes.replicated_site import CLAIM, Site
 from tests.virtual_time import virtual
 
 

@@ -12,7 +12,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_V
 from kybern.config.models import Cluster
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.volumes.fake_drbd import GIB
-from tests.unit.node.volumes.test_replicated import CLAIM, Site, database
+from tests.unit.node.volumes.replicated_site import CLAIM, Site, database
 from tests.virtual_time import virtual
 
 

@@ -22,7 +22,7 @@ from node.volumes.interface import run_in_thread
 from tests.seeds import tiered
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.volumes.fake_drbd import GIB
-from tests.unit.node.volumes.test_replicated import CLAIM, Site, request
+from tests.unit.node.volumes.replicated_site import CLAIM, Site, request
 from tests.virtual_time import virtual
 
 

@@ -21,7 +21,7 @@ from node.volumes.interface import VolumeError, fault_behind, run_in_thread
 from node.volumes.manager import VolumeManager
 from node.volumes.projected import sources
 from tests.unit.node.agent.bench import Bench, scenario
-from tests.unit.node.volumes.test_identity import provision, runs, start, use
+from tests.unit.node.volumes.local_volumes import provision, runs, start, use
 
 
 async def test_a_path_that_hangs_takes_one_thread_and_is_tried_again_when_it_answers() -> None:

@@ -21,7 +21,7 @@ from node.volumes.reclaimer import remove_directory
 from node.volumes.replicated.host import ThisHost
 from node.volumes.trash import Trash
 from tests.unit.node.agent.bench import scenario
-from tests.unit.node.volumes.test_identity import provision, runs, start, use
+from tests.unit.node.volumes.local_volumes import provision, runs, start, use
 
 NODE = Path(__file__).parents[4] / "node"
 _RECURSIVE = {"rmtree", "removedirs", "tree.remove", "rm", "-delete", "--delete", "shred", "wipefs", "blkdiscard"}

@@ -40,9 +40,9 @@ from node.volumes.trash_keeper import HOLD_TIMEOUT
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.agent.bench import scenario
 from tests.unit.node.volumes.fake_drbd import FakeMachine
+from tests.unit.node.volumes.reclaimable import volume
+from tests.unit.node.volumes.replicated_site import CLAIM, Site
 from tests.unit.node.volumes.small_disk import TTL, Disk, bound, run_for
-from tests.unit.node.volumes.test_reclaimer import volume
-from tests.unit.node.volumes.test_replicated import CLAIM, Site
 from tests.virtual_time import virtual
 
 

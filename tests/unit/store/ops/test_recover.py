@@ -29,7 +29,7 @@ from store.raft.storage.datadir import DataDir, Identity, Vote
 from store.raft.storage.entries import Run, encode_group, encode_level
 from store.raft.storage.journal import Journal
 from tests.unit.store.driver import put
-from tests.unit.store.ops.test_restore import MEMBERS, at_level, config, filled, sealed
+from tests.unit.store.ops.snapshots import MEMBERS, at_level, config, filled, sealed
 
 NOW = datetime(2026, 5, 4, 12, tzinfo=UTC)
 ENTRIES = 20

@@ -12,59 +12,23 @@ import msgspec
 import pytest
 
 from kybern.config.loading import dump as as_yaml
-from kybern.config.models import StoreConfig, Tls
 from kybern.daemon import StartupError
-from kybern.formats.snapshots import ChecksumTrailer
 from store.mvcc.dump import dump
 from store.mvcc.state_machine import StoreMachine
 from store.ops.recover import Survivor
 from store.ops.restore import RestoreOptions, restore
 from store.raft import failpoints
 from store.raft.failpoints import EXIT_STATUS
-from store.raft.interface import Levels
 from store.raft.snapshot.files import SnapshotDirectory
 from store.raft.storage.datadir import DataDir, Identity
-from tests.unit.store.driver import Driver, put, txn
-
-MEMBERS = {"s1": "127.0.0.1:1", "s2": "127.0.0.1:2", "s3": "127.0.0.1:3"}
-
-
-def filled() -> Driver:
-    store = Driver()
-    store.grant(5)
-    for n in range(1000):
-        store.do(put(b"k%d" % (n % 300), b"v%d" % n, lease=5 if n % 10 == 0 else 0))
-    store.compact(400)
-    store.batch(9, {1: txn(put(b"a", b"1"))})
-    store.machine.alarms.activate(17, 1)
-    return store
-
-
-def sealed(machine: StoreMachine) -> bytes:
-    seal = ChecksumTrailer()
-    data = b"".join(dump(machine))
-    seal.add(data)
-    return data + seal.end()
+from tests.unit.store.driver import put
+from tests.unit.store.ops.snapshots import MEMBERS, at_level, config, filled, sealed
 
 
 @pytest.fixture
 def order(tmp_path: Path) -> RestoreOptions:
     (tmp_path / "file").write_bytes(sealed(filled().machine))
     return RestoreOptions(tmp_path / "file", tmp_path / "data" / "s1", "s1", MEMBERS, cluster="test")
-
-
-def config(order: RestoreOptions) -> StoreConfig:
-    """The member's configuration."""
-    return StoreConfig(
-        name=order.name,
-        data_dir=order.data_dir,
-        client_address="127.0.0.1:11",
-        peer_address=order.members[order.name],
-        members=dict(order.members),
-        clients={},
-        tls=Tls(cert=Path("c"), key=Path("k"), ca=Path("a")),
-        cluster_name=order.cluster,
-    )
 
 
 def found(order: RestoreOptions) -> StoreMachine:
@@ -233,15 +197,6 @@ def test_an_unfinished_directory_of_a_full_disk_is_emptied(order: RestoreOptions
     assert {path.name for path in order.data_dir.iterdir()} == {"lock"}
     restore(order)
     assert msgspec.json.decode((order.data_dir / "identity.json").read_bytes())["member"] == "s1"
-
-
-def at_level(monkeypatch: pytest.MonkeyPatch, level: int) -> Driver:
-    """A state of a group that has risen, in a version that can apply it."""
-    monkeypatch.setattr("store.ops.state.StoreMachine", lambda: StoreMachine(Levels(1, level)))
-    monkeypatch.setattr("store.ops.recover.StoreMachine", lambda: StoreMachine(Levels(1, level)))
-    store = filled()
-    store.machine.raise_level(level)
-    return store
 
 
 def test_a_restored_group_is_at_the_level_of_the_file(order: RestoreOptions, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,3 +44,14 @@ def of_kind(result: ConvertedProject, kind: str) -> dict[str, Any]:
 def texts(result: ConvertedProject, weight: Weight) -> list[str]:
     """What the notes of a weight say."""
     return [note.text for note in result.notes if note.weight is weight]
+
+
+def service(folder: Path, text: str, **more: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The object that runs a project's one service, and its container."""
+    result = converted(folder, f"services: {{web: {{image: shop, {text}}}}}\nvolumes: {{data: }}", **more)
+    (workload,) = result.workloads
+    return workload.document, workload.document["spec"]["template"]["spec"]["containers"][0]
+
+
+def notes(result: ConvertedProject) -> list[str]:
+    return [f"{note.service}.{note.field}: {note.text}" for note in result.notes]

@@ -16,8 +16,7 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.wellknown import DNS_NAMES
 from kybern.cli.main import run
 from tests.compose.compare import compare
-from tests.unit.kybern.admin.compose.converted import converted
-from tests.unit.kybern.admin.compose.test_converting import service
+from tests.unit.kybern.admin.compose.converted import converted, service
 
 
 def pod_of(folder: Path) -> dict[str, Any]:

@@ -21,8 +21,7 @@ from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.api.helpers.pods.like_docker import ContainerRequest, HealthOptions, PodRequest, TmpfsOptions, Ulimit
 from kybern.api.validation import validate
 from master.admission.plugins.pod_security_standards import violations
-from tests.unit.kybern.admin.compose.converted import complaints, converted
-from tests.unit.kybern.admin.compose.test_converting import service
+from tests.unit.kybern.admin.compose.converted import complaints, converted, service
 
 DECLARING = ConvertOptions(images={"web": InspectedImage("shop", ImageFacts(("/db",), ((5432, "TCP"),)))})
 

@@ -3,34 +3,22 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
-from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.converting import convert
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.cli.util.compose_project import format_manifests
-from tests.unit.kybern.admin.compose.converted import complaints, converted
+from tests.unit.kybern.admin.compose.converted import complaints, converted, notes, service
 
 FILES = Path(__file__).parent / "files"
 # Anchors within anchors: a few lines that stand for millions of values.
 BOMB = b"x-a: &a [1,1,1,1,1,1,1,1,1]\n" + b"".join(
     b"x-%c: &%c [%s]\n" % (c + 1, c + 1, b",".join([b"*%c" % c] * 9)) for c in range(97, 105)
 )
-
-
-def service(folder: Path, text: str, **more: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The object that runs a project's one service, and its container."""
-    result = converted(folder, f"services: {{web: {{image: shop, {text}}}}}\nvolumes: {{data: }}", **more)
-    (workload,) = result.workloads
-    return workload.document, workload.document["spec"]["template"]["spec"]["containers"][0]
-
-
-def notes(result: ConvertedProject) -> list[str]:
-    return [f"{note.service}.{note.field}: {note.text}" for note in result.notes]
 
 
 @pytest.mark.parametrize("files", [["compose.yaml"], ["compose.yaml", "production.yaml"]])

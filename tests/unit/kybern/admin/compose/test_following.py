@@ -20,7 +20,7 @@ from kybern.formats.small_folders import opened
 from kybern.formats.tar import PIECE_BYTES
 from master.rest.volume_files import _Writing
 from node.backup import single_files
-from tests.unit.kybern.admin.compose.test_storage import claims, fake_docker, project, write
+from tests.unit.kybern.admin.compose.projects import claims, fake_docker, project, write
 
 
 class Cluster:

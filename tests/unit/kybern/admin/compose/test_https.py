@@ -13,8 +13,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.notes import Weight
 from kybern.api.helpers import docker_network
 from kybern.api.helpers.ingress_annotations import NGINX
-from tests.unit.kybern.admin.compose.converted import converted
-from tests.unit.kybern.admin.compose.test_converting import service
+from tests.unit.kybern.admin.compose.converted import converted, service
 
 USER = "ann:{SHA}" + "a" * 27 + "="
 HOST = "routers.a.rule=Host(`a.test`)"

@@ -10,8 +10,7 @@ import pytest
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
-from tests.unit.kybern.admin.compose.converted import converted
-from tests.unit.kybern.admin.compose.test_converting import notes, service
+from tests.unit.kybern.admin.compose.converted import converted, notes, service
 
 
 def specs(project: ConvertedProject, kind: str) -> dict[str, Any]:

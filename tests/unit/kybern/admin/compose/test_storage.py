@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 import shutil
 import subprocess
 import tarfile
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -28,32 +26,16 @@ from kybern.admin.compose.storage import local_files
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.api.helpers.volume_binding import SAME_NODE_AS, StorageObject
 from kybern.claims.whereabouts import Facts
-from tests.unit.kybern.admin.compose.converted import converted
-from tests.unit.kybern.admin.compose.test_converting import service
+from tests.unit.kybern.admin.compose.converted import converted, service
+from tests.unit.kybern.admin.compose.projects import claims, fake_docker, project, write
 
 COPY = "a read-only copy"
 NEW = State("shop", {}, {})
 
 
-def write(folder: Path, *names: str, content: str = "x") -> None:
-    for name in names:
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(content)
-
-
-def project(folder: Path, *mounts: str, **settings: Any) -> ConvertedProject:
-    """The services s0, s1 and so on. Each argument has the mounts of one, separated by spaces."""
-    services = {f"s{n}": {"image": "a", "volumes": each.split()} for n, each in enumerate(mounts)}
-    return converted(folder, json.dumps({"services": services, "volumes": {"db": None}}), ConvertOptions(**settings))
-
-
 def mounted(result: ConvertedProject) -> dict[str, str]:
     services = (mounts for workload in result.workloads for mounts in locations_of(workload.document).values())
     return {target: str(at).removeprefix("the volume ") for mounts in services for target, at in mounts.items()}
-
-
-def claims(result: ConvertedProject) -> dict[str, Any]:
-    return {each["metadata"]["name"]: each for each in result.shared if each["kind"] == "PersistentVolumeClaim"}
 
 
 @pytest.mark.parametrize(
@@ -168,16 +150,6 @@ def test_a_service_demands_or_refuses_the_backups_pause(tmp_path: Path, keys: st
     result = converted(tmp_path, f"services: {{db: {{image: a, x-kybern: {{backup: {{{keys}}}}}}}}}")
     annotations = result.workloads[0].document["spec"]["template"]["metadata"]["annotations"]
     assert annotations.get("backup.kybern.io/pause") == annotation
-
-
-def fake_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, *mounts: dict[str, object]) -> None:
-    """A Docker with the volume shop_db, and a running container with these mounts."""
-    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "s0"}
-    container = json.dumps({"name": "/old", "running": True, "labels": labels, "mounts": mounts})
-    script = f"#!/bin/sh\ncase $1 in ps) echo 1;; container) echo '{container}';; volume) echo shop_db;; esac\n"
-    write(folder, "bin/docker", content=script)
-    (folder / "bin/docker").chmod(0o755)
-    monkeypatch.setenv("PATH", str(folder / "bin"))
 
 
 @pytest.mark.parametrize("writable", [False, True])

@@ -14,7 +14,7 @@ from kybern.config.loading import parse
 from kybern.config.models import IngressProxy, MasterConfig, NodeConfig
 from kybern.errors import UserError
 from kybern.struct import replace
-from tests.unit.kybern.admin.fleet.test_plan import MASTERS, member
+from tests.unit.kybern.admin.fleet.machines import MASTERS, member
 
 LAYOUT = Layout(Path("/etc/kybern"), Path("/var/lib/kybern"))
 CLUSTER = ClusterFile("https://old.example.org:6443", MASTERS)

@@ -19,8 +19,8 @@ from kybern.explain import control_plane
 from kybern.formats.trash import Removal
 from kybern.pki import utc_now
 from node.volumes.trash import Trash
-from tests.unit.kybern.admin.fleet.test_plan import bare, member, refusals
-from tests.unit.kybern.admin.fleet.test_removal import CLAIMS, VOLUMES, claim, volume
+from tests.unit.kybern.admin.fleet.machines import bare, member, refusals
+from tests.unit.kybern.admin.fleet.volumes import CLAIMS, VOLUMES, claim, volume
 
 
 class Site:

@@ -1,7 +1,6 @@
 """What `kybern cluster remove` does with a machine's volumes."""
 
 import json
-from datetime import UTC, datetime, timedelta
 from unittest.mock import AsyncMock
 
 import pytest
@@ -11,38 +10,13 @@ from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.status_report import ClusterStatus, DaemonRow
-from kybern.api.helpers import replication
-from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, LastBackup, encode
+from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer
-from kybern.api.kinds.core import volumes as kinds
 from kybern.errors import UserError
-from tests.unit.kybern.admin.fleet.test_plan import member
+from tests.unit.kybern.admin.fleet.machines import member
+from tests.unit.kybern.admin.fleet.volumes import CLAIMS, VOLUMES, claim, node, volume
 
-CLAIMS = kinds.PERSISTENT_VOLUME_CLAIMS
-VOLUMES = kinds.PERSISTENT_VOLUMES
 RESET = "kybern reset --yes --no-drain --keep-volumes"
-
-
-def node(name, **spec):
-    return {"metadata": {"name": name}, "spec": spec, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
-
-
-def claim(name):
-    now = datetime.now(UTC)
-    notes = {LAST_BACKUP: encode(LastBackup(now, "the last attempt failed", now - timedelta(days=30)))}
-    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    return {"metadata": {"name": name, "namespace": "default", "annotations": notes}, "spec": spec}
-
-
-def volume(name, home, standing=""):
-    notes = {kinds.PROVISIONED_BY: kinds.PROVISIONER, kinds.VOLUME_NODE: home}
-    metadata = {"name": f"pv-{name}", "annotations": notes}
-    if standing:
-        record = {"folder": "/v", "size": 1, "storageClass": "", "policy": {}, "primary": home, "peer": "m1"}
-        notes[replication.RECORD] = json.dumps(record | {"standing": standing})
-        metadata["labels"] = {replication.label_of(home): ""}
-    spec = {"capacity": {"storage": "1Gi"}, "hostPath": {"path": f"/v/files/{name}"}, "accessModes": ["ReadWriteOnce"]}
-    return {"metadata": metadata, "spec": spec | {"claimRef": {"namespace": "default", "name": name}}}
 
 
 def pod(*claims):

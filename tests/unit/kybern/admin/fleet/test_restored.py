@@ -14,7 +14,7 @@ from kybern.api import errors
 from kybern.bootstrap.certificates import admin_files
 from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.config.models import Cluster
-from tests.unit.kybern.admin.fleet.test_plan import member, refusals
+from tests.unit.kybern.admin.fleet.machines import member, refusals
 
 ORIGINAL = "https://127.0.0.11:6443"
 DRILL = "https://127.0.0.12:6443"

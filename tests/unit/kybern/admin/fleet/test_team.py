@@ -16,7 +16,7 @@ from kybern.bootstrap.cluster_file import parse_settings
 from kybern.cli.commands import cluster
 from kybern.config.loading import to_builtins
 from kybern.errors import UserError
-from tests.unit.kybern.admin.fleet.test_plan import MASTERS, VERSION, bare, member
+from tests.unit.kybern.admin.fleet.machines import MASTERS, VERSION, bare, member
 
 
 class Team:

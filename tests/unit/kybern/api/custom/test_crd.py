@@ -6,29 +6,7 @@ from typing import Any
 import pytest
 
 from kybern.api.custom import crd
-
-SPEC = {
-    "type": "object",
-    "properties": {"replicas": {"type": "integer"}, "names": {"type": "array", "items": {"type": "string"}}},
-}
-STATUS = {"type": "object", "properties": {"replicas": {"type": "integer"}}}
-CRON: dict[str, Any] = {
-    "apiVersion": "apiextensions.k8s.io/v1",
-    "kind": "CustomResourceDefinition",
-    "metadata": {"name": "crontabs.stable.example.com"},
-    "spec": {
-        "group": "stable.example.com",
-        "scope": "Namespaced",
-        "names": {"plural": "crontabs", "kind": "CronTab", "shortNames": ["ct"]},
-        "versions": [
-            {"name": "v1", "served": True, "storage": True,
-             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": SPEC, "status": STATUS}}},
-             "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}},
-             "selectableFields": [{"jsonPath": ".spec.replicas"}],
-             "additionalPrinterColumns": [{"name": "Replicas", "type": "integer", "jsonPath": ".spec.replicas"}]},
-        ],
-    },
-}  # fmt: skip
+from tests.unit.kybern.api.custom.crontabs import CRON
 
 
 def complaints(change=lambda d: None):

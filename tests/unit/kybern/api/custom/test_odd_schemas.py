@@ -9,7 +9,7 @@ from kybern.api.custom import crd, structural_validation
 from kybern.api.custom.defaulting import complete_value
 from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS
 from kybern.api.schema import load
-from tests.unit.kybern.api.custom.test_crd import CRON
+from tests.unit.kybern.api.custom.crontabs import CRON
 
 KEYS = ("properties", "items", "additionalProperties", "allOf", "not", "required", "type", "pattern", "maxLength",
         "x-kubernetes-validations", "x-kubernetes-list-map-keys", "nullable", "enum")  # fmt: skip

@@ -10,16 +10,13 @@ import pytest
 from kybern.api.custom.resources import resources_of
 from kybern.clock import run_virtual
 from kybern.document import Document
+from tests.unit.kybern.api.custom.crontabs import no_webhook
 
 
 def version(name: str, *, storage: bool = False, **size: Any) -> Document:
     spec = {"type": "object", "properties": {"size": {"type": "integer", **size}}}
     schema = {"type": "object", "properties": {"spec": spec}}
     return {"name": name, "served": True, "storage": storage, "schema": {"openAPIV3Schema": schema}}
-
-
-async def no_webhook(*_: Any) -> list[Document]:
-    raise AssertionError("the definition has no webhook")
 
 
 @pytest.mark.parametrize("asked", ["v1", "v2", "v3"])

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kybern.cli.main import run
-from tests.unit.kybern.bootstrap.test_membership import init
+from tests.unit.kybern.bootstrap.commands import init
 
 
 @pytest.mark.parametrize(

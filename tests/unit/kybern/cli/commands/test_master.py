@@ -16,7 +16,7 @@ from kybern.cli.util.kubeconfig import load_access
 from kybern.config.agent_files import MASTERS_FILE
 from kybern.config.loading import load
 from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
-from tests.unit.kybern.bootstrap.test_membership import changed, contents, init
+from tests.unit.kybern.bootstrap.commands import changed, contents, init
 
 
 @pytest.fixture

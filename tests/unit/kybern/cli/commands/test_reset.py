@@ -16,8 +16,8 @@ from kybern.errors import UserError
 from kybern.formats.trash import Removal
 from kybern.host import drain
 from node.volumes.trash import Trash
-from tests.unit.kybern.admin.fleet.test_removal import CLAIMS, VOLUMES, claim, node, volume
-from tests.unit.node.volumes.fs.test_tree import nest
+from tests.unit.kybern.admin.fleet.volumes import CLAIMS, VOLUMES, claim, node, volume
+from tests.unit.node.volumes.fs.trees import nest
 
 VOLUME = "volumes/pvc-0f8fad5b-d9cb-469f-a165-70867728950e_default_db"
 OURS = [

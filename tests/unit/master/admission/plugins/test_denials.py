@@ -15,6 +15,7 @@ from master.admission.plugins.pod_certificates import PodCertificates
 from master.admission.plugins.pod_security import PodSecurity
 from master.admission.plugins.rbac_escalation import RbacEscalationCheck
 from master.admission.plugins.resource_quota import ResourceQuotaAdmission
+from tests.unit.master.admission.plugins.pods import OTHER_POD, OWN_POD, mirror_pod
 from tests.unit.master.lookups import ALICE, KINDS, NODE, check, denial, lookup_of, stored
 
 
@@ -83,16 +84,6 @@ async def test_priority_runtime_and_storage_classes() -> None:
         small, large = claim("1Gi", "fixed") | {"status": {"phase": "Bound"}}, claim("2Gi", "fixed")
         small["spec"]["volumeName"] = large["spec"]["volumeName"] = "converted"
         check(await denial(storage, "persistentvolumeclaims", large, small), "")
-
-
-def mirror_pod(owner: Document | None = None, **spec: object) -> Document:
-    reference = {"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "uid-n1", "controller": True, **(owner or {})}
-    metadata = {"annotations": {"kubernetes.io/config.mirror": "1"}, "ownerReferences": [reference]}
-    return {"metadata": metadata, "spec": {"nodeName": "n1", **spec}}
-
-
-OWN_POD: Document = {"spec": {"nodeName": "n1"}}
-OTHER_POD: Document = {"spec": {"nodeName": "n2"}}
 
 
 @pytest.mark.parametrize(

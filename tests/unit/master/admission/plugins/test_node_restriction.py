@@ -16,7 +16,7 @@ from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, VOLUME_IDENTITY
 from kybern.document import Document
 from master.admission.plugins.node_restriction import NodeRestriction, is_restricted_label
 from tests.unit.master.admission.plugins.csr import csr
-from tests.unit.master.admission.plugins.test_denials import OTHER_POD, OWN_POD, mirror_pod
+from tests.unit.master.admission.plugins.pods import OTHER_POD, OWN_POD, mirror_pod
 from tests.unit.master.lookups import KINDS, NODE, check, denial, lookup_of, stored
 
 # The new object, the old one, and the denial.

@@ -14,7 +14,7 @@ from master.apiserver.flowcontrol.classifier import FlowClassifier
 from master.apiserver.flowcontrol.fair_queuing import SEATS, levels_of
 from master.apiserver.request_info import RequestInfo
 from master.storage.entry import Entry
-from tests.unit.master.apiserver.flowcontrol.test_fair_queuing import JANE, NODE, OWN, ROBOT, asked
+from tests.unit.master.apiserver.flowcontrol.callers import JANE, NODE, OWN, ROBOT, asked
 
 ANYTHING = {"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}
 PATHS = {"resourceRules": [], "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["*"]}]}

@@ -9,7 +9,7 @@ import pytest
 from kybern.api.errors import StatusError
 from kybern.api.kinds.coordination import LEASES
 from kybern.api.kinds.flowcontrol import FLOW_SCHEMAS, PRIORITY_LEVELS
-from kybern.api.resources import NODES, PODS
+from kybern.api.resources import NODES
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import run_virtual
 from master.apiserver.flowcontrol.classifier import Flow, FlowClassifier
@@ -19,15 +19,7 @@ from master.apiserver.request_info import RequestInfo
 from master.apiserver.server import ApiServer
 from master.auth.users import APISERVER
 from master.interface import User
-
-JANE = User("jane", ("system:authenticated",))
-NODE = User("system:node:n1", ("system:nodes", "system:authenticated"))
-ROBOT = User("system:serviceaccount:team:robot", ("system:serviceaccounts", "system:authenticated"))
-OWN = User("system:serviceaccount:kube-system:dns", ("system:serviceaccounts", "system:authenticated"))
-
-
-def asked(user: User, verb: str = "get", resource=PODS, namespace: str = "team", **more) -> RequestInfo:
-    return RequestInfo("GET", user, verb, resource, namespace, **more)
+from tests.unit.master.apiserver.flowcontrol.callers import JANE, NODE, OWN, ROBOT, asked
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -14,7 +13,6 @@ from hypothesis import strategies as st
 
 from kybern.api import errors, resources
 from kybern.api.kinds.autoscaling import HORIZONTAL_POD_AUTOSCALERS
-from kybern.api.kinds.metrics import POD_METRICS
 from kybern.api.resources import Resource
 from kybern.api.types import Pod
 from kybern.api.types.base import decode
@@ -37,7 +35,8 @@ from master.controllers.autoscaling.replica_calculator import (
     replicas_for_value,
     requests_of,
 )
-from tests.unit.master.cluster import NAMESPACE, World, deployment
+from tests.unit.master.cluster import NAMESPACE, World
+from tests.unit.master.controllers.autoscaling.autoscalers import autoscaler, load, status, web
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 HOUR_AGO = rfc3339(NOW - timedelta(hours=1))
@@ -203,44 +202,8 @@ def test_autoscaler_conditions(current: int, wanted: int, able: str, limit: str)
 # --- scenarios
 
 
-def autoscaler(**spec: Any) -> dict[str, Any]:
-    target = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
-    share = {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}
-    metrics = [{"type": "Resource", "resource": share}]
-    whole = {"scaleTargetRef": target, "minReplicas": 1, "maxReplicas": 8, "metrics": metrics, **spec}
-    return {"metadata": {"name": "web", "namespace": NAMESPACE}, "spec": whole}
-
-
-async def load(world: World, cores: Callable[[], float]) -> None:
-    """Spread a load over the ready pods, as their metrics tell it."""
-    while True:
-        ready = world.ready(app="web")
-        for each in ready:
-            meta = {k: each["metadata"][k] for k in ("name", "namespace", "labels")}
-            used = {"cpu": f"{int(cores() * 1000 / len(ready))}m", "memory": "1Mi"}
-            at = rfc3339(world.clock.now())
-            document = {"metadata": meta, "timestamp": at, "window": "1s", "containers": [{"name": "c", "usage": used}]}
-            world.client.put(POD_METRICS, document)
-        names = {each["metadata"]["name"] for each in ready}
-        for gone in {each["metadata"]["name"] for each in world.client.all(POD_METRICS)} - names:
-            await world.client.delete(POD_METRICS, gone, NAMESPACE)
-        await asyncio.sleep(15)
-
-
-def status(world: World) -> dict[str, Any]:
-    stored_hpa = world.client.read(HORIZONTAL_POD_AUTOSCALERS, "web", NAMESPACE)
-    assert stored_hpa is not None
-    return dict(stored_hpa.get("status") or {})
-
-
 def reasons(world: World) -> dict[str, tuple[str, str]]:
     return {c["type"]: (c["status"], c["reason"]) for c in status(world).get("conditions", ())}
-
-
-def web() -> dict[str, Any]:
-    document = deployment(replicas=1)
-    document["spec"]["template"]["spec"]["containers"][0]["resources"] = {"requests": {"cpu": "200m"}}
-    return document
 
 
 def test_hpa_scales_a_deployment_up_and_down_then_stops_writing() -> None:

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import random
 from collections import defaultdict
+from datetime import UTC, datetime
 from pathlib import Path
 
 from kybern.api import resources
@@ -346,3 +347,6 @@ class Rig(World):
 
     async def runs_on(self, name):
         await self.until(lambda: [pod["spec"]["nodeName"] for pod in self.ready()] == [name], 400)
+
+
+NOW = datetime(2030, 5, 5, 12, tzinfo=UTC)

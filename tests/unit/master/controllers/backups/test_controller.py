@@ -2,7 +2,6 @@
 
 import asyncio
 import copy
-import functools
 
 import pytest
 
@@ -10,34 +9,11 @@ from kybern.api import resources
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.validation import storage
-from kybern.clock import run_virtual
 from kybern.config.models import Cluster, VolumeBackup
 from tests.unit.master.cluster import NAMESPACE
-from tests.unit.master.controllers.backups.rig import CLAIM, Rig, Step
-from tests.unit.master.controllers.storage.test_persistent_volumes import claim, user
-
-
-def with_database(test):
-    @functools.wraps(test)
-    def run(**parameters):
-        async def scenario():
-            async with Rig().database() as rig:
-                await test(**parameters | {"rig": rig})
-
-        run_virtual(scenario())
-
-    return run
-
-
-@pytest.fixture
-def rig():
-    """Replaced by `with_database`: the rig needs the virtual loop."""
-
-
-def untouched(rig, before):
-    volume = rig.volume()
-    assert (volume["spec"], volume["metadata"]["annotations"]) == (before["spec"], before["metadata"]["annotations"])
-    return rig.directories() == 1
+from tests.unit.master.controllers.backups.databases import untouched, with_database
+from tests.unit.master.controllers.backups.rig import CLAIM, Step
+from tests.unit.master.controllers.storage.claims import claim, user
 
 
 @with_database

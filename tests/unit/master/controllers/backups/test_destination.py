@@ -23,15 +23,10 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.maintenance import due_times
 from master.controllers.backups.turns import SLICE, NodeTurns
 from tests.unit.master.cluster import NAMESPACE
+from tests.unit.master.controllers.backups.databases import with_database
 from tests.unit.master.controllers.backups.rig import CLAIM, MASTER, FakeRepository, Rig, Step
-from tests.unit.master.controllers.backups.test_controller import with_database
 
 WRITES = (Step.INIT, Step.BACK_UP, Step.MARK, Step.PRUNE, Step.ADD_KEY, Step.REMOVE_KEY, Step.UNLOCK, Step.REPAIR)
-
-
-@pytest.fixture
-def rig():
-    """Replaced by `with_database`."""
 
 
 def repository(rig, name=NAMESPACE, destination="/mnt/backup"):

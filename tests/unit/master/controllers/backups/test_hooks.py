@@ -10,7 +10,7 @@ from kybern.backups.errors import BackupError
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups import hooks, placement
 from tests.unit.master.cluster import node
-from tests.unit.master.controllers.backups.test_planning import NOW
+from tests.unit.master.controllers.backups.rig import NOW
 
 MOUNT = {"volumeMounts": [{"name": "v", "mountPath": "/d"}]}
 

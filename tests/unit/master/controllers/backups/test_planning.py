@@ -14,8 +14,8 @@ from kybern.config.models import Cluster, VolumeBackup
 from kybern.config.validation import check_cluster
 from master.controllers.backups.hooks import hooks_of
 from master.controllers.util.volumes import Item
+from tests.unit.master.controllers.backups.rig import NOW
 
-NOW = datetime(2030, 5, 5, 12, tzinfo=UTC)
 MIDNIGHT = datetime(2030, 5, 6, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 

@@ -11,7 +11,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.clock import run_virtual
 from kybern.config.models import Cluster
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.workloads.test_workloads import LABELS, made, template
+from tests.unit.master.controllers.workloads.objects import LABELS, made, template
 
 
 def test_a_restore_is_asked_for_when_nodes_have_joined_and_again_after_a_failure():

@@ -11,10 +11,8 @@ from kybern.backups.restic import Snapshot
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.backup.steps import snapshot_to_restore
 from tests.unit.master.cluster import NAMESPACE
+from tests.unit.master.controllers.backups.databases import with_database
 from tests.unit.master.controllers.backups.rig import Step
-from tests.unit.master.controllers.backups.test_controller import rig, with_database  # noqa: F401
-
-# ruff: noqa: F811
 
 
 async def back_up(rig):

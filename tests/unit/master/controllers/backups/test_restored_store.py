@@ -8,7 +8,7 @@ from kybern.api.helpers.backups.volume_transfers import REQUEST, REQUEST_REVISIO
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.pb.v1 import node_agent_pb2 as pb
 from master.controllers.backups.evidence import Disposal, Seen, disposal_of_target, seen_in
-from tests.unit.master.controllers.backups import test_replicated, test_transfers
+from tests.unit.master.controllers.backups import replicating, two_claims
 from tests.unit.master.controllers.backups.rig import Rig, Step
 from tests.virtual_time import virtual
 
@@ -59,16 +59,16 @@ async def test_a_transfer_that_had_taken_effect_is_completed_again(action, polic
 
 @virtual
 async def test_a_conversion_that_had_taken_effect_is_completed_again():
-    async with test_replicated.database() as rig:
+    async with replicating.database() as rig:
         snapshot = await snapshot_during(rig, Step.RESTORE, "convert", storage_class="replicated")
         await finish_and_write(rig)
         await restore_store(rig, snapshot)
-        assert (rig.data(), test_replicated.record(rig).whole) == ("newest", True)
+        assert (rig.data(), replicating.record(rig).whole) == ("newest", True)
 
 
 @virtual
 async def test_the_copies_of_a_forgotten_conversion_are_set_aside():
-    async with test_replicated.database() as rig:
+    async with replicating.database() as rig:
         volume, claim = await snapshot_during(rig, Step.RESTORE, "convert", storage_class="replicated")
         await finish_and_write(rig)
         del volume["metadata"]["annotations"][TRANSFER], claim["metadata"]["annotations"][REQUEST]
@@ -124,15 +124,15 @@ async def test_a_queued_overwrite_is_not_carried_out_after_a_restore_of_the_stor
 @virtual
 async def test_a_half_filled_group_is_not_completed_after_an_upgrade_of_its_node():
     async with Rig().database() as rig:
-        await test_transfers.add_log(rig)
+        await two_claims.add_log(rig)
         rig.slow[Step.RESTORE] = 10
-        await test_transfers.submit_together(rig, "move", node=rig.other_node())
+        await two_claims.submit_together(rig, "move", node=rig.other_node())
         await rig.until(lambda: len(rig.steps(Step.RESTORE)) == 2)
         # The agent that has filled the first target was too old to mark it.
         rig.unconfirmed.clear()
         await rig.new_leader()
         assert (await rig.result()).phase == "Succeeded"
-        assert [rig.data(name) for name in test_transfers.BOTH] == ["later"] * 2
+        assert [rig.data(name) for name in two_claims.BOTH] == ["later"] * 2
 
 
 @virtual

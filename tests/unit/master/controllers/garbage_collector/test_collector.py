@@ -17,7 +17,7 @@ from kybern.document import Document
 from kybern.key import Key
 from master.controllers.garbage_collector.collector import GarbageCollector, pack
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.storage.test_stale_caches import frozen
+from tests.unit.master.controllers.storage.stale_caches import frozen
 
 OWNER, CHILD = pack(CONFIG_MAPS, Key(NAMESPACE, "owner")), pack(SECRETS, Key(NAMESPACE, "child"))
 DELETED = {"deletionTimestamp": "2026-01-01T00:00:00Z"}

@@ -16,7 +16,7 @@ from kybern.clock import run_virtual
 from kybern.key import Key
 from master.controllers.api.namespaces import NamespaceController, Sweep
 from tests.unit.master.cluster import World
-from tests.unit.master.controllers.storage.test_stale_caches import frozen
+from tests.unit.master.controllers.storage.stale_caches import frozen
 
 SHOP = Key("", "shop")
 

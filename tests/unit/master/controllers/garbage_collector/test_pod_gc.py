@@ -16,7 +16,7 @@ from kybern.document import Document
 from kybern.key import Key
 from master.controllers.workloads.pod_gc import PodGarbageCollector, surplus, time_left
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.storage.test_stale_caches import frozen
+from tests.unit.master.controllers.storage.stale_caches import frozen
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 POD = Key(NAMESPACE, "p")

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
 
-import msgspec
 import pytest
 
 from kybern.api.helpers.host_ownership import Budget, Ownership, Problems
 from kybern.api.helpers.ingress_annotations import NGINX
-from kybern.api.types.acme import OPT_OUT, AcmeTable, HostState, secret_of
+from kybern.api.types.acme import AcmeTable, HostState, secret_of
 from kybern.api.types.gateways import RoutingTable
 from kybern.api.types.ingresses import Ingress
 from kybern.key import Key
@@ -21,31 +19,9 @@ from node.proxy.ingress.config import acme
 from node.proxy.ingress.config.compiler import compile_ingresses
 from node.proxy.ingress.config.gateways import Gateways
 from node.proxy.ingress.config.ingresses import Ingresses
+from tests.unit.master.controllers.network.tls_hosts import OFF, gateway, ingress
 
-OFF = {OPT_OUT: "false"}
 RESERVED = {"*.shop.org": frozenset({"a"})}
-
-
-def ingress(
-    namespace: str, second: int, *rules: str, tls: str = "", secret: str = "", marks: Mapping[str, str] = {}
-) -> Ingress:
-    """A rule is `host/path`."""
-    places = (rule.partition("/") for rule in rules)
-    spec = {
-        "rules": [{"host": host, "http": {"paths": [{"path": f"/{path}", "backend": {}}]}} for host, _, path in places],
-        "tls": [{"hosts": [tls], "secretName": secret}] if tls else [],
-    }
-    metadata = {"namespace": namespace, "name": f"i{second}", "creationTimestamp": f"1970-01-01T00:00:{second:02}Z"}
-    return msgspec.convert({"metadata": metadata | {"annotations": marks}, "spec": spec}, Ingress)
-
-
-def gateway(namespace: str, second: int, hostname: str, host: str = "", path: str = "/") -> RoutingTable:
-    """An HTTPS listener; with `host`, a route of the same age."""
-    route = f"{namespace}/r"
-    listener = {"port": 443, "secure": True, "hostname": hostname, "gateway": [namespace, "g"], "since": second}
-    table: dict[str, Any] = {"listeners": [listener | {"routes": {route: [host]} if host else {}}]}
-    table |= {"routes": {route: [{"matches": [{"path": {"value": path}}]}]}, "origins": {route: {"created": second}}}
-    return msgspec.convert(table, RoutingTable)
 
 
 def ordered(objects: Sequence[Ingress | RoutingTable]) -> dict[str, list[str]]:

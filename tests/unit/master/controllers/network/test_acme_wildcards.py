@@ -15,7 +15,7 @@ from kybern.config.models import Acme, AcmeDns, Cluster
 from kybern.config.settings import overlay
 from master.controllers.network.acme.hosts import Needed, needed_hosts
 from node.proxy.ingress.config.compiler import compile_ingresses
-from tests.unit.master.controllers.network.test_acme_ownership import OFF, gateway, ingress
+from tests.unit.master.controllers.network.tls_hosts import OFF, gateway, ingress
 
 DNS, WILD = AcmeDns("ddns", ["a.org"]), "*.a.org"
 

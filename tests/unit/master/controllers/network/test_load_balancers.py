@@ -17,20 +17,7 @@ from kybern.config.validation import balancer_ranges, balancer_ranges_v6
 from master.apiserver.bootstrap.controller import api_slices
 from master.apiserver.bootstrap.master_leases import Address
 from tests.unit.master.cluster import NAMESPACE, World
-
-
-def service(name: str, port: int = 80, **spec: Any) -> dict[str, Any]:
-    return {"metadata": {"name": name}, "spec": {"type": "LoadBalancer", "ports": [{"port": port}], **spec}}
-
-
-def addresses(world: World, name: str) -> list[str]:
-    stored_service = world.client.read(resources.SERVICES, name, NAMESPACE)
-    assert stored_service is not None
-    return [i["ip"] for i in (stored_service.get("status", {}).get("loadBalancer") or {}).get("ingress") or ()]
-
-
-def events(world: World) -> str:
-    return " ".join(e["message"] for e in world.client.all(resources.EVENTS) if e["reason"] == "AllocationFailed")
+from tests.unit.master.controllers.network.load_balancers import addresses, events, service
 
 
 def test_load_balancer_pool_ips_are_allocated_kept_and_released() -> None:

@@ -11,7 +11,7 @@ from kybern.api import resources
 from kybern.clock import run_virtual
 from kybern.config.models import Cluster
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.network.test_load_balancers import addresses, events, service
+from tests.unit.master.controllers.network.load_balancers import addresses, events, service
 
 FIRST, SECOND = "192.168.7.1", "192.168.7.2"
 KEY = {"metallb.universe.tf/allow-shared-ip": "dns"}

@@ -13,7 +13,7 @@ from kybern.api.resources import Resource
 from kybern.client.interface import WatchEvent
 from kybern.clock import run_virtual
 from tests.unit.master.cluster import LEASES, World
-from tests.unit.master.controllers.test_nodes import deployed, patient, taints
+from tests.unit.master.controllers.lost_nodes import deployed, patient, taints
 
 
 def uids(world: World) -> set[str]:

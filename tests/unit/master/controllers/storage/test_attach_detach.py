@@ -10,8 +10,8 @@ from kybern.key import Key
 from master.controllers.storage.attach_detach import AttachDetachController, attachment
 from master.controllers.util.volumes import Item
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.storage.test_persistent_volumes import claim, on_driver, user
-from tests.unit.master.controllers.storage.test_stale_caches import frozen
+from tests.unit.master.controllers.storage.claims import claim, on_driver, user
+from tests.unit.master.controllers.storage.stale_caches import frozen
 
 UNIQUE_NAME = "kubernetes.io/csi/csi.example.com^disk"
 

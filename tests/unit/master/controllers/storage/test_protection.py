@@ -19,7 +19,7 @@ from kybern.key import Key
 from master.controllers.storage.persistent_volumes import PersistentVolumeController
 from master.controllers.storage.protection import AttributesClassProtectionController, VolumeProtectionController, uses
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.storage.test_stale_caches import DISK, frozen, put_claim, put_provisioned, stored
+from tests.unit.master.controllers.storage.stale_caches import DISK, frozen, put_claim, put_provisioned, stored
 
 DELETED = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
 PROTECTION = "kubernetes.io/pv-protection"

@@ -20,7 +20,7 @@ from master.controllers.util import pod_control
 from master.controllers.workloads import daemonsets, statefulsets
 from master.controllers.workloads.jobs import policies
 from tests.unit.master.cluster import NAMESPACE, World
-from tests.unit.master.controllers.workloads.test_workloads import LABELS, made, read, template
+from tests.unit.master.controllers.workloads.objects import LABELS, made, read, template
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 INT32 = 2**31 - 1

@@ -9,35 +9,16 @@ from typing import Any
 import pytest
 
 from kybern.api import resources
-from kybern.api.defaults import apply_defaults
 from kybern.api.kinds.apps import CONTROLLER_REVISIONS, DAEMON_SETS, STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from kybern.api.resources import Resource
 from kybern.api.types import ObjectMeta
 from kybern.api.types.workloads import CronJob, CronJobSpec, CronJobStatus
 from kybern.clock import run_virtual
 from master.controllers.workloads.cronjobs import due
 from master.controllers.workloads.jobs import indexes
 from tests.unit.master.cluster import NAMESPACE, World
-
-LABELS = {"app": "db"}
-
-
-def template(image: str = "v1", **spec: Any) -> dict[str, Any]:
-    return {"metadata": {"labels": LABELS}, "spec": {"containers": [{"name": "c", "image": image}], **spec}}
-
-
-def made(resource: Resource, name: str, **spec: Any) -> dict[str, Any]:
-    document = {"metadata": {"name": name, "namespace": NAMESPACE, "uid": f"uid-{name}"}, "spec": spec}
-    apply_defaults(resource, document)
-    return document
-
-
-def read(world: World, resource: Resource, name: str) -> dict[str, Any]:
-    stored = world.client.read(resource, name, NAMESPACE)
-    assert stored is not None
-    return stored
+from tests.unit.master.controllers.workloads.objects import LABELS, made, read, template
 
 
 def test_a_stateful_set_starts_its_pods_in_order_and_keeps_their_claims() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 from typing import Any
 
@@ -10,16 +9,16 @@ import msgspec
 import pytest
 
 from kybern.api.pod_resources import qos_class
-from kybern.api.types import ConfigMap, Pod, PodSpec, Secret, Service
+from kybern.api.types import PodSpec, Secret, Service
 from kybern.config.models import Cluster
 from node.agent.api_sources import registry_logins, registry_of
 from node.agent.containers.dns import DnsConfig, hostname_of, hosts_of, kernel_hostname_of, parse_resolv, resolver_of
-from node.agent.containers.env import EnvironmentBuilder, expand, service_variables
+from node.agent.containers.env import expand, service_variables
 from node.agent.containers.qos import limits_of, oom_score_adj
 from node.agent.containers.security_context import check_apparmor, security_of
 from node.agent.state.failures import ActionError
 from node.runtime.interface import ContainerSecurityContext, Image
-from node.volumes.interface import HostFacts, Token
+from tests.unit.node.agent.containers.environments import build
 from tests.unit.node.agent.facts import container, pod
 
 
@@ -38,25 +37,6 @@ from tests.unit.node.agent.facts import container, pod
 )
 def test_references_are_expanded(text: str, expected: str) -> None:
     assert expand(text, {"A": "1", "B": "2"}) == expected
-
-
-class Sources:
-    client: Any = None
-
-    async def config_map(self, namespace: str, name: str) -> ConfigMap | None:
-        return msgspec.convert({"data": {"k": "v", "other": "w"}}, ConfigMap) if name == "c" else None
-
-    async def secret(self, namespace: str, name: str) -> Secret | None:
-        return msgspec.convert({"data": {"k": "dg=="}}, Secret) if name == "s" else None
-
-    async def token(self, pod: Pod, audience: str, seconds: int) -> Token:
-        raise AssertionError("no token is needed")
-
-
-def build(env: list[dict[str, Any]], **more: Any) -> dict[str, str]:
-    pod_view = pod(container(env=env, **more), metadata={"labels": {"app": "web"}})
-    environment = EnvironmentBuilder(Sources(), HostFacts("n1", "192.168.7.11", 2000, 2**30))
-    return dict(asyncio.run(environment.build(pod_view, pod_view.spec.containers[0], {"SVC": "x"}, "10.244.0.9")))
 
 
 def test_a_value_with_a_nul_is_refused_without_being_shown() -> None:

@@ -15,7 +15,7 @@ from node.runtime.interface import ContainerRuntimeError
 from node.volumes.fs import tree
 from node.volumes.interface import run_inline
 from tests.unit.node.agent.bench import pod
-from tests.unit.node.volumes.fs.test_tree import nest
+from tests.unit.node.volumes.fs.trees import nest
 
 MIB = 1 << 20
 

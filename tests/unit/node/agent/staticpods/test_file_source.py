@@ -20,16 +20,7 @@ from node.agent.staticpods.file_source import StaticPodSource, parse
 from node.serving import container_lookup
 from node.serving.service import NodeAgentService
 from tests.unit.node.agent.bench import Bench, scenario
-
-FILE = """
-apiVersion: v1
-kind: Pod
-metadata: {name: proxy, labels: {app: proxy}}
-spec:
-  hostNetwork: true
-  terminationGracePeriodSeconds: 5
-  containers: [{name: main, image: "proxy:1", command: [httpd]}]
-"""
+from tests.unit.node.agent.staticpods.manifests import FILE
 
 
 def test_static_pod_manifest() -> None:

@@ -32,8 +32,8 @@ from node.network.policies.compiler import HOOKS, POLICY_TABLE, compile_policies
 from node.network.policies.enforcer import PolicyEnforcer
 from node.network.policies.parser import ParsedPolicy
 from node.network.problems import ObjectProblems
-from tests.unit.node.network.linux.test_nft import FakeNft
-from tests.unit.node.network.policies.test_policies import CLUSTER, DB, TO_DB, WEB, Packet, db, far, passes, web
+from tests.unit.node.network.linux.fake_nft import FakeNft
+from tests.unit.node.network.policies.packets import CLUSTER, DB, TO_DB, WEB, Packet, db, far, passes, web
 
 
 def document(name: str, *rules: dict[str, Any], namespace: str = "shop", **spec: Any) -> dict[str, Any]:

@@ -4,31 +4,16 @@ from __future__ import annotations
 
 import re
 import shlex
-from base64 import b64encode
 
-import msgspec
 import pytest
 
-from kybern.api.helpers.ingress_annotations import NGINX
-from kybern.api.types.ingresses import Ingress
-from kybern.key import Key
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.policy import CLOSED
-from node.proxy.ingress.config.compiler import Files, compile_ingresses
-from tests.unit.node.proxy.ingress.test_ingress import path, service
+from node.proxy.ingress.config.compiler import Files
+from tests.unit.node.proxy.ingress.annotated import ASKING, compiled
 
 # What ends a word, a line or a quotation, or begins a sample or a variable.
 BREAKS = ("\n", "\r", "\r\n ", " ", "\t", "'", "' ", '" ', "#\n", " #", "; ", "\\", "\\ ", "%[", "${", "}\n", "\0")
-ASKING = {"auth-url": "http://web.default.svc/"}
-USERS = {"auth": b64encode(b"user:{SHA}" + b"a" * 27 + b"=").decode()}
-
-
-def compiled(where: str, annotations: dict[str, str]) -> Files:
-    rules = [{"host": "a.test", "http": {"paths": [path(where, kind="ImplementationSpecific")]}}]
-    metadata = {"namespace": "default", "name": "a", "annotations": {NGINX + k: v for k, v in annotations.items()}}
-    ingress = msgspec.convert({"metadata": metadata, "spec": {"rules": rules}}, Ingress)
-    passwords = {Key("other", "users"): USERS, Key("default", "users"): USERS}
-    return compile_ingresses([ingress], service, {}, folder="/f", ports=(80, 443), passwords=passwords)
 
 
 def injected(files: Files) -> list[str]:

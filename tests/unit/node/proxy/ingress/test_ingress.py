@@ -6,16 +6,11 @@ from typing import Any
 
 import msgspec
 
-from kybern.api.types import Service, decode
+from kybern.api.types import decode
 from kybern.api.types.ingresses import Ingress, IngressClass, is_ours
 from kybern.key import Key
 from node.proxy.ingress.config.compiler import Files, compile_ingresses
-from tests.unit.node.proxy.objects import as_service, service_document
-
-
-def path(where: str, service: str = "web", kind: str = "Prefix", **port: Any) -> dict[str, Any]:
-    backend = {"service": {"name": service, "port": port or {"number": 80}}}
-    return {"path": where, "pathType": kind, "backend": backend}
+from tests.unit.node.proxy.ingress.backends import path, service
 
 
 def ingress(name: str, *rules: tuple[str, list[dict[str, Any]]], created: int = 1, **spec: Any) -> Ingress:
@@ -24,11 +19,6 @@ def ingress(name: str, *rules: tuple[str, list[dict[str, Any]]], created: int = 
         "spec": {"rules": [{"host": host, "http": {"paths": paths}} for host, paths in rules], **spec},
     }
     return decode(msgspec.json.encode(document), Ingress)
-
-
-def service(key: Key) -> Service | None:
-    cluster_ips = {"web": "10.96.0.20", "api": "10.96.0.21", "headless": "None"}
-    return as_service(service_document(key.name, cluster_ips[key.name])) if key.name in cluster_ips else None
 
 
 def compiled(*ingresses: Ingress, **secrets: str) -> Files:

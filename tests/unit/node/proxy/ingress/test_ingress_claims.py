@@ -20,7 +20,7 @@ from master.admission.plugins.route_claims import RouteClaims
 from master.interface import User
 from node.proxy.ingress.config.compiler import compile_ingresses
 from node.proxy.ingress.config.ownership import MAX_RULES_PER_NAMESPACE
-from tests.unit.node.proxy.ingress.test_ingress import path
+from tests.unit.node.proxy.ingress.backends import path
 
 
 def document(namespace: str, day: int, *hosts: str, **spec: Any) -> Document:

@@ -18,8 +18,8 @@ from node.proxy.ingress.config.annotations.policy import CLOSED
 from node.proxy.ingress.config.annotations.text import template
 from node.proxy.ingress.config.compiler import Files, compile_ingresses
 from node.proxy.ingress.config.forwarding import CLIENT, SECURE
-from tests.unit.node.proxy.ingress.test_advisories import ASKING, USERS, compiled
-from tests.unit.node.proxy.ingress.test_ingress import path, service
+from tests.unit.node.proxy.ingress.annotated import ASKING, USERS, compiled
+from tests.unit.node.proxy.ingress.backends import path, service
 
 BASIC = {"auth-type": "basic", "auth-secret": "users"}
 SERVER = ExternalAuth(False, "web.default.svc", 80, template("/"), "GET", "", (), ())

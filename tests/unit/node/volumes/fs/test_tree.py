@@ -8,18 +8,7 @@ from pathlib import Path
 import pytest
 
 from node.volumes.fs import tree
-
-
-def nest(root: Path, depth: int) -> None:
-    """A chain of directories with a file in the last."""
-    descriptor = os.open(root, os.O_RDONLY)
-    for _ in range(depth):
-        os.mkdir("level", dir_fd=descriptor)
-        below = os.open("level", os.O_RDONLY, dir_fd=descriptor)
-        os.close(descriptor)
-        descriptor = below
-    os.close(os.open("file", os.O_CREAT | os.O_WRONLY, 0o600, dir_fd=descriptor))
-    os.close(descriptor)
+from tests.unit.node.volumes.fs.trees import nest
 
 
 def test_a_tree_deeper_than_path_max_is_measured_and_removed(tmp_path: Path) -> None:

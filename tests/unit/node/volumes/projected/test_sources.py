@@ -6,7 +6,7 @@ import asyncio
 import base64
 import os
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ from node.volumes.projected.atomic_writer import FileEntry
 from node.volumes.projected.sources import FileCollector, FileOwner
 from tests.unit.node.agent.bench import FakeMounter
 from tests.unit.node.volumes.drivers import no_drivers
+from tests.unit.node.volumes.projected.clock import Clock
 
 
 class Sources:
@@ -53,18 +54,6 @@ class Sources:
     def _reach(self) -> None:
         if self.away:
             raise unavailable("cut off")
-
-
-class Clock:
-    def __init__(self) -> None:
-        self.seconds = 0.0
-        self.jump = timedelta()
-
-    def now(self) -> datetime:
-        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self.seconds) + self.jump
-
-    def monotonic(self) -> float:
-        return self.seconds
 
 
 async def _nothing(plural: str, name: str, namespace: str) -> None:

@@ -10,26 +10,7 @@ from kybern.document import Document
 from master.controllers.network.endpoints.mirroring import SKIP
 from master.controllers.network.endpoints.v1_endpoints import MANAGED_BY, MANAGER
 from tests.unit.master.cluster import NAMESPACE, World, deployment
-
-SERVICE: Document = {
-    "metadata": {"name": "web", "namespace": NAMESPACE, "labels": {"team": "a"}},
-    "spec": {
-        "selector": {"app": "web"},
-        "clusterIP": "10.96.0.77",
-        "clusterIPs": ["10.96.0.77"],
-        "ports": [{"name": "http", "port": 80, "targetPort": 8080, "protocol": "TCP"}],
-    },
-}
-
-
-def slices(world: World) -> list[Document]:
-    return world.client.all(resources.ENDPOINT_SLICES)
-
-
-def endpoints(world: World, condition: str = "ready") -> set[str]:
-    return {
-        e["targetRef"]["name"] for s in slices(world) for e in s["endpoints"] if e["conditions"].get(condition) is True
-    }
+from tests.unit.master.controllers.network.endpoints.services import SERVICE, endpoints, slices
 
 
 def legacy(world: World) -> Document:

@@ -7,7 +7,7 @@ from typing import Any
 from kybern.api import resources
 from kybern.clock import run_virtual
 from tests.unit.master.cluster import NAMESPACE, World, deployment
-from tests.unit.master.controllers.network.endpoints.test_endpoints import SERVICE, endpoints, slices
+from tests.unit.master.controllers.network.endpoints.services import SERVICE, endpoints, slices
 
 
 def test_hints_follow_the_traffic_distribution_and_the_zones_of_nodes() -> None:

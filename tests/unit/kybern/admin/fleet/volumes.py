@@ -1,0 +1,33 @@
+"""Nodes with local volumes, and the claims of those."""
+
+import json
+from datetime import UTC, datetime, timedelta
+
+from kybern.api.helpers import replication
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, LastBackup, encode
+from kybern.api.kinds.core import volumes as kinds
+
+CLAIMS = kinds.PERSISTENT_VOLUME_CLAIMS
+VOLUMES = kinds.PERSISTENT_VOLUMES
+
+
+def node(name, **spec):
+    return {"metadata": {"name": name}, "spec": spec, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+
+
+def claim(name):
+    now = datetime.now(UTC)
+    notes = {LAST_BACKUP: encode(LastBackup(now, "the last attempt failed", now - timedelta(days=30)))}
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    return {"metadata": {"name": name, "namespace": "default", "annotations": notes}, "spec": spec}
+
+
+def volume(name, home, standing=""):
+    notes = {kinds.PROVISIONED_BY: kinds.PROVISIONER, kinds.VOLUME_NODE: home}
+    metadata = {"name": f"pv-{name}", "annotations": notes}
+    if standing:
+        record = {"folder": "/v", "size": 1, "storageClass": "", "policy": {}, "primary": home, "peer": "m1"}
+        notes[replication.RECORD] = json.dumps(record | {"standing": standing})
+        metadata["labels"] = {replication.label_of(home): ""}
+    spec = {"capacity": {"storage": "1Gi"}, "hostPath": {"path": f"/v/files/{name}"}, "accessModes": ["ReadWriteOnce"]}
+    return {"metadata": metadata, "spec": spec | {"claimRef": {"namespace": "default", "name": name}}}

@@ -1,0 +1,60 @@
+"""A rig whose database has a replicated volume, on a fake DRBD."""
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from pathlib import Path
+
+from kybern.api import resources
+from kybern.api.helpers import replication
+from master.apiserver.bootstrap.default_classes import classes
+from node.volumes.replicated.replica import NodeParts
+from node.volumes.replicated.replicator import Replicator
+from tests.unit.master.controllers.backups.rig import CLAIM, Rig
+from tests.unit.node.volumes.fake_drbd import FakeMachine
+from tests.unit.node.volumes.replicated_site import Around
+
+
+class ReplicatingRig(Rig):
+    """All nodes have the same directories, as the copies of a volume do."""
+
+    def __init__(self):
+        super().__init__()
+        shared = self.disks["n1"]
+        self.disks = defaultdict(lambda: shared)
+        self.machines: dict[str, FakeMachine] = {}
+
+
+@contextlib.asynccontextmanager
+async def database():
+    """Its volume is a local one."""
+    rig = ReplicatingRig()
+    rig.client.put(*classes()[1])
+
+    async def kernels():
+        while True:
+            for machine in rig.machines.values():
+                machine.tick()
+            await asyncio.sleep(0.3)
+
+    async with rig.database(), asyncio.TaskGroup() as tasks:
+        running = [tasks.create_task(kernels())]
+        for document in rig.client.all(resources.NODES):
+            name, features = (
+                document["metadata"]["name"],
+                [*document["status"]["declaredFeatures"], replication.FEATURE],
+            )
+            await rig.client.patch(
+                resources.NODES, name, {"status": {"declaredFeatures": features}}, subresource="status"
+            )
+            rig.machines[name] = FakeMachine(name, rig.machines)
+            parts = NodeParts(name, rig.client, rig.clock, rig.machines[name], Around(rig, name), Path("/node"))
+            running.append(tasks.create_task(Replicator(parts).run()))
+        yield rig
+        for task in running:
+            task.cancel()
+
+
+def record(rig, name=CLAIM):
+    volume = rig.volume(name)
+    return replication.in_force(volume["metadata"]["annotations"], volume["spec"])

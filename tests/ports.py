@@ -6,32 +6,38 @@ does: another connection may take one before the server listens on it. Nor those
 
 from __future__ import annotations
 
+import os
 import random
 import socket
+import threading
 from pathlib import Path
 
 HOST = "127.0.0.1"
 # Above well-known servers, below Kubernetes' node ports.
 _PORTS = range(10_000, 30_000)
-_given: set[int] = set()
+# A claim costs a descriptor until the process ends, and `select` fails for descriptors above 1023. So a process claims
+# this many ports at once.
+_BLOCK = 50
+# The ports that this process has claimed and not given out. Those of a parent are not its child's.
+_claimed: list[int] = []
+os.register_at_fork(after_in_child=_claimed.clear)
+_lock = threading.Lock()
 
 
 def free_port() -> int:
     """A port of 127.0.0.1 that nobody uses, for TCP or UDP, and that no test was given that runs now."""
-    kernels = handed_out()
     while True:
-        port = random.SystemRandom().choice(_PORTS)
-        if port in _given or port in kernels:
-            continue
+        with _lock:
+            if not _claimed:
+                _claimed.extend(_claim_block())
+            port = _claimed.pop()
         with socket.socket() as tcp, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
             try:
                 tcp.bind((HOST, port))
                 udp.bind((HOST, port))
             except OSError:
                 continue
-        if _claim(port):
-            _given.add(port)
-            return port
+        return port
 
 
 def free_ports(count: int) -> list[int]:
@@ -54,14 +60,30 @@ def handed_out() -> range:
     return ephemeral_ports
 
 
-def _claim(port: int) -> bool:
+def _claim_block() -> list[int]:
+    """Ports that no other process has claimed.
+
+    Raises:
+        OSError: when none are left.
+    """
+    kernels = handed_out()
+    firsts = list(_PORTS[::_BLOCK])
+    random.SystemRandom().shuffle(firsts)
+    for first in firsts:
+        ports = [port for port in range(first, first + _BLOCK) if port not in kernels]
+        if ports and _claim(first):
+            return ports
+    raise OSError(f"running tests have claimed all ports from {_PORTS[0]} to {_PORTS[-1]}")
+
+
+def _claim(first: int) -> bool:
     """Keep a name for as long as this process runs, which no two processes of a network namespace can have at once.
 
-    The port itself cannot be kept: the server is another process, or another socket of this one.
+    The ports themselves cannot be kept: the server is another process, or another socket of this one.
     """
     name = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        name.bind(f"\0kybern-test-port-{port}")
+        name.bind(f"\0kybern-test-ports-{first}")
     except OSError:
         name.close()
         return False

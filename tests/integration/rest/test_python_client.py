@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import select
 import threading
 from collections.abc import Iterator
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -84,20 +82,7 @@ async def test_the_dynamic_client(api: Any) -> None:
     await asyncio.to_thread(run)
 
 
-def select_by_poll(readers: list[Any], writers: list[Any], _: list[Any]) -> tuple[list[Any], list[Any], list[Any]]:
-    """The client forwards ports with `select`, which fails for descriptors above 1023. A long test run has those."""
-    poll = select.poll()
-    for one in {*readers, *writers}:
-        poll.register(one, (select.POLLIN if one in readers else 0) | (select.POLLOUT if one in writers else 0))
-    events = dict(poll.poll())
-    readable = [one for one in readers if events.get(one.fileno(), 0) & ~select.POLLOUT]
-    return readable, [one for one in writers if events.get(one.fileno(), 0) & select.POLLOUT], []
-
-
-async def test_streams(handlers: DoubleHandlers, agent: FakeAgent, api: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "kubernetes.stream.ws_client.select", SimpleNamespace(**vars(select) | {"select": select_by_poll})
-    )
+async def test_streams(handlers: DoubleHandlers, agent: FakeAgent, api: Any) -> None:
     spec = {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]}
     handlers.client.put(PODS, {"metadata": {"name": "p", "namespace": "default"}, "spec": spec})
     core = client.CoreV1Api(api)

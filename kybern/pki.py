@@ -233,7 +233,7 @@ def check_files(cert: Path, key: Path, ca: Path, now: datetime) -> Identity:
         if certificate.not_valid_before_utc > now:
             raise StartupError(
                 f"the certificate {name} is valid only from {certificate.not_valid_before_utc:%Y-%m-%d %H:%M} UTC on; "
-                "is this host's clock right?",
+                "check this host's clock",
                 retry=True,
             )
     return identity_of(pair.cert)

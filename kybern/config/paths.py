@@ -49,7 +49,7 @@ def parse_value(kind: inspect.Type, text: str) -> Any:
     """A value as typed: text stays text, a list may be written with commas, and all else is YAML.
 
     Raises:
-        ValueError: when it is not YAML, or has a unit where a number of seconds belongs.
+        ValueError: when it is not YAML, or has a unit where a plain number belongs.
     """
     if isinstance(kind, inspect.StrType | inspect.LiteralType):
         return text
@@ -62,6 +62,8 @@ def parse_value(kind: inspect.Type, text: str) -> Any:
         with contextlib.suppress(ValueError):
             advice += f": write {parse_duration(value):.15g} for {value}"
         raise ValueError(advice)  # noqa: TRY004 - the text is what a user has typed
+    if isinstance(kind, inspect.IntType) and isinstance(value, str) and value[-1:].isalpha():
+        raise ValueError("it must be a whole number, without a unit")
     return value
 
 

@@ -38,7 +38,7 @@ def earliest_due_expiry(folder: Path, now: datetime) -> datetime | None:
     ):
         raise UserError(
             f"the cluster's CA is not valid at {now:%Y-%m-%d %H:%M} UTC; nothing was renewed",
-            "is this host's clock right?",
+            "check this host's clock",
         )
     expiries = []
     for path in sorted((folder / "pki").glob("*.crt")):

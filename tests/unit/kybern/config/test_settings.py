@@ -139,7 +139,12 @@ def test_values_that_a_cluster_has_do_not_block_other_changes():
 
 
 @pytest.mark.parametrize(
-    ("pair", "advice"), [("image_ttl=1h", "write 3600 for 1h"), ("alerts.delay=a week", "times are in seconds")]
+    ("pair", "advice"),
+    [
+        ("image_ttl=1h", "write 3600 for 1h"),
+        ("alerts.delay=a week", "times are in seconds"),
+        ("leftover_days=90d", "leftover_days.*a whole number, without a unit"),
+    ],
 )
 def test_a_time_with_a_unit_is_refused_with_the_unit_that_it_needs(pair, advice):
     with pytest.raises(UserError, match=advice):

@@ -100,6 +100,7 @@ class CriRuntime(Runtime, ImageExporter):
         # Network namespace and address of sandboxes that are ready; None for the host's network.
         self._networks: dict[str, tuple[Path, str] | None] = {}
         self._shares: dict[str, frozenset[str]] = {}
+        self._pod_groups = pod_cgroups.PodGroups()
         self._status_cache: dict[str, pb.ContainerStatus] = {}
         self._image_ids: dict[str, str] = {}
         self._oom_kills = OomKills()
@@ -249,7 +250,7 @@ class CriRuntime(Runtime, ImageExporter):
             shared = await self._shared(sandbox.id)
             group = await self._cgroup_of(sandbox.pod, shared)
             if POD_CGROUP in shared and config.pod_limits is not None:
-                await asyncio.to_thread(pod_cgroups.limit, group, config.pod_limits)
+                await asyncio.to_thread(self._pod_groups.limit, group, config.pod_limits)
             if cdi.requested(config) and not (await self._read_settings()).cdi:
                 config = await asyncio.to_thread(cdi.inject, config)
             if self._name == "containerd":
@@ -267,6 +268,8 @@ class CriRuntime(Runtime, ImageExporter):
         # CRI-O has made the scope by now.
         if self._name == "containerd" and group.endswith(".slice") and not config.security.privileged:
             await asyncio.to_thread(drop_ins.set_oom_policy, f"cri-containerd-{response.container_id}.scope")
+        if POD_CGROUP in shared:
+            self._pod_groups.created(response.container_id, group, config)
         return response.container_id
 
     async def _sandbox_pid(self, sandbox_id: str) -> int:
@@ -287,11 +290,13 @@ class CriRuntime(Runtime, ImageExporter):
                 await self._client.call(self._client.runtime.StartContainer, request, seconds=_START_TIMEOUT)
             except ContainerRuntimeError as failure:
                 raise _explained(failure) from failure
-        await self._set_oom_group(container_id)
+        await self._adjust_cgroups(container_id)
 
-    async def _set_oom_group(self, container_id: str) -> None:
+    async def _adjust_cgroups(self, container_id: str) -> None:
         if setup.cgroup_version() == 2:
-            cgroups.set_oom_group(await self._pid(container_id), container_id)
+            pid = await self._pid(container_id)
+            cgroups.set_oom_group(pid, container_id)
+            await self._pod_groups.started(container_id, pid)
 
     @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
@@ -335,6 +340,7 @@ class CriRuntime(Runtime, ImageExporter):
             if path.is_absolute():
                 await asyncio.to_thread(log_rotation.remove, path)
         self._status_cache.pop(container_id, None)
+        self._pod_groups.removed(container_id)
 
     async def _kill_for_crio(self, container: pb.Container | pb.ContainerStatus) -> None:
         """Where the CRI asks for a kill, CRI-O takes the call's whole deadline as a grace period."""
@@ -349,7 +355,7 @@ class CriRuntime(Runtime, ImageExporter):
         with _with_reason("ResizeContainerError"):
             await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=REQUEST_TIMEOUT)
         # systemd resets it whenever it writes a group's limits.
-        await self._set_oom_group(container_id)
+        await self._adjust_cgroups(container_id)
 
     @override
     async def image(self, reference: str) -> Image | None:

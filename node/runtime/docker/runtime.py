@@ -66,6 +66,7 @@ class DockerRuntime(Runtime):
         self._oom_score_detected = False
         self._lowest_oom_score = -1000
         self._oom_kills = OomKills()
+        self._pod_groups = pod_cgroups.PodGroups()
 
     @override
     async def version(self) -> RuntimeVersion:
@@ -144,7 +145,7 @@ class DockerRuntime(Runtime):
     async def remove_sandbox(self, sandbox_id: str) -> None:
         filters = docker_config.label_filter(docker_config.KIND_CONTAINER, sandbox=sandbox_id)
         inside = await self._containers.find(filters)
-        await asyncio.gather(*(self._containers.remove(item["Id"]) for item in inside))
+        await asyncio.gather(*(self.remove_container(item["Id"]) for item in inside))
         labels = convert.labels_of(await self._containers.sandbox_if_exists(sandbox_id) or {})
         await self._containers.remove(sandbox_id)
         pod, shared = convert.pod_of(labels), convert.shares_of(labels)
@@ -161,7 +162,7 @@ class DockerRuntime(Runtime):
                 await self.prepare()
             group = self._cgroup_of(sandbox.pod, shared)
             if docker_config.POD_CGROUP in shared and config.pod_limits is not None:
-                await asyncio.to_thread(pod_cgroups.limit, group, config.pod_limits)
+                await asyncio.to_thread(self._pod_groups.limit, group, config.pod_limits)
             if cdi.requested(config) and not (await self._client.get("/info")).get("CDISpecDirs"):
                 config = await asyncio.to_thread(cdi.inject, config)
             config = await self._images.with_groups(config)
@@ -178,16 +179,19 @@ class DockerRuntime(Runtime):
             created = await self._client.http.call("POST", path, query, body, seconds=timeouts.START)
         if group.endswith(".slice") and not config.security.privileged:
             await asyncio.to_thread(drop_ins.set_oom_policy, f"docker-{created['Id']}.scope")
+        if docker_config.POD_CGROUP in shared:
+            self._pod_groups.created(created["Id"], group, config)
         return str(created["Id"])
 
     @override
     async def start_container(self, container_id: str) -> None:
         await self._containers.start(container_id)
-        await self._set_oom_group(container_id)
+        await self._adjust_cgroups(container_id)
 
-    async def _set_oom_group(self, container_id: str) -> None:
+    async def _adjust_cgroups(self, container_id: str) -> None:
         if self._client.cgroup_version == 2 and (inspected := await self._containers.inspect_if_exists(container_id)):
             cgroups.set_oom_group(convert.pid_of(inspected), container_id)
+            await self._pod_groups.started(container_id, convert.pid_of(inspected))
 
     @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
@@ -196,6 +200,7 @@ class DockerRuntime(Runtime):
     @override
     async def remove_container(self, container_id: str) -> None:
         await self._containers.remove(container_id)
+        self._pod_groups.removed(container_id)
 
     @override
     async def update_container(self, container_id: str, limits: ContainerResources) -> None:
@@ -203,7 +208,7 @@ class DockerRuntime(Runtime):
         with with_reason("ResizeContainerError"):
             await self._client.http.call("POST", path, body=docker_config.update_body(limits), seconds=timeouts.REQUEST)
         # systemd resets it whenever it writes a group's limits.
-        await self._set_oom_group(container_id)
+        await self._adjust_cgroups(container_id)
 
     @override
     async def image(self, reference: str) -> Image | None:

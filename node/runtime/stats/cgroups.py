@@ -80,6 +80,15 @@ def set_oom_group(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Pa
             Path(group.memory, "memory.oom.group").write_text("1")
 
 
+def cpu_weight(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PROC) -> int | None:
+    """The CPU weight of a container with cgroup v2; None if the files cannot be read or the pid has been reused."""
+    try:
+        membership = _read(f"{proc}/{pid}/cgroup")
+        return int(_read(f"{_group(membership, root).cpu}/cpu.weight")) if container_id in membership else None
+    except (OSError, KeyError, ValueError):
+        return None
+
+
 @dataclass(frozen=True, slots=True)
 class _Group:
     """The folders of a control group by controller; empty for one that is not mounted."""

@@ -20,6 +20,7 @@ from node.runtime.interface import (
     PodIdentity,
     SandboxConfig,
 )
+from node.runtime.stats import cgroups
 from tests.lab.containerd import Containerd
 from tests.lab.crio import Crio
 from tests.lab.engine import Engine
@@ -229,6 +230,17 @@ async def test_limits_reach_the_kernel_and_low_scores_do_not_hinder_a_start(pods
     score = int((await anext(aiter(pods.runtime.logs(container, FOLLOW)))).decode())
     # Without CAP_SYS_RESOURCE it is zero; with it, what was asked for.
     assert score in (0, -997)
+
+
+async def test_a_pods_group_weighs_as_much_as_a_container_with_the_same_request(pods: Pods) -> None:
+    one_cpu = ContainerResources(cpu_shares=1024)
+    await pods.start("sleep 1000", sandbox=await pods.sandbox(own_cgroup=True), limits=one_cpu, pod_limits=one_cpu)
+    (usage,) = await pods.runtime.usage()
+    paths = cgroups.groups((cgroups.PROC / f"{usage.pid}/cgroup").read_text())
+    hierarchy, file = ("cpu", "cpu.shares") if "cpu" in paths else ("", "cpu.weight")
+    container = cgroups.CGROUPS / hierarchy / paths[hierarchy].lstrip("/")
+    assert "pod" in container.parent.name
+    assert (container.parent / file).read_text() == (container / file).read_text()
 
 
 async def test_usage_by_the_engine_is_about_what_the_kernels_files_say(

@@ -168,7 +168,8 @@ def image(inspected: Mapping[str, Any]) -> Image:
     none = ("<none>:<none>", "<none>@<none>")
     return Image(
         id=inspected["Id"],
-        tags=tuple(_full(tag) for tag in inspected.get("RepoTags") or () if tag not in none),
+        # With containerd's image store, the tags include the digests by which the image was pulled.
+        tags=tuple(_full(tag) for tag in inspected.get("RepoTags") or () if tag not in none and "@" not in tag),
         digests=tuple(_full(digest) for digest in inspected.get("RepoDigests") or () if digest not in none),
         size_bytes=int(inspected.get("Size") or 0),
         user=str((inspected.get("Config") or {}).get("User") or ""),

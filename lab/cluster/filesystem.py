@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from lab import system
 from lab.cluster.state import KNOWN_RUNTIMES, Lab
 from lab.errors import LabError
 from lab.host.commands import run
@@ -102,6 +103,8 @@ def create(lab: Lab, host: str) -> None:
         run("unshare", f"--mount={namespace}", "--propagation=slave", "sh", "-e", stdin=_setup_script(lab, host))
     except LabError as error:
         hint = "the lab needs overlayfs (Linux 5.13 or later) and a local file system for its folder (KYBERN_HOME)"
+        if packages := system.missing(["run"]):
+            hint = f"`make up` installs what is missing: {' '.join(packages)}"
         raise LabError(f"cannot make the file system of {host}: {error}", hint) from error
 
 

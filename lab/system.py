@@ -96,6 +96,8 @@ PACKAGES: dict[str, dict[str, str]] = {
     },
     # For tests/vm/arm64.sh.
     "arm64": {"qemu-system-aarch64": "qemu-system-arm", "mmdebstrap": "mmdebstrap", "mkfs.ext4": "e2fsprogs"},
+    # For tests/newest.
+    "sid": {"mmdebstrap": "mmdebstrap", "git": "git"},
     # For `make conformance`: the pause image's program is C.
     "conformance": {"gcc": "gcc libc6-dev"},
     # For vagrant/emulate.sh.

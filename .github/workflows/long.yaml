@@ -64,6 +64,7 @@ jobs:
           - replication-kernels
           - replication-guide
           - conformance
+          - newest
           - stock
           - cgroup2
           - arm64

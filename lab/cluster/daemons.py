@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from kybern.host.docker_engine import Engine
-from lab.cluster import crio, etcd
+from lab.cluster import crio, docker, etcd
 from lab.cluster.state import CONTAINERD, CRIO, DOCKER, ETCD, Lab
 from lab.errors import LabError
 from lab.host import processes, units
@@ -189,12 +189,7 @@ def _docker(lab: Lab, host: str) -> list[str]:
         "pidfile": str(folder / "docker.pid"),
         "hosts": [f"unix://{socket_path(lab, host, 'docker')}"],
         "containerd": str(socket_path(lab, host, "containerd")),
-        # Pods' networks are the node's work.
-        "bridge": "none",
-        "iptables": False,
-        "ip6tables": False,
-        "ip-forward": False,
-        "ip-masq": False,
+        **docker.NO_NETWORK,
         # A plain path, also where systemd runs: `down` finds the containers' cgroups by it.
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
         "cgroup-parent": f"/{lab.names.cgroup(host)}",
@@ -202,6 +197,7 @@ def _docker(lab: Lab, host: str) -> list[str]:
         "live-restore": True,
         "log-driver": "json-file",
         "log-opts": {"max-size": "10m", "max-file": "2"},
+        **docker.chosen_settings(),
     }
     path = folder / "dockerd.json"
     path.write_text(json.dumps(config, indent=2))

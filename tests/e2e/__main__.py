@@ -44,13 +44,16 @@ def _parser() -> argparse.ArgumentParser:
     add("--minutes", type=int, default=180, help="time limit of each pass (default: 180)")
     add("--no-rerun", action="store_true", help="do not run failed tests again, alone")
     add("--build-dir", type=Path, default=kybern_home() / "e2e", help="where the suite is built, or has been")
+    add("--build-only", action="store_true", help="build the suite, and run no test")
     add("--results", type=Path, help="folder for the table and the logs (default: in .kybern/results)")
     return parser
 
 
 def _build(home: Path) -> None:
     system = platform.freedesktop_os_release()
-    if (system.get("ID"), system.get("VERSION_ID"), platform.machine()) != ("debian", "12", "x86_64"):
+    can_build = (system.get("ID"), system.get("VERSION_ID"), platform.machine()) == ("debian", "12", "x86_64")
+    # build.sh makes this program last. The finished suite runs on any system.
+    if not can_build and not (home / "bin/pause").exists():
         raise LabError("the suite is built from the packages of Debian 12 for x86-64, so it needs such a system")
     home.mkdir(parents=True, exist_ok=True)
     with (home / "lock").open("w") as lock:
@@ -91,6 +94,8 @@ def main(words: list[str]) -> int:
     home, out = options.build_dir.resolve(), (options.results or kybern_home() / "results" / title).resolve()
     with progress.step(f"the suite and its images, in {home}"):
         _build(home)
+    if options.build_only:
+        return 0
     out.mkdir(parents=True, exist_ok=True)
     lab_names = names.check(f"e2e-{secrets.token_hex(2)}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -25,6 +25,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from lab.cluster.docker import NO_NETWORK, chosen_settings
 from tests.lab.network.hosts import retry
 
 CGROUPS = Path("/sys/fs/cgroup")
@@ -56,7 +57,9 @@ class Engine:
         enter = ["nsenter", f"--net={self._namespace}"] if self._namespace else []
         (self.folder / "pid").unlink(missing_ok=True)
         # Not the machine's settings: on a node, they keep containers running while the engine is down.
-        (self.folder / "daemon.json").write_text("{}")
+        # Engines without a network namespace of their own would take each other's bridge and rules.
+        settings = {**NO_NETWORK, **chosen_settings(), **({} if self._namespace else NO_NETWORK)}
+        (self.folder / "daemon.json").write_text(json.dumps(settings))
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 [
@@ -69,9 +72,6 @@ class Engine:
                     f"--host={self.endpoint}",
                     f"--cgroup-parent={self.cgroup_parent}",
                     "--add-runtime=other=runc",
-                    "--bridge=none",
-                    "--iptables=false",
-                    "--ip-masq=false",
                 ],
                 stdin=subprocess.DEVNULL,
                 stdout=log,

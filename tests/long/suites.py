@@ -337,6 +337,13 @@ SUITES = (
         purposes=("run", "conformance"),
     ),
     Suite(
+        "newest",
+        "the runtime tests, the guides and NodeConformance on Debian sid, with its Docker, containerd and Python",
+        full="python -m tests.newest",
+        smallest="python -m tests.newest runtime",
+        purposes=("run", "conformance", "sid"),
+    ),
+    Suite(
         "stock",
         "stock Debian 12 and 13 with ufw, swap and AppArmor: `cluster up`, HTTPS, a reboot and a backup",
         full="python -m tests.vm.stock && python -m tests.vm.stock --suite bookworm --short",

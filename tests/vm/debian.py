@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,6 +32,8 @@ PACKAGES = (
 WHEELS = "var/cache/wheels"
 INSTALL = f"/{WHEELS}/install.sh --node /{WHEELS}/kybern-*.whl"
 _DPKG_OPTIONS = ("force-unsafe-io", *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")))
+# mmdebstrap ignores this machine's configuration of apt. These say how its mirror is reached, which may be a snapshot.
+_MIRROR_SETTINGS = ("Acquire::http::Proxy", "Acquire::Check-Valid-Until")
 # pip takes only the wheels for the named versions of glibc. Each further one makes its search slower.
 _WHEEL_PLATFORMS = ("manylinux2014", "manylinux_2_28")
 _PIP = (sys.executable, "-m", "pip", "-qq", "--disable-pip-version-check")
@@ -41,6 +43,10 @@ mount --move /dev /root/dev
 umount /proc
 exec switch_root /root /sbin/init
 """
+# The installer disables HAProxy when it has installed it. Debian 13 has a hundred AppArmor profiles for programs that
+# are not installed, and a first boot compiles them all.
+_TRIM = """systemctl --quiet disable haproxy.service
+find /etc/apparmor.d -maxdepth 1 -type f ! -name runc ! -name busybox ! -name '*userns' -delete"""
 
 
 def run(*words: str | Path) -> None:
@@ -60,6 +66,19 @@ class System:
         variables = (f"PATH={PATH}", "HOME=/root", "LANG=C.UTF-8", "DEBIAN_FRONTEND=noninteractive")
         namespaces = ("--mount", "--net", "--uts", "--pid", "--kill-child", "--mount-proc")
         run("env", "-i", *variables, "unshare", *namespaces, f"--root={self.root}", "bash", "-ec", script)
+
+    def bootstrap(self, names: Sequence[str], *, then: str) -> None:
+        """Make a minimal system with these packages and run the script `then` in it, unless that has been done."""
+        record, listed = self.root / "packages", ",".join(names)
+        if record.exists() and record.read_text() == listed:
+            return
+        run("rm", "-rf", "--one-file-system", self.root)
+        options = ["--quiet", "--mode=root", "--variant=apt", *(f"--dpkgopt={option}" for option in _DPKG_OPTIONS)]
+        settings = subprocess.check_output(["apt-config", "dump", "--no-empty", *_MIRROR_SETTINGS], text=True)
+        options += [f"--aptopt={setting}" for setting in settings.splitlines()]
+        run("mmdebstrap", *options, f"--include={listed}", self.suite, self.root)
+        self(then)
+        record.write_text(listed)
 
     def write(self, path: str, text: str) -> None:
         """Replace a file. `path` is relative to the root."""
@@ -146,15 +165,4 @@ def installed(suite: str) -> Iterator[System]:
 
 def _bootstrap(system: System) -> None:
     # Debian 13 has the `docker` command in a package of its own.
-    names = ",".join(PACKAGES if system.suite == kernels.DEBIAN_12 else (*PACKAGES, "docker-cli"))
-    record = system.root / "packages"
-    if record.exists() and record.read_text() == names:
-        return
-    run("rm", "-rf", "--one-file-system", system.root)
-    options = ("--quiet", "--mode=root", "--variant=apt", *(f"--dpkgopt={option}" for option in _DPKG_OPTIONS))
-    run("mmdebstrap", *options, f"--include={names}", system.suite, system.root)
-    # The installer does so when it has installed HAProxy.
-    system("systemctl --quiet disable haproxy.service")
-    # Debian 13 has a hundred AppArmor profiles for programs that are not installed, and a first boot compiles them all.
-    system("find /etc/apparmor.d -maxdepth 1 -type f ! -name runc ! -name busybox ! -name '*userns' -delete")
-    record.write_text(names)
+    system.bootstrap(PACKAGES if system.suite == kernels.DEBIAN_12 else (*PACKAGES, "docker-cli"), then=_TRIM)

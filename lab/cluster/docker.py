@@ -1,0 +1,28 @@
+"""The settings that the Docker engines of labs and of tests have in common."""
+
+from __future__ import annotations
+
+import json
+import os
+
+from lab.errors import LabError
+
+# It holds a JSON object with keys of daemon.json, which replace the lab's own.
+SETTINGS_VARIABLE = "KYBERN_LAB_DOCKER_SETTINGS"
+# Pods' networks are the node's work.
+NO_NETWORK = {"bridge": "none", "iptables": False, "ip6tables": False, "ip-forward": False, "ip-masq": False}
+
+
+def chosen_settings() -> dict[str, object]:
+    """The settings in the environment.
+
+    Raises:
+        LabError: when they are no JSON object.
+    """
+    try:
+        settings = json.loads(os.environ.get(SETTINGS_VARIABLE) or "{}")
+    except ValueError:
+        settings = None
+    if not isinstance(settings, dict):
+        raise LabError(f"{SETTINGS_VARIABLE} must be a JSON object with keys of Docker's daemon.json")
+    return settings

@@ -196,6 +196,14 @@ def _paths(value: Any, path: str) -> Iterable[str]:
 # --- YAML
 
 
+class RepeatedYamlKey(str):
+    """The path of a key that a YAML mapping has twice. Kubernetes names such a key by its line instead."""
+
+    __slots__ = ("key", "line")
+    key: str
+    line: int
+
+
 class _Loader(manifest_yaml.Loader):
     """Only builds what JSON can express, and records duplicate keys."""
 
@@ -222,7 +230,9 @@ class _Loader(manifest_yaml.Loader):
             key = _text(self.construct_object(key_node, deep=True))
             self._path.append(key[:MAX_SHOWN_KEY])
             if key in seen and len(self.duplicates) < MAX_CAUSES:
-                self.duplicates.append(".".join(self._path))
+                repeated = RepeatedYamlKey(".".join(self._path))
+                repeated.key, repeated.line = self._path[-1], value_node.start_mark.line + 1
+                self.duplicates.append(repeated)
             if key_node in explicit_keys:
                 seen.add(key)
             result[key] = self.construct_object(value_node, deep=True)

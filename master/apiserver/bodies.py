@@ -109,6 +109,7 @@ def conform(
     complaints: Sequence[str] = (),
     *,
     partial: bool = False,
+    applied: bool = False,
     subresource: str = "",
 ) -> tuple[str, ...]:
     """Prune a document in place and return the warnings. A write of the `status` subresource needs no complete spec.
@@ -117,13 +118,13 @@ def conform(
         StatusError: 400 when a field has a wrong type, or is unknown and the client wants strictness; 422 when a
             required one is missing.
     """
-    result = pruning.conform(schema, document, partial=partial)
+    result = pruning.conform(schema, document, partial=partial or applied)
     causes = result.causes
     if causes and subresource == "status":
         causes = [c for c in causes if c.reason != errors.CauseType.REQUIRED or not c.field.startswith("spec")]
     if causes:
         raise pruning.schema_error(resource, document, causes)
-    complaints = [*result.unknown, *complaints]
+    complaints = [*(pruning.with_words_of_apply(result.unknown) if applied else result.unknown), *complaints]
     if complaints and options.field_validation == _STRICT:
         raise pruning.strict_error(resource, complaints)
     return () if options.field_validation == _IGNORE else tuple(complaints)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kybern.api.codec import scalars
-from kybern.api.decoding import MAX_SHOWN_KEY
+from kybern.api.decoding import MAX_SHOWN_KEY, RepeatedYamlKey
 from kybern.api.errors import MAX_CAUSES, Cause, CauseType, StatusError, bad_request, invalid
 from kybern.api.kind import Resource
 from kybern.api.schema import Schema, SchemaType
@@ -22,6 +22,7 @@ from kybern.api.schema.strict import conforms
 _MAX_UNKNOWN_FIELDS = 100
 # The walk stops at this many faults: the document is refused anyway.
 _MAX_ERRORS = 1000
+_UNKNOWN = "unknown field "
 
 
 @dataclass(slots=True)
@@ -68,7 +69,16 @@ def check(schema: Schema, document: dict[str, Any]) -> list[Cause]:
 
 def duplicate_fields(paths: Sequence[str]) -> list[str]:
     """One line per field that occurs twice, as Kubernetes words it."""
-    return [f'duplicate field "{path}"' for path in paths[:_MAX_UNKNOWN_FIELDS]]
+    return [
+        f'duplicate field "{path}"'
+        + (f' (line {path.line}: key "{path.key}" already set in map)' if isinstance(path, RepeatedYamlKey) else "")
+        for path in paths[:_MAX_UNKNOWN_FIELDS]
+    ]
+
+
+def with_words_of_apply(unknown: Sequence[str]) -> list[str]:
+    """Add to each line about an unknown field what Kubernetes says of it in a server-side apply."""
+    return [f"{line} (.{line.removeprefix(_UNKNOWN)[1:-1]}: field not declared in schema)" for line in unknown]
 
 
 def strict_error(resource: Resource, complaints: Sequence[str]) -> StatusError:
@@ -132,7 +142,7 @@ class _Pruner:
                 if not schema.preserve_unknown:
                     del parent[key]
                     if len(self._conformance.unknown) < _MAX_UNKNOWN_FIELDS:
-                        self._conformance.unknown.append(f'unknown field "{path}"')
+                        self._conformance.unknown.append(f'{_UNKNOWN}"{path}"')
                 return
         value = parent[key]
         if value is None and child.type is not SchemaType.ANY and not child.loose:

@@ -25,8 +25,8 @@ def namespace(document: dict[str, Any]) -> None:
 def node(document: dict[str, Any]) -> None:
     """Defaults of a Node: allocatable resources equal its capacity."""
     document.setdefault("spec", {})
-    status = document.get("status")
-    if status and "allocatable" not in status and status.get("capacity"):
+    status = document.setdefault("status", {})
+    if "allocatable" not in status and status.get("capacity"):
         status["allocatable"] = dict(status["capacity"])
 
 

@@ -124,7 +124,7 @@ class Updater:
             cause = Cause("fieldManager", "Required value: is required for apply patch", CauseType.REQUIRED)
             raise errors.invalid("PatchOptions", "meta.k8s.io", "", [cause])
         warnings = await offload.run(
-            lambda: bodies.conform(resource, schema, applied, options, complaints, partial=True)
+            lambda: bodies.conform(resource, schema, applied, options, complaints, applied=True)
         )
         options.warnings.extend(warnings)
         bodies.check_name(target, applied)

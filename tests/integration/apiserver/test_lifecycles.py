@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kind import Resource
 from kybern.api.metadata import copy_json
+from kybern.client.interface import PatchType
 from master.interface import DeleteOptions, ListOptions, Target
 from tests.integration.apiserver.api import ADMIN, Api
 from tests.integration.apiserver.valid import NAMES, STORED, WEB, made
@@ -89,6 +91,33 @@ async def _status(api: Api, resource: Resource, name: str) -> None:
     assert ("seen" in after["metadata"]["labels"]) == (resource.kind in LABELED)
     assert (after["metadata"]["annotations"]["note"] == "seen") == (resource.kind in ANNOTATED)
     assert await api.get(resource, name) == after
+
+
+@pytest.mark.parametrize("resource", STORED, ids=lambda r: r.kind)
+async def test_each_kind_takes_each_type_of_patch(api: Api, resource: Resource) -> None:
+    async def patch(document: dict[str, Any], kind: PatchType, part: str, fields: dict[str, Any]) -> Any:
+        metadata = {key: document["metadata"][key] for key in ("name", "uid")}
+        change: Any = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata}
+        change[part] = change.get(part, {}) | fields
+        if kind is PatchType.JSON:
+            change = [{"op": "add", "path": f"/{part}/{field}", "value": value} for field, value in fields.items()]
+        options: dict[str, Any] = {"field_manager": "a", "field_validation": "Strict", "force": kind is PatchType.APPLY}
+        sub = "status" if part == "status" else ""
+        patched = await api.patch(resource, metadata["name"], change, sub=sub, kind=kind, **options)
+        assert int(patched["metadata"]["resourceVersion"]) > int(document["metadata"]["resourceVersion"])
+        return patched
+
+    # A new object for each type, as some statuses are written only once.
+    names = [re.sub(r"one|1$", rf"\g<0>{n}", NAMES.get(resource.kind, ("one",))[0]) for n in range(4)]
+    for name, kind in zip(names, PatchType, strict=True):
+        created = await api.create(resource, made(resource, name, team="red"), field_validation="Strict")
+        patched = await patch(created, kind, "metadata", {"labels": {"team": "blue"}})
+        if any(s.name == "status" for s in resource.subresources):
+            status = STATUSES.get(resource.kind, {"conditions": [CONDITION]})
+            written = (await patch(patched, kind, "status", status))["status"]
+            assert all(written[key] == value or value[0] in written[key] for key, value in status.items())
+    # In all namespaces.
+    assert sorted(await api.names(resource, "", labels="team=blue")) == names
 
 
 async def test_metadata_through_status_and_finalize_is_validated(api: Api) -> None:

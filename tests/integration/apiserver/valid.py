@@ -100,7 +100,7 @@ DOCUMENTS: dict[str, dict[str, Any]] = {
         }
     },
     "DeviceTaintRule": {"spec": {"taint": {"key": "broken", "effect": "NoSchedule"}}},
-    "StorageVersionMigration": {"spec": {"resource": {"group": "shop.example", "resource": "ones"}}},
+    "StorageVersionMigration": {"spec": {"resource": {"group": "", "resource": "ones"}}},
     "CSIDriver": {"spec": {}},
     "PriorityClass": {"value": 1},
     "RuntimeClass": {"handler": "runc"},

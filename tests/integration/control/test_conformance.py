@@ -27,6 +27,11 @@ from tests.unit.master.cluster import NAMESPACE
 
 OPEN = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 EMBEDDED = {**OPEN, "x-kubernetes-embedded-resource": True}
+UNDECLARED = "field not declared in schema"
+DISCOVERED = """admissionregistration:validatingwebhookconfigurations apiextensions:customresourcedefinitions
+apiregistration:apiservices authentication:tokenreviews authorization:selfsubjectaccessreviews coordination:leases
+certificates:certificatesigningrequests discovery:endpointslices events:events networking:ingresses node:runtimeclasses
+rbac.authorization:clusterroles scheduling:priorityclasses storage:csinodes"""
 CRON_TAB = f"apiVersion: {GROUP}/v1\nkind: CronTab\n"
 
 
@@ -41,8 +46,11 @@ def test_discovery_has_built_in_and_custom_resources_in_both_forms() -> None:
             for version in group["versions"]
             for resource in version["resources"]
         }
-        assert aggregated > {("", "v1", "pods"), ("autoscaling", "v2", "horizontalpodautoscalers")}
-        assert aggregated > {("batch", "v1", "cronjobs"), (GROUP, "v1", "crontabs")}
+        expected = {"": "namespaces", GROUP: "crontabs", "apps": "deployments", "batch": "jobs"}
+        expected |= {"autoscaling": "horizontalpodautoscalers", "policy": "poddisruptionbudgets"}
+        expected |= {f"{group}.k8s.io": plural for group, plural in (pair.split(":") for pair in DISCOVERED.split())}
+        assert aggregated > {(group, "v1", plural) for group, plural in expected.items()}
+        assert ("autoscaling", "v2", "horizontalpodautoscalers") in aggregated
         for group, version, plural in aggregated:
             assert plural in {r["name"] for r in (discovery.resource_list(registry, group, version) or {})["resources"]}
 
@@ -83,13 +91,13 @@ def test_custom_resources_are_listed_and_watched_by_their_selectable_fields() ->
     [
         (OPEN, "metadata: {name: a}\nspec: {any: 1}", ()),
         (SCHEMA, "metadata: {name: a}\nspec: {cron: x, hosts: [a]}", ()),
-        (SCHEMA, "metadata: {name: a}\nunknownField: 1\nspec: {cron: x}", ("unknownField",)),
-        (OPEN, "metadata: {name: a}\nspec:\n  twice: 1\n  twice: 2", ("twice",)),
-        (OPEN, "metadata: {name: a, unknownMeta: 1}", ("metadata.unknownMeta",)),
+        (SCHEMA, "metadata: {name: a}\nunknownField: 1\nspec: {cron: x}", (f".unknownField: {UNDECLARED}",)),
+        (OPEN, "metadata: {name: a}\nspec:\n  twice: 1\n  twice: 2", ('line 6: key "twice" already set in map',)),
+        (OPEN, "metadata: {name: a, unknownMeta: 1}", (f".metadata.unknownMeta: {UNDECLARED}",)),
         (
             {"type": "object", "properties": {"spec": SPEC, "inner": EMBEDDED}},
-            "metadata: {name: a}\ninner: {apiVersion: a/v1, kind: B, metadata: {name: b, unknownSubMeta: 1}}",
-            ("inner.metadata.unknownSubMeta",),
+            "metadata: {name: a}\ninner: {apiversion: a/v1, kind: B, metadata: {name: b, unknownSubMeta: 1}}",
+            (f".inner.metadata.unknownSubMeta: {UNDECLARED}",),
         ),
     ],
     ids=["no-schema", "valid", "extra", "duplicate", "metadata", "embedded"],
@@ -115,13 +123,76 @@ def test_strict_apply_of_a_custom_resource(schema: Document, text: str, complain
 def test_strict_create_names_unknown_and_duplicate_fields() -> None:
     async def steps(world: ServedWorld, api: Api) -> None:
         text = msgspec.json.encode(deployment("web")).replace(b'"replicas":1', b'"other":1,"replicas":1,"replicas":2')
-        body = Body(text.replace(b'"name":"web"', b'"name":"web","unknownMeta":1'))
-        with pytest.raises(StatusError) as caught:
-            await api.handlers.create(
-                ADMIN, Target(resources.DEPLOYMENTS, NAMESPACE), body, WriteOptions(field_validation="Strict")
-            )
-        for complaint in ('unknown field "spec.other"', 'duplicate field "spec.replicas"', '"metadata.unknownMeta"'):
-            assert complaint in caught.value.message
+        metadata = msgspec.json.encode(deployment("web")).replace(b'"name":"web"', b'"name":"web","unknownMeta":1')
+        target, strict = Target(resources.DEPLOYMENTS, NAMESPACE), WriteOptions(field_validation="Strict")
+        for body, complaint in (
+            (text, 'unknown field "spec.other", duplicate field "spec.replicas"'),
+            (metadata, 'unknown field "metadata.unknownMeta"'),
+        ):
+            with pytest.raises(StatusError, match=f"strict decoding error: {complaint}"):
+                await api.handlers.create(ADMIN, target, Body(body), strict)
+
+    play(steps)
+
+
+async def bind_to_deployments(api: Api, name: str, spec: Document, **binding: Any) -> None:
+    """Put a policy in force for the Deployments of the default namespace."""
+    here = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": NAMESPACE}}}
+    rule = {"apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"], "operations": ["CREATE"]}
+    constraints = {"matchConstraints": {"resourceRules": [rule], **here}}
+    await api.create(kind(name), {"metadata": {"name": "a"}, "spec": constraints | spec})
+    bound = {"policyName": "a", "matchResources": here, **binding}
+    await api.create(kind(f"{name}Binding"), {"metadata": {"name": "a"}, "spec": bound})
+    await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {
+            "validations": [
+                # The message adds a number to a text, which must fail neither the policy nor the refusal.
+                {"expression": "object.spec.replicas > 1", "messageExpression": "'has ' + object.spec.replicas"},
+                {"expression": f"namespaceObject.metadata.name == '{NAMESPACE}'"},
+            ]
+        },
+        {
+            "variables": [
+                {"name": "replicas", "expression": "object.spec.replicas"},
+                {"name": "odd", "expression": "variables.replicas % 2 == 1"},
+            ],
+            "validations": [{"expression": "variables.replicas > 1"}, {"expression": "variables.odd"}],
+        },
+    ],
+    ids=["plain", "variables"],
+)
+def test_a_policy_refuses_a_deployment_with_one_replica(spec: Document) -> None:
+    async def steps(world: ServedWorld, api: Api) -> None:
+        await bind_to_deployments(api, "ValidatingAdmissionPolicy", spec, validationActions=["Deny"])
+        with pytest.raises(StatusError, match="denied request") as caught:
+            await api.create(resources.DEPLOYMENTS, deployment("one"))
+        assert (caught.value.code, caught.value.reason) == (422, "Invalid")
+        await api.create(resources.DEPLOYMENTS, deployment("three", 3))
+        await api.create(kind("ReplicaSet"), deployment("one") | {"kind": "ReplicaSet"})
+
+    play(steps)
+
+
+def test_a_policy_changes_a_deployments_replicas_and_annotations() -> None:
+    async def steps(world: ServedWorld, api: Api) -> None:
+        changes = (
+            "spec: Object.spec{replicas: object.spec.replicas + 2}",
+            "metadata: Object.metadata{annotations: {'a': 'b'}}",
+        )
+        mutations = [
+            {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": f"\n\tObject{{\n{change}\n}}"}}
+            for change in changes
+        ]
+        await bind_to_deployments(
+            api, "MutatingAdmissionPolicy", {"mutations": mutations, "reinvocationPolicy": "Never"}
+        )
+        created = await api.create(resources.DEPLOYMENTS, deployment("web"))
+        assert (created["spec"]["replicas"], created["metadata"]["annotations"]["a"]) == (3, "b")
 
     play(steps)
 
@@ -264,6 +335,67 @@ def test_an_eviction_of_the_beta_version_is_taken_in_protobuf() -> None:
         type_meta = field(1, field(1, b"policy/v1beta1") + field(2, b"Eviction"))
         body = Body(b"k8s\0" + type_meta + field(2, field(1, field(1, b"a"))), "application/vnd.kubernetes.protobuf")
         await api.handlers.create(ADMIN, Target(resources.PODS, NAMESPACE, "a", "eviction"), body, WriteOptions())
+        assert await api.names(resources.PODS) == []
+
+    play(steps)
+
+
+def test_a_pod_is_refused_a_runtime_class_that_is_missing_or_deleted() -> None:
+    async def steps(world: ServedWorld, api: Api) -> None:
+        await api.create(kind("RuntimeClass"), {"metadata": {"name": "deleted"}, "handler": "runc"})
+        await api.delete(kind("RuntimeClass"), "deleted")
+        for name in ("missing", "deleted"):
+            with pytest.raises(StatusError, match="RuntimeClass") as caught:
+                await api.create(resources.PODS, pod("a", runtimeClassName=name))
+            assert caught.value.code == 403
+
+    play(steps)
+
+
+@pytest.mark.parametrize("name", ["ConfigMap", "Secret"])
+def test_data_changes_until_it_is_immutable(name: str) -> None:
+    async def steps(world: ServedWorld, api: Api) -> None:
+        resource, named = kind(name), {"metadata": {"name": "a"}}
+        await api.create(resource, {**named, "data": {"a": "YQ=="}})
+        fixed = await api.update(resource, {**named, "data": {"b": "Yg=="}, "immutable": True})
+        assert (await api.get(resource, "a"))["data"] == {"b": "Yg=="}
+        for change in ({"data": {"b": "Yw=="}}, {"immutable": False}):
+            with pytest.raises(StatusError, match="immutable") as caught:
+                await api.update(resource, {**fixed, **change})
+            assert caught.value.code == 422
+        await api.update(resource, {**fixed, "metadata": {"name": "a", "labels": {"a": "b"}}})
+        assert (await api.delete(resource, "a"))[1]
+
+    play(steps)
+
+
+def test_the_root_ca_is_put_back_when_it_is_deleted_or_changed() -> None:
+    async def steps(world: ServedWorld, api: Api) -> None:
+        def data() -> object:
+            return (world.client.read(resources.CONFIG_MAPS, "kube-root-ca.crt", NAMESPACE) or {}).get("data")
+
+        await world.until(lambda: data() is not None)
+        published = data()
+        await api.delete(resources.CONFIG_MAPS, "kube-root-ca.crt")
+        await asyncio.sleep(5)
+        assert data() == published
+        await api.patch(resources.CONFIG_MAPS, "kube-root-ca.crt", {"data": {"ca.crt": "other"}})
+        await asyncio.sleep(5)
+        assert data() == published
+
+    play(steps)
+
+
+def test_a_pod_with_an_inline_csi_volume_is_stored() -> None:
+    async def steps(world: ServedWorld, api: Api) -> None:
+        await api.create(
+            kind("CSIDriver"), {"metadata": {"name": "d"}, "spec": {"volumeLifecycleModes": ["Ephemeral"]}}
+        )
+        volume = {"name": "v", "csi": {"driver": "d"}}
+        await api.create(resources.PODS, pod("a", schedulerName="none", volumes=[volume]))
+        patched = await api.patch(resources.PODS, "a", {"metadata": {"annotations": {"a": "b"}}})
+        assert (patched["spec"]["volumes"][0], await api.names(resources.PODS)) == (volume, ["a"])
+        await api.delete(resources.PODS, "a")
         assert await api.names(resources.PODS) == []
 
     play(steps)

@@ -10,7 +10,7 @@ import pytest
 
 from kybern.api.data import generate
 from kybern.api.data.go_types import FormatError, Program
-from tests.integration.api.conftest import find_kubectl
+from tests.integration.kubectl import find_kubectl
 
 # Only kube-apiserver has these.
 SERVER_GROUPS = ("apiextensions.", "apiregistration.")

@@ -1,12 +1,9 @@
-"""Roles and their bindings, and a check that a user is refused."""
+"""Roles and their bindings, and a user to give them to."""
 
 from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
-from kybern.api.errors import StatusError
 from master.auth import users
 from master.interface import User
 
@@ -21,9 +18,3 @@ def role(name: str, resource: str, *verbs: str, **more: Any) -> dict[str, Any]:
 def binding(name: str, kind: str, role: str, user: str = "ann") -> dict[str, Any]:
     subjects = [{"kind": "User", "name": user}]
     return {"metadata": {"name": name}, "roleRef": {"kind": kind, "name": role}, "subjects": subjects}
-
-
-async def forbidden(call: Any, text: str = "is forbidden") -> None:
-    with pytest.raises(StatusError, match=text) as caught:
-        await call
-    assert caught.value.code == 403, caught.value

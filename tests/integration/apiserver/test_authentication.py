@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-from typing import Any
-
 import pytest
 
 from kybern.api import resources
@@ -12,8 +9,9 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds import rbac
 from master.auth import users
 from master.interface import ANONYMOUS, User
-from tests.integration.apiserver.api import Api, namespace
-from tests.integration.apiserver.roles import ANN, binding, forbidden, role
+from tests.integration.apiserver.api import Api, forbidden, namespace
+from tests.integration.apiserver.bootstrap_tokens import secret
+from tests.integration.apiserver.roles import ANN, binding, role
 
 
 async def test_impersonation_needs_permission(api: Api) -> None:
@@ -35,18 +33,6 @@ async def test_impersonation_needs_permission(api: Api) -> None:
     await forbidden(acting(ANN, User="bob", Group="system:masters"), 'cannot impersonate resource "groups"')
     with pytest.raises(StatusError, match="without a user name"):
         await acting(api.user, Group="team")
-
-
-def secret(**more: str) -> dict[str, Any]:
-    data = {
-        "token-id": "abcdef",
-        "token-secret": "0123456789abcdef",
-        "usage-bootstrap-authentication": "true",
-        "auth-extra-groups": "system:bootstrappers:kubeadm:default-node-token",
-        **more,
-    }
-    encoded = {k: base64.b64encode(v.encode()).decode() for k, v in data.items()}
-    return {"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "data": encoded}
 
 
 async def test_bootstrap_tokens_authenticate_their_user(api: Api) -> None:

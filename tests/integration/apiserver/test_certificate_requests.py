@@ -20,9 +20,9 @@ from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.controllers.auth.certificates import CertificateController
 from master.interface import User
-from tests.integration.apiserver.api import Api
+from tests.integration.apiserver.api import Api, forbidden
 from tests.integration.apiserver.certificate_requests import AUTHORITY, NODE, decided, request
-from tests.integration.apiserver.roles import ANN, binding, forbidden
+from tests.integration.apiserver.roles import ANN, binding
 from tests.waiting import eventually_async
 
 

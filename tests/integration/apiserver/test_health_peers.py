@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from datetime import datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 import grpc.aio
@@ -14,7 +14,6 @@ from kybern import pki
 from kybern.bootstrap import health_checks
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Put
-from kybern.clock import SystemClock
 from kybern.config.addresses import split
 from kybern.explain import control_plane
 from kybern.findings import Finding, Next, Ref
@@ -29,11 +28,7 @@ from master.health import peers
 from master.health.peers import Peers
 from master.storage import keys
 from tests.integration.rest.serving import make_config, tls
-
-
-class Ahead(SystemClock):
-    def now(self) -> datetime:
-        return super().now() + timedelta(minutes=3)
+from tests.jumping_clock import LaterClock
 
 
 async def test_a_master_learns_the_problems_and_the_clock_of_another(tmp_path: Path, monkeypatch) -> None:
@@ -42,7 +37,7 @@ async def test_a_master_learns_the_problems_and_the_clock_of_another(tmp_path: P
     await store.txn((), [Put(keys.MASTERS + b"m2", b"127.0.0.1:6443")])
     own.report(Finding(FindingReason("Odd"), "It is odd.", Next("Look")))
     rpc = RpcServer(config.grpc_address, config.tls, [])
-    async with ApiServer(store) as first, ApiServer(store, clock=Ahead()) as second:
+    async with ApiServer(store) as first, ApiServer(store, clock=LaterClock(minutes=3)) as second:
         token = PROBLEMS.set(own)
         Peers(replace(config, name="m2"), store, second, RevokedCertificates()).serve(rpc)
         PROBLEMS.reset(token)

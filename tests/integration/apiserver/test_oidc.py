@@ -19,12 +19,12 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from kybern import pki
 from kybern.api.errors import StatusError
 from kybern.client.memory_store import MemoryStore
-from kybern.clock import SystemClock
 from kybern.config.authentication import read
 from kybern.daemon import StartupError
 from kybern.problems import problems
 from master.apiserver.server import ApiServer
 from master.interface import User
+from tests.jumping_clock import SkippingClock
 
 NOW = datetime.now(UTC)
 
@@ -90,17 +90,8 @@ def configured(folder: Path, issuer: Issuer, **more: Any) -> Any:
     return read(folder / "issuers.yaml")
 
 
-class Later(SystemClock):
-    """A clock that can be put forward."""
-
-    ahead = 0.0
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.ahead
-
-
 async def test_oidc_tokens_and_key_rotation(issuer: Issuer, tmp_path: Path) -> None:
-    clock = Later()
+    clock = SkippingClock()
     async with ApiServer(MemoryStore(), issuers=configured(tmp_path, issuer), clock=clock) as server:
 
         async def who(token: str) -> User | None:
@@ -179,7 +170,7 @@ def test_invalid_configuration_is_reported(tmp_path: Path, more: dict[str, Any],
 async def test_silent_issuer_holds_up_no_token_with_a_known_key(
     issuer: Issuer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    clock = Later()
+    clock = SkippingClock()
     async with ApiServer(MemoryStore(), issuers=configured(tmp_path, issuer), clock=clock) as server:
         token = issuer.sign("one")
         await server.authenticator.token(token)
@@ -193,7 +184,7 @@ async def test_silent_issuer_holds_up_no_token_with_a_known_key(
 
 
 async def test_keys_that_cannot_be_fetched_are_a_finding_until_they_can(issuer: Issuer, tmp_path: Path) -> None:
-    clock = Later()
+    clock = SkippingClock()
     async with ApiServer(MemoryStore(), issuers=configured(tmp_path, issuer), clock=clock) as server:
         token, url = issuer.sign("one"), issuer.url
         # Its discovery document names another issuer.

@@ -17,10 +17,10 @@ from kybern.document import Document
 from master.interface import User
 from node.volumes.interface import VolumeError
 from node.volumes.projected.certificates import new_key
-from tests.integration.apiserver.api import Api
+from tests.integration.apiserver.api import Api, forbidden
 from tests.integration.apiserver.certificate_requests import AUTHORITY, NODE
 from tests.integration.apiserver.pod_certificates import SIGNER, WANTED, answered, mount
-from tests.integration.apiserver.roles import ANN, binding, forbidden, role
+from tests.integration.apiserver.roles import ANN, binding, role
 
 OTHER = pki.new_ca("other", pki.utc_now())
 

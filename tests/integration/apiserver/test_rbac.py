@@ -6,8 +6,8 @@ import asyncio
 
 from kybern.api import resources
 from kybern.api.kinds import rbac
-from tests.integration.apiserver.api import Api, config_map, namespace
-from tests.integration.apiserver.roles import ANN, binding, forbidden, role
+from tests.integration.apiserver.api import Api, config_map, forbidden, namespace
+from tests.integration.apiserver.roles import ANN, binding, role
 
 
 async def test_role_binding_grants_and_revokes_immediately(api: Api) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from typing import Any
 
 import pytest
@@ -10,8 +9,8 @@ import pytest
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds import authentication, authorization, rbac
-from tests.integration.apiserver.api import Api
-from tests.integration.apiserver.roles import ANN, binding, forbidden, role
+from tests.integration.apiserver.api import Api, forbidden
+from tests.integration.apiserver.roles import ANN, binding, role
 
 
 def asked(verb: str, resource: str, where: str = "default", **more: Any) -> dict[str, Any]:
@@ -80,18 +79,6 @@ async def test_token_review(api: Api) -> None:
         status = await review(token, audience)
         assert not status["authenticated"]
         assert status["error"]
-
-
-def secret(**more: str) -> dict[str, Any]:
-    data = {
-        "token-id": "abcdef",
-        "token-secret": "0123456789abcdef",
-        "usage-bootstrap-authentication": "true",
-        "auth-extra-groups": "system:bootstrappers:kubeadm:default-node-token",
-        **more,
-    }
-    encoded = {k: base64.b64encode(v.encode()).decode() for k, v in data.items()}
-    return {"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token", "data": encoded}
 
 
 async def test_self_subject_review(api: Api) -> None:

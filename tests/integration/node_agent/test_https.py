@@ -21,13 +21,7 @@ from kybern.tls_client import context_trusting
 from node.runtime.fake.runtime import FakeRuntime
 from node.serving.auth import ALLOWED_TTL
 from tests.integration.node_agent.serving import POD, Agent, run, serve
-
-
-class Later(SystemClock):
-    ahead = 0.0
-
-    def monotonic(self) -> float:
-        return super().monotonic() + self.ahead
+from tests.jumping_clock import SkippingClock
 
 
 class Reviews(FakeClient):
@@ -99,7 +93,7 @@ async def test_cve_2025_0426_nobody_can_have_a_checkpoint_written(runtime: FakeR
 
 
 async def test_without_masters_only_cached_authorization_decisions_count(runtime: FakeRuntime, tmp_path: Path) -> None:
-    clock = Later()
+    clock = SkippingClock()
     api = Reviews(clock)
     async with serve(runtime, tmp_path, api, clock) as agent:
         context = context_trusting((tmp_path / "ca.crt").read_text())

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.kubectl import find_kubectl
 from tests.integration.rest.agent import FakeAgent, start_agent
 from tests.integration.rest.double import DoubleAuthenticator, DoubleHandlers
-from tests.integration.rest.serving import Kubectl, Served, find_kubectl, serve, tls
+from tests.integration.rest.serving import Kubectl, Served, serve, tls
 from tests.ports import free_port
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -21,16 +20,8 @@ from master.control_plane_status import CONTROL_PLANE
 from master.health.monitor import HealthMonitor
 from master.interface import Authenticator, Handlers
 from master.rest.server import RestServer
+from tests.integration.kubectl import KubectlRunner
 from tests.ports import free_port
-
-ROOT = Path(__file__).parents[3]
-
-
-def find_kubectl() -> str | None:
-    """The kubectl to test with: KYBERN_KUBECTL, the one that `make up` installs, or that of the system."""
-    installed = ROOT / ".kybern" / "bin" / "kubectl"
-    named = os.environ.get("KYBERN_KUBECTL")
-    return named or (str(installed) if installed.exists() else shutil.which("kubectl"))
 
 
 def make_config(folder: Path) -> MasterConfig:
@@ -72,15 +63,6 @@ def node_tls(folder: Path, name: str, *, named: bool = True) -> Tls:
     files = tls(folder, f"node-{name}")
     pair.write(files.cert, files.key)
     return files
-
-
-@dataclass
-class Result:
-    """What a command said."""
-
-    code: int
-    out: str
-    err: str
 
 
 @dataclass
@@ -148,7 +130,7 @@ async def serve(
 
 
 @dataclass
-class Kubectl:
+class Kubectl(KubectlRunner):
     """Runs kubectl against a server."""
 
     program: str
@@ -162,23 +144,3 @@ class Kubectl:
     def environment(self, **more: str) -> dict[str, str]:
         """The environment of a run."""
         return {"HOME": str(self.served.folder), "PATH": os.environ["PATH"], **more}
-
-    async def __call__(self, *arguments: str, stdin: str = "", **environment: str) -> str:
-        """Standard output; the command must succeed."""
-        result = await self.run(*arguments, stdin=stdin, **environment)
-        assert result.code == 0, result.err
-        return result.out
-
-    async def run(self, *arguments: str, stdin: str = "", **environment: str) -> Result:
-        """Run a command to its end."""
-        process = await asyncio.create_subprocess_exec(
-            *self.command(*arguments),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.PIPE,
-            env=self.environment(**environment),
-        )
-        async with asyncio.timeout(60):
-            out, err = await process.communicate(stdin.encode())
-        assert process.returncode is not None
-        return Result(process.returncode, out.decode(), err.decode())

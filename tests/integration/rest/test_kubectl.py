@@ -19,7 +19,8 @@ from kybern.client.memory_store import MemoryStore
 from master.apiserver.server import ApiServer
 from tests.integration.apiserver.api import Api, node, pod
 from tests.integration.apiserver.certificate_requests import request
-from tests.integration.rest.serving import Kubectl, find_kubectl, serve
+from tests.integration.kubectl import find_kubectl
+from tests.integration.rest.serving import Kubectl, serve
 from tests.unit.master.usage.readings import reading
 from tests.unit.master.usage.readings import running as running_pod
 

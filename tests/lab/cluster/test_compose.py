@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.cluster.compose_commands import kybern
+from tests.lab.cluster.commands import kybern
 
 FILE = """
 services:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.cluster.compose_commands import kybern
+from tests.lab.cluster.commands import kybern
 from tests.lab.engine import engine
 
 FILE = """

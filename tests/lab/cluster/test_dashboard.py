@@ -11,7 +11,7 @@ from playwright.async_api import expect
 from kybern.client.kubeconfig import read_access
 from tests.fault.alerts.site import Inbox
 from tests.integration.ui.conftest import launched, windows_of
-from tests.lab.cluster.compose_commands import kybern
+from tests.lab.cluster.commands import kybern
 from tests.pebble import pebble_in
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]

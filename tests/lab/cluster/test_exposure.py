@@ -7,7 +7,7 @@ import ssl
 
 import pytest
 
-from tests.lab.cluster.host_commands import on_host, shell
+from tests.lab.cluster.commands import on_host, shell
 from tests.manual import typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]

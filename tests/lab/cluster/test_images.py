@@ -7,7 +7,7 @@ import pytest
 
 from kybern.host.example_images import images
 from tests.image_archives import saved, tar
-from tests.lab.cluster.host_commands import shell
+from tests.lab.cluster.commands import shell
 from tests.lab.runtime.registry import AUTH, REPOSITORY, TAG, private_ca, registry
 from tests.manual import session
 

@@ -7,11 +7,11 @@ import pytest
 from lab.cluster.state import KYBERN_STORE
 from lab.environment import environment
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.cluster.user_commands import kybern
+from tests.lab.cluster.commands import kybern_json
 
 
 def test_status_knows_every_daemon(cluster: Cluster) -> None:
-    output = kybern(cluster, "status")
+    output = kybern_json(cluster, "status")
     assert (output["problems"], output["complete"]) == ([], True)
     names = sorted((daemon["kind"], daemon["name"]) for daemon in output["daemons"])
     masters, nodes = cluster.lab.file.masters, cluster.lab.file.nodes
@@ -29,4 +29,4 @@ def test_the_store_is_found(cluster: Cluster, command: tuple[str, ...]) -> None:
         endpoints = named["ETCDCTL_ENDPOINTS"].replace("https://", "")
         tls = [f"--{o}={named[f'ETCDCTL_{o.upper()}']}" for o in ("cacert", "cert", "key")]
         command = (command[0], f"--endpoints={endpoints}", *tls, *command[1:])
-    assert len(kybern(cluster, *command)) == len(file.masters)
+    assert len(kybern_json(cluster, *command)) == len(file.masters)

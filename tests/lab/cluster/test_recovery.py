@@ -15,7 +15,7 @@ from kybern.client.grpc import GrpcClient
 from lab.cluster import state
 from lab.host.names import Names
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.cluster.host_commands import shell
+from tests.lab.cluster.commands import shell
 from tests.lab.labs import LabCommand
 from tests.manual import typed
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.lab.cluster.host_commands import on_host, shell
+from tests.lab.cluster.commands import on_host, shell
 from tests.manual import session
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]

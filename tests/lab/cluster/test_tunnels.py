@@ -15,7 +15,7 @@ from kybern.host.example_images import images
 from lab.cluster import faults
 from lab.host.packet_filter import Flow
 from tests.image_archives import saved, tar
-from tests.lab.cluster.host_commands import on_host, shell
+from tests.lab.cluster.commands import on_host, shell
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 

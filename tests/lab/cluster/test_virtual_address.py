@@ -6,7 +6,7 @@ import pytest
 
 from lab.cluster import faults
 from master.virtual_address.keeper import is_certified
-from tests.lab.cluster.host_commands import on_host, shell
+from tests.lab.cluster.commands import on_host, shell
 from tests.manual import typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]

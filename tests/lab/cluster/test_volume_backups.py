@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.cluster.host_commands import shell
+from tests.lab.cluster.commands import shell
 from tests.manual import session, typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]

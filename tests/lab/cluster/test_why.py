@@ -18,8 +18,8 @@ from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api
 from lab.host import network
 from tests.lab.cluster.clusters import Cluster
+from tests.lab.cluster.commands import kybern_json
 from tests.lab.cluster.failures import FAILURES
-from tests.lab.cluster.user_commands import kybern
 from tests.lab.labs import ROOT
 
 MANIFEST = Path(__file__).with_name("failures.yaml").read_text()
@@ -94,7 +94,7 @@ def test_every_failure_is_named_with_its_cause_and_the_next_step(failing: Cluste
             return True
 
         failing.until(named, f"{expected.object} is explained")
-    assert kybern(failing, "why", "deploy/crash", "--namespace", "failing")["finding"]["reason"] == "Crashes"
+    assert kybern_json(failing, "why", "deploy/crash", "--namespace", "failing")["finding"]["reason"] == "Crashes"
     failing.until(lambda: why(failing, "deploy/web", "failing")["state"] == "Fine", "a Deployment is all right")
     failing.until(lambda: why(failing, "svc/web", "failing")["state"] == "Fine", "a Service is all right")
     failing.kubectl("cordon", "n1")
@@ -124,7 +124,7 @@ def test_the_steps_of_a_rollout_add_up(cluster: Cluster) -> None:
         began = time.monotonic()
         cluster.kubectl("apply", "-f", "-", stdin=json.dumps(ROLLOUT))
         cluster.until(has_all_steps, "20 pods serve")
-        output = kybern(cluster, "timeline", "deploy/twenty")
+        output = kybern_json(cluster, "timeline", "deploy/twenty")
         # Only now: a pod has its last step once one node routes to it, and the slower node still moves its end.
         outside = time.monotonic() - began
         print(f"from outside {outside:.2f} s, told {output['seconds']:.2f} s: {output['steps']}")

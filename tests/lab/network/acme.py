@@ -9,7 +9,6 @@ import os
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from datetime import datetime, timedelta
 from pathlib import Path
 
 import msgspec
@@ -25,6 +24,7 @@ from kybern.config.live import LiveSettings
 from kybern.config.models import Acme, Cluster
 from master.controllers.network.acme.controller import AcmeController
 from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
+from tests.jumping_clock import LaterClock
 from tests.pebble import Pebble
 from tests.unit.master.cluster import node
 
@@ -53,15 +53,6 @@ async def proxy(isolated: None, tmp_path: Path) -> AsyncIterator[Proxy]:
         running.client.put(resources.NODES, document)
         running.client.put(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
         yield running
-
-
-class LaterClock(SystemClock):
-    def __init__(self, **ahead: float) -> None:
-        super().__init__()
-        self._ahead = timedelta(**ahead)
-
-    def now(self) -> datetime:
-        return super().now() + self._ahead
 
 
 @contextlib.asynccontextmanager

@@ -17,7 +17,7 @@ from lab.cluster import state
 from lab.host.names import Names
 from lab.kubectl import ensure_kubectl
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.cluster.host_commands import on_host, shell
+from tests.lab.cluster.commands import on_host, shell
 from tests.lab.labs import LabCommand
 from tests.manual import session, typed
 

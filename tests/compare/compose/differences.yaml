@@ -190,6 +190,11 @@
   kybern: It reaches the service's volumes.
   line: '^cp\.command\.(code: 0 != 1|file: ".*" != false)'
 
+- subject: '`down SERVICE` while all other services are stopped'
+  compose: It removes the network too, and the others then fail to start with `network not found`.
+  kybern: They start.
+  line: '^\w+\.compose\.error: .*network \w+ not found'
+
 - subject: A volume of two projects
   compose: Both mount it.
   kybern: Both must be in [one namespace](compose-data.md#volumes-that-projects-share); otherwise the apply stops.

@@ -17,6 +17,7 @@ from functools import partial
 from kybern.document import Document
 from lab.host.processes import wait_for
 from tests.compare.compose.generator import Generated
+from tests.compare.compose.known import explanation
 from tests.compare.compose.sides import Run, Side
 from tests.compare.compose.verdict import Verdict
 from tests.compare.diff import differences
@@ -124,7 +125,13 @@ class Sequence:
                 said = ours.pop("said"), theirs.pop("said")
                 words = shlex.split(step.line.removeprefix("--profile tools "))
                 self.steps.append(f"{step.file.name[-1]}: {step.line}")
-                self.verdict = self.verdict.after(list(differences(ours, theirs, words[0])), step.file.generated())
+                lines, project = list(differences(ours, theirs, words[0])), step.file.generated()
+                # After a known failure of Compose the sides stay apart, so there is nothing more to compare.
+                failure = f"{words[0]}.compose.error: {said[1]!r}"
+                if lines and ours["command"]["code"] == 0 and explanation(failure, project):
+                    self.verdict = self.verdict.after([failure], project)
+                    return
+                self.verdict = self.verdict.after(lines, project)
                 if self.verdict.unexplained:
                     self.verdict.unexplained["said"] = f"Kybern said {said[0]!r}, and Compose {said[1]!r}"
                     return

@@ -53,6 +53,10 @@ class Subresource:
     version: str = ""
     part: Part | None = field(default=None, compare=False, repr=False)
 
+    def takes(self, verb: str) -> bool:
+        """Whether it serves a verb. A proxy also passes on HTTP's OPTIONS, whose verb is empty."""
+        return verb in self.verbs or (self.name, verb) == ("proxy", "")
+
 
 STATUS = Subresource("status", ("get", "patch", "update"))
 SCALE = Subresource("scale", ("get", "patch", "update"), kind="Scale", group="autoscaling", version="v1")

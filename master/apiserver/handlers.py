@@ -19,8 +19,9 @@ from kybern.client.interface import Past, PatchType, WatchEvent
 from kybern.timing import leader_lease_extension, timing
 from master.admission.attributes import AdmissionRequest, Operation
 from master.admission.webhook import versioned_attributes
-from master.apiserver import bodies
-from master.apiserver.reads import Reader, check_watch
+from master.apiserver import bodies, converted_fields
+from master.apiserver.converted_fields import ConvertedFields
+from master.apiserver.reads import Reader, check_watch, parse_revision
 from master.apiserver.registry import component_statuses, conversion, resource_metrics
 from master.apiserver.registry.arrival_times import ArrivalTimes
 from master.apiserver.registry.context import ServerContext
@@ -128,7 +129,10 @@ class ApiHandlers(Handlers):
         listed = await self._reader.list(selection, options)
         if target.resource.conversion is None:
             return listed
-        return replace(listed, items=await conversion.to_version(target.resource, listed.items))
+        items = await conversion.to_version(target.resource, listed.items)
+        if late := _after_conversion(target, options.fields):
+            return replace(listed, items=await late.among(items), remaining=None)
+        return replace(listed, items=items)
 
     @override
     async def watch(
@@ -138,9 +142,19 @@ class ApiHandlers(Handlers):
         selection = _select(target, options.labels, options.fields)
         await self._context.authorize(user, "watch", target, selection)
         check_watch(options)
+        late = _after_conversion(target, options.fields)
         async with aclosing(self._reader.watch(selection, options)) as events:
             async for batch in events:
-                yield await conversion.events_to_version(self._latest(target.resource), batch)
+                converted = await conversion.events_to_version(self._latest(target.resource), batch)
+                if late is None:
+                    yield converted
+                elif not batch:
+                    # A watch that resumes gets no initial events, and its client has what was selected then.
+                    if (since := parse_revision(options.resource_version)) and not options.send_initial_events:
+                        await late.read(self._reader, selection, since)
+                    yield batch
+                elif shown := await late.follow(converted):
+                    yield shown
 
     def _latest(self, resource: Resource) -> Resource:
         """A resource as it is defined now: a custom kind may get another storage version while it is watched."""
@@ -299,7 +313,10 @@ class ApiHandlers(Handlers):
         await self._context.authorize(user, "deletecollection", target, chosen)
         bodies.check_options(options.write)
         await self._context.cacher.fresh()
-        gone = await self._deleter.delete_all(user, conversion.stored(target), chosen, options)
+        if late := _after_conversion(target, selection.fields):
+            await late.read(self._reader, chosen, self._context.cacher.revision)
+        only = late.selected if late else None
+        gone = await self._deleter.delete_all(user, conversion.stored(target), chosen, options, only)
         if target.resource.conversion is None:
             return gone
         documents = await conversion.to_version(target.resource, [d.document for d in gone])
@@ -316,8 +333,15 @@ def _select(target: Target, labels: str, fields: str) -> Selection:
     if fields and target.resource.defined_by:
         # Each version of a custom kind has its own selectable fields.
         select(target.resource, target.namespace, "", fields)
+    if converted_fields.needed(target.resource, fields):
+        fields = ""
     fields = target.resource.definition.stored_fields(_fields(target, fields))
     return select(conversion.stored(target).resource, target.namespace, labels, fields)
+
+
+def _after_conversion(target: Target, fields: str) -> ConvertedFields | None:
+    """The field selector that `_select` has left out, because stored objects lack its fields."""
+    return ConvertedFields(target.resource, fields) if converted_fields.needed(target.resource, fields) else None
 
 
 def _fields(target: Target, fields: str) -> str:

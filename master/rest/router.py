@@ -427,7 +427,7 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
         if subresource is None or (resource.namespaced and not path.namespace):
             raise errors.no_such_path()
         verb = _SUBRESOURCE_VERBS.get(method, "")
-        allowed = verb in subresource.verbs or (subresource.name, method) == ("proxy", "OPTIONS")
+        allowed = subresource.takes(verb) and (verb != "" or method == "OPTIONS")
     elif path.name:
         if resource.namespaced and not path.namespace:
             raise errors.no_such_path()

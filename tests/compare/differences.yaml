@@ -417,9 +417,10 @@
 
 - subject: Selectable fields
   kybern: >-
-    With a conversion webhook, a custom resource can be selected only by fields that its storage version also declares.
+    With a conversion webhook, a selector on a field that the storage version does not declare is matched after conversion. A page of
+    such a list may be short, and a watch shows an object that leaves the selection as deleted in its new state, not its last selected one.
     Versions with different schemas may declare the same fields, which Kubernetes 1.34 refuses.
-  reason: Selectors are matched against stored objects, so that lists and watches convert only what they return.
+  reason: The cache holds only stored objects, so that other lists and watches convert only what they return.
 
 - subject: Owners of renamed fields
   kybern: >-

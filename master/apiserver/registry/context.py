@@ -78,5 +78,5 @@ def _supported(verb: str, target: Target) -> None:
     subresource = resource.subresource(target.subresource)
     if subresource is None:
         raise errors.no_such_path()
-    if verb not in subresource.verbs:
+    if not subresource.takes(verb):
         raise errors.method_not_allowed(verb, f"{resource.plural}/{subresource.name}", resource.group)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import replace
 
 from kybern.api import errors, offload
@@ -62,11 +62,18 @@ class Deleter:
         return Deleted(committed.document, committed.removed)
 
     async def delete_all(
-        self, user: User, target: Target, selection: Selection, options: DeleteOptions
+        self,
+        user: User,
+        target: Target,
+        selection: Selection,
+        options: DeleteOptions,
+        only: Container[tuple[str, str]] | None = None,
     ) -> Sequence[Deleted]:
-        """Delete every object of a selection, as the cache has it now."""
+        """Delete every object of a selection, as the cache has it now; `only` narrows it by namespace and name."""
         check_options(options)
         entries = await selection.among(list(self._context.cacher.of(target.resource).candidates(selection)))
+        if only is not None:
+            entries = [entry for entry in entries if (entry.namespace, entry.name) in only]
         outcomes: list[Deleted | Exception | None] = [None] * len(entries)
         remaining = enumerate(entries)
 

@@ -15,6 +15,7 @@ from kybern.api.resources import CUSTOM_RESOURCE_DEFINITIONS, Resource
 from kybern.client.interface import EventType, PatchType
 from kybern.clock import run_virtual
 from kybern.document import Document
+from master.interface import DeleteOptions, ListOptions, Target
 from tests.integration.apiserver.api import Api, read
 from tests.integration.control.custom_kinds import conditions
 from tests.integration.control.served import ServedWorld, serving
@@ -213,5 +214,37 @@ def test_apply_prunes_what_its_manager_applied_in_another_version() -> None:
             v1, v2 = await renamed(shop)
             assert (await shop.apply(v2, "old", litres=1, lids=1))["spec"] == {"litres": 1, "lids": 1}
             assert (await shop.apply(v1, "old", lids=1))["spec"] == {"lids": 1}
+
+    run_virtual(main())
+
+
+def test_a_field_that_only_conversion_makes_selects_in_lists_watches_and_deletions() -> None:
+    async def main() -> None:
+        async with opened() as shop:
+            second = version("v2", False, litres=NUMBER) | {"selectableFields": [{"jsonPath": ".spec.litres"}]}
+            v1, v2 = await shop.define(version("v1", True, size=NUMBER), second)
+            for name, size in (("a", 1), ("b", 2), ("c", 1)):
+                await shop.create(v1, box(name, size=size))
+            small = "spec.litres=1"
+            assert await shop.names(v2, fields=small) == ["a", "c"]
+            assert await shop.names(v2, fields=f"{small},metadata.name!=a") == ["c"]
+            page = await shop.list(v2, fields=small, limit=2)
+            assert (len(page.items), page.remaining) == (1, None)
+            assert await shop.names(v2, fields=small, continue_token=page.continue_token) == ["c"]
+            with pytest.raises(StatusError, match="field label not supported"):
+                await shop.list(v1, fields=small)
+
+            async with shop.watch(v2, fields=small) as fresh:
+                for name, size in (("a", 3), ("a", 4), ("b", 1)):
+                    await shop.patch(v1, name, {"spec": {"size": size}})
+                await shop.patch(v1, "c", {"metadata": {"labels": {"a": "b"}}})
+                await shop.handlers.delete_collection(
+                    shop.user, Target(v2, "default"), ListOptions(fields=small), DeleteOptions()
+                )
+                assert await shop.names(v1) == ["a"]
+                changes = [("DELETED", "a"), ("ADDED", "b"), ("MODIFIED", "c"), ("DELETED", "b"), ("DELETED", "c")]
+                assert [await fresh.next() for _ in range(7)] == [("ADDED", "a"), ("ADDED", "c"), *changes]
+            async with shop.watch(v2, fields=small, resource_version=str(page.revision)) as resumed:
+                assert [await resumed.next() for _ in changes] == changes
 
     run_virtual(main())

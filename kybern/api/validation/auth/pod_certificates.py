@@ -15,7 +15,6 @@ from kybern.api.field_errors import (
     IMMUTABLE,
     Causes,
     forbidden,
-    in_range,
     invalid,
     not_supported,
     one_of,
@@ -78,7 +77,14 @@ def request_parameters(source: Mapping[str, Any], annotations: str, path: str, o
     """Validate the fields that a request copies from a pod's volume; `annotations` names the annotations field."""
     signer(source.get("signerName") or "", f"{path}.signerName", out)
     seconds = source.get("maxExpirationSeconds", DEFAULT_SECONDS)
-    in_range(f"{path}.maxExpirationSeconds", seconds, _MIN_EXPIRATION_SECONDS, _MAX_EXPIRATION_SECONDS, out)
+    if not _MIN_EXPIRATION_SECONDS <= seconds <= _MAX_EXPIRATION_SECONDS:
+        # Conformance tests look for these words.
+        bound = (
+            f">= {_MIN_EXPIRATION_SECONDS}" if seconds < _MIN_EXPIRATION_SECONDS else f"<= {_MAX_EXPIRATION_SECONDS}"
+        )
+        out.append(
+            invalid(f"{path}.maxExpirationSeconds", seconds, f"if provided, maxExpirationSeconds must be {bound}")
+        )
     path, values = f"{path}.{annotations}", source.get(annotations) or {}
     metadata.validate_annotations(values, path, out)
     out += [invalid(path, key, "must be a domain-prefixed key") for key in values if "/" not in key]

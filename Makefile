@@ -113,7 +113,7 @@ compare: $(VENV)/.dev ## Kybern against Kubernetes 1.34 or Compose (PART=node or
 	@$(BIN)/python -m tests.compare$(if $(PART),.$(PART)) $(if $(KUBERNETES),--kubernetes $(KUBERNETES)) $(ARGS)
 
 # The variables are read by the shell, so that a pattern may hold any character.
-conformance: $(VENV)/.dev ## Kubernetes' own suite on a lab (RUNTIME=containerd, SUITE=all or FOCUS=regex, E2E=folder)
+conformance: $(VENV)/.dev ## Kubernetes' own suite and our newer tests on a lab (RUNTIME=containerd, SUITE=newer or FOCUS=regex, E2E=folder)
 	@$(PYTHON) lab/system.py run conformance
 	@$(BIN)/python -m tests.e2e $${RUNTIME:+--runtime "$$RUNTIME"} $${SUITE:+--suite "$$SUITE"} \
 		$${FOCUS:+--focus "$$FOCUS"} $${E2E:+--build-dir "$$E2E"}

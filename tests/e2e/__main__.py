@@ -1,4 +1,8 @@
-"""Builds Kubernetes' end-to-end suite, runs it against a lab of its own, and writes the table of results."""
+"""Builds Kubernetes' end-to-end suite, runs it against a lab of its own, and writes the table of results.
+
+The suite `conformance` goes on with our versions of the newer conformance tests. `newer` runs only those, and builds
+nothing.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 from kybern.errors import UserError
@@ -21,8 +26,11 @@ from lab.errors import LabError
 from lab.host import names
 from lab.paths import kybern_home
 from lab.progress import Progress, require_root
+from tests.behaviours import table
 from tests.e2e import images, results, selection
 from tests.e2e.suite import Suite
+
+_CONFORMANCE, _NEWER = "conformance", "newer"
 
 
 def _pattern(text: str) -> str:
@@ -36,7 +44,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.e2e", description=__doc__)
     add = parser.add_argument
     add("--runtime", choices=KNOWN_RUNTIMES, default=DOCKER)
-    add("--suite", choices=selection.SUITES, default="conformance")
+    add("--suite", choices=[*selection.SUITES, _NEWER], default=_CONFORMANCE)
     add("--focus", type=_pattern, default="", help="run the tests that match this regular expression, not a suite")
     add("--skip", type=_pattern, default="", help="leave out the tests that match this one")
     add("--excluded", action="store_true", help="run the excluded tests too, except those marked unsafe")
@@ -86,17 +94,29 @@ def _test(suite: Suite, options: argparse.Namespace, progress: Progress) -> dict
     return outcomes
 
 
-def main(words: list[str]) -> int:
-    """The command; 1 when a test has failed."""
-    options, progress = _parser().parse_args(words), Progress()
-    require_root("running the suite", os.geteuid())
-    title = f"e2e-{'focus' if options.focus else options.suite}-{options.runtime}"
-    home, out = options.build_dir.resolve(), (options.results or kybern_home() / "results" / title).resolve()
+def _run_newer(runtime: str, out: Path) -> bool:
+    """Run our own tests of the list; whether each of its lines that has such tests is shown."""
+    lines, report = [behaviour for behaviour in table.listed() if behaviour.ours], out / "newer.xml"
+    others = {table.node_id(test) for line in lines for test in line.ours if not test.startswith(table.ON_NODES)}
+    command = [sys.executable, "-m", "pytest", "-q", f"--junitxml={report}", f"tests/{table.ON_NODES}", *sorted(others)]
+    report.unlink(missing_ok=True)
+    environment = {**os.environ, "KYBERN_TEST_RUNTIMES": runtime}
+    status = subprocess.run(command, cwd=Path(__file__).parents[2], env=environment, check=False).returncode
+    passed = table.results([report] if report.exists() else [])
+    verdicts = [(table.verdict(line, passed), line.text) for line in lines]
+    for verdict, text in verdicts:
+        if verdict != "shown":
+            print(f"{verdict}: {text}")
+    counts = Counter(verdict for verdict, _ in verdicts)
+    print(f"newer tests: {', '.join(f'{count} {verdict}' for verdict, count in counts.most_common())}: {report}")
+    return status == 0 and set(counts) == {"shown"}
+
+
+def _run_upstream(options: argparse.Namespace, out: Path) -> bool:
+    """Run upstream's tests; whether they have passed."""
+    home, progress = options.build_dir.resolve(), Progress()
     with progress.step(f"the suite and its images, in {home}"):
         _build(home)
-    if options.build_only:
-        return 0
-    out.mkdir(parents=True, exist_ok=True)
     lab_names = names.check(f"e2e-{secrets.token_hex(2)}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
@@ -118,7 +138,23 @@ def main(words: list[str]) -> int:
         if outcome in (results.FAILED, results.PASSED_ALONE):
             print(f"{outcome}: {name}")
     print(f"{results.summary(outcomes) or 'no test matches'}: {out / 'results.tsv'}")
-    return 0 if results.succeeded(outcomes) else 1
+    return results.succeeded(outcomes)
+
+
+def main(words: list[str]) -> int:
+    """The command; 1 when a test has failed."""
+    options = _parser().parse_args(words)
+    require_root("running the suite", os.geteuid())
+    if options.build_only:
+        _build(options.build_dir.resolve())
+        return 0
+    chosen = "focus" if options.focus else options.suite
+    out = (options.results or kybern_home() / "results" / f"e2e-{chosen}-{options.runtime}").resolve()
+    out.mkdir(parents=True, exist_ok=True)
+    passed = [] if chosen == _NEWER else [_run_upstream(options, out)]
+    if chosen in (_CONFORMANCE, _NEWER):
+        passed.append(_run_newer(options.runtime, out))
+    return 0 if all(passed) else 1
 
 
 if __name__ == "__main__":

@@ -67,7 +67,7 @@ def main(words: list[str]) -> int:
     with progress.step(f"Debian sid, in {sid.root}"):
         sid.prepare()
     if options.run:
-        return sid.run(options.run)
+        return sid.run(options.run, stdin=True)
     parts = options.parts or list(PARTS)
     if any(E2E in PARTS[part] for part in parts):
         _build_e2e(sid.e2e)

@@ -73,10 +73,10 @@ class Sid:
             if self.run(["sh", "-c", script], online=True) != 0:
                 raise LabError(f"the packages of the tests could not be installed in {self.root}")
 
-    def run(self, command: Sequence[str], *, online: bool = False) -> int:
+    def run(self, command: Sequence[str], *, online: bool = False, stdin: bool = False) -> int:
         """Run a command in the checkout, and return its exit code. All that it starts ends with it.
 
-        It has only a loopback interface, unless it is `online`.
+        It has only a loopback interface, unless it is `online`. With `stdin` it takes the terminal, and with it Ctrl-C.
         """
         mounts = {CHECKOUT: ROOT, **_git_folder(), **({E2E: self.e2e} if self.e2e.is_dir() else {})}
         variables = {**_ENVIRONMENT, **_inherited("TERM")}
@@ -87,8 +87,9 @@ class Sid:
         namespaces = ["--mount", "--uts", "--ipc", "--pid", "--kill-child", *([] if online else ["--net"])]
         script = _entering(self.root, mounts, online=online)
         # Process 1 must reap the daemons that a lab leaves to it, and pass an interrupt on.
-        inside = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), "tini", "--", *command]
-        with subprocess.Popen(["unshare", *namespaces, "sh", "-ec", script, "sh", *inside]) as process:
+        inside = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), "tini", "-g", "--", *command]
+        words = ["unshare", *namespaces, "sh", "-ec", script, "sh", *inside]
+        with subprocess.Popen(words, stdin=None if stdin else subprocess.DEVNULL) as process:
             try:
                 return process.wait()
             except KeyboardInterrupt:

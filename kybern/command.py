@@ -1,6 +1,9 @@
 """Runs an external program to its end and captures its output, blocking or async (Kubernetes: `k8s.io/utils/exec`).
 
-A program that shares the terminal, streams its output or outlives the call is started with `subprocess` directly.
+A failure raises, unless the caller names its exit code in `accept`, or passes `check=False` and reads the code itself.
+A program that a signal has ended has given no answer, so that always raises. A program that shares the terminal,
+streams its output or outlives the call is started with `subprocess` directly. tests/unit/test_exit_codes.py lists the
+places that ignore an exit code.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import errno
 import shlex
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from os import PathLike, fspath
@@ -48,12 +51,13 @@ def run(
     stdin: str | bytes = b"",
     timeout: float | None = DEFAULT_TIMEOUT,
     check: bool = True,
+    accept: Collection[int] = (),
     env: Mapping[str, str] | None = None,
 ) -> CommandResult:
     """Run a program and wait for it; it is killed after `timeout` seconds. `env` replaces the environment.
 
     Raises:
-        CommandError: when it cannot be started, times out, or fails and `check` is on.
+        CommandError: when it cannot be started, times out, is killed, or fails and `check` is on.
     """
     data = stdin.encode() if isinstance(stdin, str) else stdin
     try:
@@ -62,7 +66,7 @@ def run(
         raise _timeout_error(command, timeout) from None
     except OSError as error:
         raise _start_error(command, error) from error
-    return _result(command, process.returncode, process.stdout, process.stderr, check=check)
+    return _result(command, process.returncode, process.stdout, process.stderr, accept if check else None)
 
 
 async def run_async(
@@ -71,12 +75,13 @@ async def run_async(
     stdin: str | bytes = b"",
     timeout: float | None = DEFAULT_TIMEOUT,
     check: bool = True,
+    accept: Collection[int] = (),
     env: Mapping[str, str] | None = None,
 ) -> CommandResult:
     """As `run`, without blocking the event loop. Cancellation kills the program.
 
     Raises:
-        CommandError: when it cannot be started, times out, or fails and `check` is on.
+        CommandError: when it cannot be started, times out, is killed, or fails and `check` is on.
     """
     pipe = asyncio.subprocess.PIPE
     try:
@@ -94,7 +99,7 @@ async def run_async(
         if process.returncode is None:
             process.kill()
             await process.wait()
-    return _result(command, returncode, stdout, stderr, check=check)
+    return _result(command, returncode, stdout, stderr, accept if check else None)
 
 
 @contextmanager
@@ -109,9 +114,14 @@ def _input_file(stdin: str | bytes) -> Iterator[IO[bytes] | int]:
         yield file
 
 
-def _result(command: Arguments, returncode: int, stdout: bytes, stderr: bytes, *, check: bool) -> CommandResult:
+def _result(
+    command: Arguments, returncode: int, stdout: bytes, stderr: bytes, accept: Collection[int] | None
+) -> CommandResult:
     result = CommandResult(returncode, stdout.decode(errors="replace"), stderr.decode(errors="replace"))
-    if check and returncode != 0:
+    if returncode < 0 and accept is None:
+        # The arguments are left out, because such callers may pass a secret.
+        raise CommandError(errno.EIO, f"{fspath(command[0])} was ended by signal {-returncode}")
+    if returncode != 0 and accept is not None and returncode not in accept:
         reason = " ".join(result.stderr.split())[:_MAX_STDERR_LENGTH] or f"exit code {returncode}"
         raise CommandError(errno.EIO, f"`{_describe(command)}` failed: {reason}")
     return result

@@ -94,7 +94,9 @@ def unit_is_restarting(unit: str) -> bool:
 def _systemctl(*arguments: str, timeout: float = 5) -> list[str]:
     try:
         return command.run(["systemctl", *arguments], timeout=timeout, check=False).stdout.split()
-    except command.CommandError:
+    except command.CommandError as error:
+        if error.errno != errno.ENOENT:
+            log.warning("systemd does not say why this daemon is stopped: %s", error)
         return []
 
 

@@ -25,6 +25,8 @@ Steps = Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 # The repository that records which cluster owns the destination. No namespace can have such a name.
 OWNER = "_owner"
 UNKNOWN_STEP = "does not know the step"
+# What `find` says of a destination that is not there yet, and of others' folders in it, such as lost+found.
+_NOT_OURS = ("No such file or directory", "Not a directory", "Permission denied")
 _LOOK_TIMEOUT = 30.0
 _ID = re.compile(r"\b[0-9a-f]{64}\b")
 
@@ -157,5 +159,8 @@ async def _find(request: pb.VolumeRequest) -> None:
 async def _repositories(request: pb.VolumeRequest) -> pb.VolumeResponse:
     """Return the names of the restic repositories in a directory."""
     depth = ("-mindepth", "2", "-maxdepth", "2")
-    result = await look("find", "-H", Path("/", request.repository.location), *depth, "-name", "config", "-print0")
+    root = Path("/", request.repository.location)
+    result = await look("env", "LC_ALL=C", "find", "-H", root, *depth, "-name", "config", "-print0")
+    if result.returncode != 0 and not all(line.endswith(_NOT_OURS) for line in result.stderr.splitlines() or [""]):
+        raise BackupError(f"the destination cannot be listed: {' '.join(result.stderr.split())[:300]}")
     return pb.VolumeResponse(ids=sorted(Path(file).parent.name for file in result.stdout.split("\0") if file))

@@ -99,7 +99,11 @@ def _roll_back(previous: Path, prefix: Path) -> None:
     _sync(prefix)
     shutil.rmtree(prefix / _SETTINGS)
     shutil.rmtree(previous)
-    subprocess.run(["systemctl", "daemon-reload"], check=False, capture_output=True)
+    done = subprocess.run(["systemctl", "daemon-reload"], check=False, capture_output=True, text=True)
+    if done.returncode != 0:
+        # The old version must be started all the same.
+        problem = f"systemd keeps the new version's units until `systemctl daemon-reload` works: {done.stderr.strip()}"
+        print(f"note: {problem}", file=sys.stderr)
 
 
 def _sync(prefix: Path) -> None:

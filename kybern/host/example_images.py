@@ -144,7 +144,8 @@ def _layer(busybox: Path) -> bytes:
 
 def _libraries(program: Path) -> list[str]:
     """The shared libraries that a program needs. Debian's installer brings a busybox that is not static."""
-    ldd_output = run(["ldd", program], check=False).stdout
+    # 1 stands for a static program.
+    ldd_output = run(["ldd", program], accept=(1,)).stdout
     return re.findall(r"(/\S+) \(0x", ldd_output)
 
 

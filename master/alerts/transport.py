@@ -54,6 +54,8 @@ async def send(url: str, message: Message | None) -> Outcome:
     except command.CommandError as error:
         # The timeout includes the start of Apprise, which takes seconds of CPU time.
         late = f"it did not answer within {SEND_TIMEOUT} s, or this master is overloaded"
+        if error.errno == errno.EIO:
+            return Outcome(f"Apprise has failed: {error}")
         return Outcome(late if error.errno == errno.ETIMEDOUT else f"this master {error}")
     except msgspec.DecodeError:
         return Outcome(f"Apprise ended with exit code {result.returncode}")

@@ -88,7 +88,7 @@ async def _back_up(parts: Parts, progress: Callable[[str], Awaitable[None]]) -> 
         except Exception:
             await _keep_images(parts, BackupNeeds.of(kept))
             raise
-        await _keep_images(parts, BackupNeeds.of(kept))
+        warnings += await _keep_images(parts, BackupNeeds.of(kept))
     return backup, tuple(warnings)
 
 
@@ -129,9 +129,11 @@ async def _running_images(parts: Parts) -> set[Tag] | None:
         return None
 
 
-async def _keep_images(parts: Parts, needs: BackupNeeds) -> None:
-    """Tell the retention of pushed images what the backups need. A failure must not stop a backup."""
+async def _keep_images(parts: Parts, needs: BackupNeeds) -> list[str]:
+    """Tell the retention of pushed images what the backups need. Returns a failure as a warning for the backup."""
     try:
         await parts.images.catalog.note_backups(needs)
     except StatusError as error:
         log.warning("the images that the backups need were not noted: %s", error.message)
+        return [f"the images that the backups need were not noted: {error.message}"]
+    return []

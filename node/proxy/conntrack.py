@@ -7,6 +7,7 @@ themselves, but a UDP client that keeps its source port would never reach anothe
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 import struct
@@ -189,8 +190,9 @@ def _delete(netlink: Netlink, flow: Flow) -> None:
     try:
         netlink.run_raw("forgetting a flow", lambda n: _message(_DELETE, _REQUEST | _ACK, n, flow.original))
     except NetlinkError as error:
-        # It ended by itself meanwhile.
-        log.debug("%s", error)
+        # The flow may have ended by itself meanwhile.
+        if error.errno != errno.ENOENT:
+            raise
 
 
 def _message(kind: int, flags: int, sequence: int, attributes: bytes) -> bytes:

@@ -38,7 +38,8 @@ def _is_host_link(link: str) -> bool:
 
 def _ip(*arguments: str) -> str:
     try:
-        return command.run(["ip", "-4", "-json", *arguments], check=False).stdout
+        # 2 is the kernel's answer while there is no route at all.
+        return command.run(["ip", "-4", "-json", *arguments], accept=(2,) if "route" in arguments else ()).stdout
     except command.CommandError as error:
         raise UserError(str(error), "apt-get install iproute2, or pass --address") from error
 

@@ -14,13 +14,15 @@ from typing import Protocol
 
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.bootstrap.cluster_file import Layout
-from kybern.command import run
+from kybern.command import CommandError, run
 from kybern.errors import UserError
 from kybern.host.installer import RENEWAL_UNIT, SYSTEMD_RUN_DIR
 
 _START_TIMEOUT = 60.0
 # Seconds between SIGTERM and SIGKILL.
 _STOP_TIMEOUT = 30.0
+# The exit codes of `systemctl is-active` for a unit that is stopped, and for one that does not exist.
+_NOT_ACTIVE = (3, 4)
 
 
 class ServiceManager(Protocol):
@@ -35,7 +37,11 @@ class ServiceManager(Protocol):
         ...
 
     def stop(self, names: Sequence[str]) -> list[str]:
-        """Stop and disable the daemons; returns those that were running."""
+        """Stop and disable the daemons; returns those that were running.
+
+        Raises:
+            UserError: when one goes on running, or would start at the next boot.
+        """
         ...
 
 
@@ -50,7 +56,11 @@ class Systemd:
         """Disable and stop the units, the timer, and a renewal that is being retried."""
         running = [name for name in names if self._is_active(name)]
         for name in (*names, f"{RENEWAL_UNIT}.timer", f"{RENEWAL_UNIT}.service"):
-            run(["systemctl", "disable", "--now", name], timeout=None, check=False)
+            result = run(["systemctl", "disable", "--now", name], timeout=None, check=False)
+            # It also fails for a unit that is not installed, which is no harm.
+            if result.returncode != 0 and (self._is_active(name) or self._is_enabled(name)):
+                reason = " ".join(result.stderr.split())
+                raise UserError(f"cannot stop and disable {name}: {reason}", f"`systemctl status {name}` says more")
             run(["systemctl", "reset-failed", name], timeout=None, check=False)
         return running
 
@@ -60,7 +70,14 @@ class Systemd:
 
     def _is_active(self, name: str) -> bool:
         command = ["systemctl", "is-active", "--quiet", name]
-        return run(command, timeout=None, check=False).returncode == 0
+        try:
+            return run(command, timeout=None, accept=_NOT_ACTIVE).returncode == 0
+        except CommandError as error:
+            raise UserError(f"systemd does not say whether {name} runs: {error}") from error
+
+    def _is_enabled(self, name: str) -> bool:
+        result = run(["systemctl", "is-enabled", name], timeout=None, check=False)
+        return result.returncode == 0 and result.stdout.startswith("enabled")
 
     def _systemctl(self, *arguments: str) -> None:
         result = run(["systemctl", *arguments], timeout=None, check=False)
@@ -98,7 +115,8 @@ class Processes:
             ended = partial(self._has_exited, name)
             if not _wait_until(ended, _STOP_TIMEOUT):
                 os.kill(pid, signal.SIGKILL)
-                _wait_until(ended, _STOP_TIMEOUT)
+                if not _wait_until(ended, _STOP_TIMEOUT):
+                    raise UserError(f"{name} (process {pid}) does not end", "a disk or a network share may hang")
             self._file(name, "pid").unlink(missing_ok=True)
         return running
 

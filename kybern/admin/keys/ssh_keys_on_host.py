@@ -140,17 +140,27 @@ def _processes() -> dict[int, Process]:
     return processes
 
 
-def _output(*command: str) -> str:
+def _output(*command: str, errors: list[str] | None = None) -> str:
+    """What a program prints. If it is installed and fails, `errors` gets the reason."""
     try:
-        return subprocess.run(command, capture_output=True, check=False, timeout=60).stdout.decode(errors="replace")
-    except (OSError, subprocess.TimeoutExpired):
+        done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False, timeout=60)
+    except FileNotFoundError:
         return ""
+    except (OSError, subprocess.TimeoutExpired) as error:
+        reason = str(error)
+    else:
+        if done.returncode == 0:
+            return done.stdout
+        reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
+    if errors is not None:
+        errors.append(f"{' '.join(command)}: {reason}")
+    return ""
 
 
-def _sshd_configuration() -> str:
+def _sshd_configuration(errors: list[str]) -> str:
     # `sshd -T` follows every `Include`, but leaves the `Match` blocks out.
     paths = filter(Path.is_file, (Path("/etc/ssh/sshd_config"), *Path("/etc/ssh/sshd_config.d").glob("*.conf")))
-    return "\n".join([_output("sshd", "-T"), *(path.read_text(errors="replace") for path in paths)])
+    return "\n".join([_output("sshd", "-T", errors=errors), *(path.read_text(errors="replace") for path in paths)])
 
 
 def _end_sessions(accounts: Collection[str], fingerprints: Collection[str]) -> int:
@@ -169,8 +179,9 @@ def _end_sessions(accounts: Collection[str], fingerprints: Collection[str]) -> i
 def main(arguments: Sequence[str]) -> None:
     """Do `list` or `remove`, and print as JSON the keys as they were, the ended sessions and the files' errors."""
     fingerprints = arguments[1:] if arguments[0] == "remove" else ()
-    keys, errors, accounts = [], [], set()
-    for account, path in files_of(pwd.getpwall(), _sshd_configuration()):
+    errors: list[str] = []
+    keys, accounts = [], set()
+    for account, path in files_of(pwd.getpwall(), _sshd_configuration(errors)):
         try:
             found = edit(path, fingerprints)
         except OSError as error:

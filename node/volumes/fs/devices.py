@@ -69,6 +69,7 @@ def repair(device: Path) -> None:
         if error.errno == errno.ENOENT:
             return
         raise
-    if result.returncode == _FSCK_UNCORRECTED:
+    # The exit code is a sum of conditions.
+    if result.returncode & _FSCK_UNCORRECTED:
         output = " ".join(f"{result.stdout} {result.stderr}".split())[:1000]
         raise VolumeError(f"'fsck' found errors on device {device} but could not correct them: {output}")

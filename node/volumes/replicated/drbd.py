@@ -55,6 +55,7 @@ _NETWORK = (
 _DISK = ("--fencing=resource-and-stonith", "--on-io-error=detach", "--disk-flushes=no", "--c-fill-target=2048")
 _BLKID_NOTHING_FOUND = 2
 _FSCK_UNCORRECTED = 4
+_PGREP_NONE = 1
 # Columns of a block device's `stat`.
 _READS = 0
 _WRITES = 4
@@ -340,7 +341,9 @@ class Device:
             await self.finish(asyncio.wait([work]), kill)
         await self.finish(self.demote(), kill)
         # The kernel crashes if the thread that calls the helper outlives the device.
-        while not (await self._host.run("pgrep", "-x", "drbd_async_h", check=False)).returncode:  # noqa: ASYNC110
+        while (found := await self._host.run("pgrep", "-x", "drbd_async_h", check=False)).returncode != _PGREP_NONE:
+            if found.returncode:
+                raise OSError(errno.EIO, f"pgrep does not say whether DRBD's threads have ended: {found.stderr}")
             await asyncio.sleep(0.1)
         await self._change("down", self._name)
 

@@ -30,6 +30,17 @@ def test_a_failure_quotes_stderr_and_not_stdin(runner: Runner) -> None:
     assert raised.value.errno == errno.EIO
 
 
+def test_only_the_named_exit_codes_are_accepted(runner: Runner) -> None:
+    assert runner(["sh", "-c", "exit 3"], accept=(3,)).returncode == 3
+    with pytest.raises(CommandError, match="exit code 4"):
+        runner(["sh", "-c", "exit 4"], accept=(3,))
+
+
+def test_a_killed_program_has_given_no_answer(runner: Runner) -> None:
+    with pytest.raises(CommandError, match=r"^sh was ended by signal 9$"):
+        runner(["sh", "-c", "kill -KILL $$", "secret"], check=False)
+
+
 def test_a_missing_program_is_named(runner: Runner) -> None:
     with pytest.raises(CommandError, match=r"^cannot run /no/such/program: No such file") as raised:
         runner(["/no/such/program"])

@@ -74,7 +74,7 @@ def test_a_power_cut_at_any_step_leaves_a_whole_version_and_the_way_back(tmp_pat
     monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
     monkeypatch.setattr(replacing, "restart", restart)
     monkeypatch.setattr(replacing, "_install", lambda _, prefix: install("new", prefix))
-    monkeypatch.setattr(subprocess, "run", lambda *_, **__: None)
+    monkeypatch.setattr(subprocess, "run", lambda words, **_: subprocess.CompletedProcess(words, 0))
     monkeypatch.setattr(replacing, "_sync", lambda _: None)
     monkeypatch.setattr(os, "sync", lambda: pytest.fail("this waits for a volume that hangs"))
     for step in itertools.count():

@@ -197,7 +197,8 @@ class FakeMachine:
         output = self._drbdsetup(*words[1:]) if words[0] == "drbdsetup" else self._program(*words)
         if output is None and check:
             raise CommandError(errno.EIO, f"`{' '.join(words[:2])}` failed")
-        return CommandResult(0 if output is not None else 2, output or "", "")
+        failure = 1 if words[0] in ("pgrep", "test") else 2
+        return CommandResult(0 if output is not None else failure, output or "", "")
 
     def _program(self, program: str, *words: str) -> str | None:
         last, output = words[-1], ""

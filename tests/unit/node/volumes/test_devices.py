@@ -71,13 +71,14 @@ def test_a_blank_device_is_formatted_once_and_again_only_if_the_loss_is_accepted
     scenario(tmp_path / "node", steps)
 
 
-def test_a_device_that_fsck_cannot_repair_is_not_mounted(tmp_path: Path, disk: Disk) -> None:
+@pytest.mark.parametrize("code", [4, 12])
+def test_a_device_that_fsck_cannot_repair_is_not_mounted(tmp_path: Path, disk: Disk, code: int) -> None:
     async def steps(node: Bench) -> None:
         await start(node)
         provision(node, tmp_path)
         make_local(node, disk.path)
         disk.path.write_text("damaged")
-        disk.fsck = 4
+        disk.fsck = code
         use(node, "db")
         assert "could not correct them" in await refusal(node, "db")
         assert not disk.formatted

@@ -78,8 +78,9 @@ async def _run(request: Request) -> list[Outcome]:
         )
     except OSError as error:
         hung = error.errno == errno.ETIMEDOUT
-        text = f"it has not answered within {TIMEOUT:.0f} s" if hung else f"its process cannot be started: {error}"
-        return [Outcome(text, general=True, unchanged=not hung)] * len(request.records)
+        text = f"it has not answered within {TIMEOUT:.0f} s" if hung else f"its process has failed: {error}"
+        has_run = hung or error.errno == errno.EIO
+        return [Outcome(text, general=True, unchanged=not has_run)] * len(request.records)
     try:
         return msgspec.json.decode(done.stdout, type=list[Outcome])
     except msgspec.DecodeError:

@@ -79,6 +79,9 @@ PACKAGES: dict[str, dict[str, str]] = {
         # Without its provider, Vagrant does not check the provider's settings.
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
+        "bsdtar": "libarchive-tools",
+        "rootlesskit": "rootlesskit",
+        "newuidmap": "uidmap",
     },
     # For tests/fault/databases.
     "databases": {

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Mapping
 from pathlib import Path
 
 from lab.cluster import state
@@ -42,7 +43,7 @@ def is_worth_waiting(line: str, exit_code: int) -> bool:
 class Reader:
     """Has a folder, a kubeconfig and a Docker engine."""
 
-    def __init__(self, lab: Lab, folder: Path) -> None:
+    def __init__(self, lab: Lab, folder: Path, variables: Mapping[str, str] | None = None) -> None:
         self._folder = folder
         self._lab = lab.folder.name
         self._environment = {
@@ -57,6 +58,7 @@ class Reader:
             "LAB": self._lab,
             "NODE": str(lab.subnet.host(lab.file.nodes[0])),
             "COLUMNS": "110",
+            **(variables or {}),
         }
 
     def follow(self, page: str, patience: float | None = None) -> dict[Command, str]:
@@ -110,9 +112,9 @@ class Reader:
         return done.returncode, done.stdout.replace(f"@{self._lab}", "@kybern").replace(str(self._folder), "/home/you")
 
 
-def check_guide(lab: Lab, page: str, folder: Path) -> None:
+def check_guide(lab: Lab, page: str, folder: Path, variables: Mapping[str, str] | None = None) -> None:
     """Type the guide `page` in `folder`, and fail if a command prints something other than the guide shows."""
-    different = Reader(lab, folder).follow((ROOT / page).read_text())
+    different = Reader(lab, folder, variables).follow((ROOT / page).read_text())
     assert not different, "".join(f"$ {command.line}\n{printed}" for command, printed in different.items())
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import stat
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -37,7 +38,6 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formatting import several
 
-_FIRST_SUBORDINATE_UID = 100_000
 _NO_DATA = "--no-data starts without it"
 _CONTINUE = "no service was changed; the next apply goes on with the volumes that are still missing"
 
@@ -49,6 +49,8 @@ class Copy:
     claim: str
     origin: Origin
     size: int
+    # Whether Docker reads the path, and not this process.
+    by_engine: bool = False
 
     @property
     def source(self) -> str:
@@ -59,7 +61,7 @@ class Copy:
     def is_data(self) -> bool:
         """Whether a service may have written what is copied."""
         if isinstance(self.origin, Path):
-            return local_files.has_content(self.origin)
+            return self.by_engine or local_files.has_content(self.origin)
         return isinstance(self.origin, DockerVolume)
 
     @property
@@ -100,10 +102,14 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
     paths = {c: path for c, path in origins.items() if isinstance(path, Path) and (with_data or path.is_file())}
     volumes = {claim: origin for claim, origin in origins.items() if isinstance(origin, DockerVolume) and with_data}
     notes: list[Note] = []
+    mapped = _with_mapped_owners(paths.values())
     for claim, path in paths.items():
         try:
-            copies.append(Copy(claim, path, local_files.readable_size(path)))
+            copies.append(Copy(claim, path, local_files.readable_size(path), by_engine=path in mapped))
         except OSError as error:
+            if path in mapped:
+                copies.append(Copy(claim, path, 0, by_engine=True))
+                continue
             problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
             notes.append(_blocker(f"{problem}. {local_files.SUDO_ADVICE}"))
     notes += (note for copy in copies for note in _foreign_owner(converted, copy))
@@ -125,6 +131,17 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
     return copies, notes
 
 
+def _with_mapped_owners(paths: Collection[Path]) -> set[Path]:
+    """The paths that a rootless Docker has written to. Only that engine knows which owners its containers saw."""
+    # If Docker does not answer, the search for running writers reports that.
+    with contextlib.suppress(DockerError):
+        if paths and has_docker() and local_docker.is_rootless_here():
+            containers = local_docker.containers()
+            mounted = (path for path in paths if local_docker.mounting(path, containers) and os.access(path, os.R_OK))
+            return {*filter(local_files.has_subordinate_owner, paths), *filter(local_files.has_content, mounted)}
+    return set()
+
+
 def _starting_empty(volumes: Mapping[str, DockerVolume], copies: Sequence[Copy]) -> list[Note]:
     """Another user or context may have the engine with the data, so the note names the one that was asked."""
     if not (absent := sorted(volumes.keys() - {copy.claim for copy in copies})):
@@ -136,8 +153,8 @@ def _starting_empty(volumes: Mapping[str, DockerVolume], copies: Sequence[Copy])
 
 
 def _foreign_owner(converted: ConvertedProject, copy: Copy) -> Iterator[Note]:
-    """Rootless Docker and Docker Desktop show containers other owners than the files have on this computer."""
-    if not isinstance(copy.origin, Path) or not copy.is_data:
+    """Docker Desktop shows containers other owners than the files have here, and so may another engine."""
+    if not isinstance(copy.origin, Path) or copy.by_engine or not copy.is_data:
         return
     status = copy.origin.stat()
     for document in (workload.document for workload in converted.workloads):
@@ -147,7 +164,9 @@ def _foreign_owner(converted: ConvertedProject, copy: Copy) -> Iterator[Note]:
             writes = any(m["mountPath"] in paths and not m.get("readOnly") for m in container.get("volumeMounts", ()))
             # Without `user:`, the image chooses. Then only an owner that rootless Docker has mapped stands out.
             user = context.get("runAsUser")
-            is_foreign = status.st_uid >= _FIRST_SUBORDINATE_UID if user is None else user not in (0, status.st_uid)
+            is_foreign = (
+                status.st_uid >= local_files.FIRST_SUBORDINATE_ID if user is None else user not in (0, status.st_uid)
+            )
             is_open = status.st_mode & stat.S_IWOTH or (
                 status.st_mode & stat.S_IWGRP and status.st_gid == context.get("runAsGroup")
             )
@@ -269,7 +288,7 @@ def _archive(copy: Copy, warn: Callable[[str], None]) -> Generator[bytes, None, 
     if isinstance(copy.origin, Tree):
         yield from archives.in_pieces(copy.origin.archive())
         return
-    if isinstance(copy.origin, DockerVolume):
+    if isinstance(copy.origin, DockerVolume) or copy.by_engine:
         yield from local_docker.archive(copy.origin)
     else:
         yield from archives.packed(copy.origin, warn)

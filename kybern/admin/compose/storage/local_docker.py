@@ -1,10 +1,11 @@
-"""Asks this computer's Docker for its containers and volumes, and reads a volume. Functions block."""
+"""Asks this computer's Docker for its containers and volumes, and reads a volume or a folder. Functions block."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import re
+import socket
 import subprocess
 import tempfile
 from collections.abc import Generator, Sequence
@@ -82,6 +83,11 @@ def containers() -> list[Container]:
 
 def writers(source: Path | DockerVolume, among: Sequence[Container]) -> list[str]:
     """The names of the running containers that may write to a path or volume."""
+    return mounting(source, [container for container in among if container.running])
+
+
+def mounting(source: Path | DockerVolume, among: Sequence[Container]) -> list[str]:
+    """The names of the containers that have a path or volume in a writable mount."""
 
     def reaches(mount: Mount) -> bool:
         if isinstance(source, DockerVolume):
@@ -92,8 +98,7 @@ def writers(source: Path | DockerVolume, among: Sequence[Container]) -> list[str
             return False
         return mounted.is_relative_to(path) or path.is_relative_to(mounted)
 
-    running = (container for container in among if container.running)
-    return [c.name.lstrip("/") for c in running if any(m.writable and reaches(m) for m in c.mounts or ())]
+    return [c.name.lstrip("/") for c in among if any(m.writable and reaches(m) for m in c.mounts or ())]
 
 
 def repository_digests(image: str) -> list[str]:
@@ -107,6 +112,16 @@ def engine_name() -> str:
         if address := _docker("context", "inspect", "--format={{.Endpoints.docker.Host}}").strip():
             return f"Docker at {os.environ.get('DOCKER_HOST') or address}"
     return "Docker"
+
+
+def is_rootless_here() -> bool:
+    """Whether the engine is a rootless one on this computer, whose files it so sees with other owners.
+
+    Raises:
+        DockerError: when it does not answer.
+    """
+    name, *options = _docker("info", "--format={{.Name}}{{range .SecurityOptions}} {{.}}{{end}}").split() or [""]
+    return "name=rootless" in options and name == socket.gethostname()
 
 
 def volume_names() -> set[str]:
@@ -124,25 +139,32 @@ def volume_sizes() -> dict[str, int]:
     return {name: int(float(number) * 1000 ** _UNITS.index(unit)) for name, number, unit in sizes}
 
 
-def archive(volume: DockerVolume) -> Generator[bytes, None, None]:
-    """A volume as a tar archive. It ends without a DockerError only if it is whole.
+def archive(source: DockerVolume | Path) -> Generator[bytes, None, None]:
+    """A volume, folder or file as a tar archive, with the owners that containers see. Raises DockerError unless whole.
 
     The engine reads the files, through a container that is never started. So this needs no root and no registry, and
     works where the engine runs in a virtual machine.
     """
+    if isinstance(source, DockerVolume):
+        mount, inside = f"--volume={source.name}:/data:ro,nocopy", "/data/."
+    else:
+        inside = "/data/." if source.is_dir() else f"/data/{source.name}"
+        # The option is a line of CSV. Unlike `--volume`, it does not create a folder that the engine lacks.
+        fields = ("type=bind", "readonly", f"source={source.resolve()}", f"target={inside.removesuffix('/.')}")
+        mount = "--mount=" + ",".join('"' + field.replace('"', '""') + '"' for field in fields)
     with contextlib.ExitStack() as stack:
         image = _docker("import", "-", stdin=_EMPTY_ARCHIVE).strip()
         stack.callback(_remove, "image", image)
-        container = _docker("create", f"--volume={volume.name}:/data:ro,nocopy", image, "never-started").strip()
+        container = _docker("create", mount, image, "never-started").strip()
         stack.callback(_remove, "container", container)
         errors = stack.enter_context(tempfile.TemporaryFile())
-        command = ["docker", "cp", f"{container}:/data/.", "-"]
+        command = ["docker", "cp", f"{container}:{inside}", "-"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors) as process:
             while process.stdout is not None and (piece := process.stdout.read(PIECE_BYTES)):
                 yield piece
         if process.returncode:
             errors.seek(0)
-            raise DockerError(f"cannot read all of {volume}: {sentence(errors.read().decode(errors='replace'))}")
+            raise DockerError(f"cannot read all of {source}: {sentence(errors.read().decode(errors='replace'))}")
 
 
 def _remove(kind: str, identifier: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import hashlib
 import os
@@ -18,6 +19,8 @@ from kybern.formats.tar import PIECE_BYTES
 # Each apply reads all configuration and code. Anything larger is treated as data, and is copied once.
 MAX_TREE_BYTES = 256 << 20
 MAX_TREE_ENTRIES = 50_000
+# Rootless Docker gives the users of containers, except root, the numbers from here on.
+FIRST_SUBORDINATE_ID = 100_000
 # People commit these to have an otherwise empty folder in a checkout.
 _PLACEHOLDERS = (".git", ".keep", ".empty", ".placeholder", "readme")
 _LITTER = ("__pycache__", ".DS_Store")
@@ -149,6 +152,18 @@ def readable_size(path: Path) -> int:
     return size
 
 
+def has_subordinate_owner(path: Path) -> bool:
+    """Whether a path, or what this user can see below it, belongs to a user of a rootless engine's containers."""
+
+    def is_subordinate(status: os.stat_result) -> bool:
+        # Users of a directory service have such high numbers too.
+        return status.st_uid >= FIRST_SUBORDINATE_ID and status.st_uid != os.getuid()
+
+    with contextlib.suppress(OSError):
+        return is_subordinate(path.stat()) or any(is_subordinate(status) for _, status in _walk(path))
+    return False
+
+
 def has_content(path: Path) -> bool:
     """Whether a path is more than what a fresh checkout has in the place of data."""
     if path.is_dir():
@@ -163,9 +178,11 @@ def is_placeholder(path: str) -> bool:
 
 def is_state_file(path: Path) -> bool:
     """Whether a single file is one that a service writes to, such as a database, and not its configuration."""
+    # The name comes first, because only a rootless engine may be able to read the file.
+    if path.name.endswith(_STATE_ENDINGS):
+        return True
     with path.open("rb") as file:
-        head = file.read(len(_SQLITE_HEADER))
-    return head == _SQLITE_HEADER or path.name.endswith(_STATE_ENDINGS)
+        return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
 
 
 def is_committed(folder: Path) -> bool:

@@ -167,6 +167,22 @@ def test_data_that_a_container_writes_to_is_not_copied(
     assert plan_copies(result, State("shop", {}, claims(result)), with_data=True) == ([], [])
 
 
+@pytest.mark.parametrize(
+    ("info", "mounted_folder", "by_engine"),
+    [("{} name=rootless", "data", True), ("{} name=rootless", "other", False), ("{} name=seccomp", "data", False),
+     ("not-{} name=rootless", "data", False)],
+)  # fmt: skip
+def test_only_this_computers_rootless_docker_reads_the_folders_that_it_has_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, info: str, mounted_folder: str, by_engine: bool
+) -> None:
+    write(tmp_path, "data/row")
+    fake_docker(tmp_path, monkeypatch, {"Source": f"{tmp_path}/{mounted_folder}", "RW": True})
+    docker = tmp_path / "bin/docker"
+    docker.write_text(docker.read_text().replace("esac", f"info) echo {info.format(os.uname().nodename)};; esac"))
+    (copy,), _ = plan_copies(project(tmp_path, "./data:/a"), NEW, with_data=True)
+    assert copy.by_engine == by_engine
+
+
 def test_an_anonymous_volume_gets_the_data_of_its_container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_docker(tmp_path, monkeypatch, {"Name": "shop_db", "Destination": "/a", "RW": False})
     result = project(tmp_path, "/a /b")

@@ -1,4 +1,4 @@
-"""The few calls of the Docker Engine API that the example images and the lab need (blocking)."""
+"""The few calls of the Docker Engine API that the installer, the example images and the lab need (blocking)."""
 
 from __future__ import annotations
 
@@ -41,6 +41,10 @@ class Engine:
         except UserError:
             return False
         return True
+
+    def info(self) -> dict[str, Any]:
+        """What `docker info` shows."""
+        return dict(json.loads(self._call("GET", "/info")))
 
     def containers(self) -> list[str]:
         """The ids of all containers, running or not."""

@@ -7,26 +7,32 @@ this, so it needs only the standard library of Python 3.10.
 from __future__ import annotations
 
 import contextlib
+import errno
 import json
 import os
 import re
 import shlex
 import stat
-import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from kybern import atomic_file
+from kybern.command import CommandError, run
+from kybern.errors import UserError
+from kybern.host.docker_engine import Engine
 
 LIVE_RESTORE = "live-restore"
+SOCKET = Path("/var/run/docker.sock")
 # The arguments of `systemctl` whose output `flags_of_unit` reads.
 SHOW_UNIT = ("show", "docker", "--property=ExecStart,Environment,EnvironmentFiles")
 # Beside the settings, this file says that the installer has added `live-restore`, and whether it has created them.
 _NOTE = ".kybern-live-restore"
 _CREATED = "created\n"
 _VALIDATION_TIMEOUT = 30
+_RELOAD_TIMEOUT = 10.0
 
 
 def flags_of_unit(shown: str) -> list[str]:
@@ -71,10 +77,32 @@ def refusal_of(settings: Mapping[str, object], flags: Sequence[str]) -> str:
         file.flush()
         try:
             command = ["dockerd", *flags, "--validate", f"--config-file={file.name}"]
-            done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_VALIDATION_TIMEOUT)
-        except (OSError, subprocess.TimeoutExpired):
+            done = run(command, check=False, timeout=_VALIDATION_TIMEOUT)
+        except CommandError as error:
+            return "" if error.errno == errno.ENOENT else str(error)
+    if done.returncode == 0 or "unknown flag: --validate" in done.stderr:
+        return ""
+    return done.stderr.strip() or f"exit code {done.returncode}"
+
+
+def reload(*, live_restore: bool) -> str:
+    """Let a running engine read its settings, and read the result back. Returns why it does not have this value."""
+    engine = Engine(SOCKET)
+    try:
+        if run(["systemctl", "is-active", "docker"], check=False).returncode != 0:
             return ""
-    return "" if done.returncode == 0 or "unknown flag: --validate" in done.stderr else done.stderr.strip()
+        run(["systemctl", "reload", "docker"])
+        # A reload is only a signal, so the engine carries it out a moment later, or only logs why it does not.
+        deadline = time.monotonic() + _RELOAD_TIMEOUT
+        while engine.info().get("LiveRestoreEnabled") != live_restore:
+            if time.monotonic() > deadline:
+                return "a reload has not changed it; `journalctl --unit docker` may say why"
+            time.sleep(0.1)
+    except CommandError as error:
+        return "" if error.errno == errno.ENOENT else str(error)
+    except UserError as error:
+        return str(error)
+    return ""
 
 
 def note_change(path: Path) -> None:
@@ -84,7 +112,7 @@ def note_change(path: Path) -> None:
 
 
 def take_back(path: Path) -> None:
-    """Remove `live-restore` from the settings, if the installer has added it. All else in them stays.
+    """Remove `live-restore` from the settings and from a running engine, if the installer has added it.
 
     Raises:
         OSError, ValueError: when the settings cannot be read or written.
@@ -94,13 +122,21 @@ def take_back(path: Path) -> None:
         return
     settings = json.loads(path.read_text(encoding="utf-8-sig").strip() or "{}") if path.exists() else {}
     if isinstance(settings, dict) and settings.get(LIVE_RESTORE) is True:
+        # A reload leaves alone what the file does not mention.
+        _write(path, {**settings, LIVE_RESTORE: False})
+        if problem := reload(live_restore=False):
+            print(f"note: Docker keeps {LIVE_RESTORE} until it restarts: {problem}", file=sys.stderr)
         del settings[LIVE_RESTORE]
         if settings or note.read_text() != _CREATED:
-            text = json.dumps(settings, indent=2) + "\n"
-            atomic_file.write(path.resolve(), text.encode(), mode=stat.S_IMODE(path.stat().st_mode))
+            _write(path, settings)
         else:
             path.unlink()
     note.unlink()
+
+
+def _write(path: Path, settings: Mapping[str, object]) -> None:
+    text = json.dumps(settings, indent=2) + "\n"
+    atomic_file.write(path.resolve(), text.encode(), mode=stat.S_IMODE(path.stat().st_mode))
 
 
 if __name__ == "__main__":

@@ -7,9 +7,10 @@ this module uses only the standard library of Python 3.10.
 from __future__ import annotations
 
 import contextlib
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+
+from kybern.command import run
 
 UFW = "ufw"
 FIREWALLD = "firewalld"
@@ -21,8 +22,8 @@ def active() -> str:
     with contextlib.suppress(OSError):
         if b"ENABLED=yes" in Path("/etc/ufw/ufw.conf").read_bytes().splitlines():
             return UFW
-    with contextlib.suppress(OSError, subprocess.SubprocessError):
-        subprocess.run(["systemctl", "is-active", FIREWALLD], capture_output=True, check=True, timeout=10)
+    with contextlib.suppress(OSError):
+        run(["systemctl", "is-active", FIREWALLD], timeout=10)
         return FIREWALLD
     return ""
 

@@ -12,7 +12,6 @@ import re
 import shutil
 import socket
 import stat
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -21,8 +20,9 @@ from pathlib import Path
 
 from kybern import atomic_file
 from kybern.backups import restic_program
+from kybern.command import CommandError, run
 from kybern.errors import UserError
-from kybern.host import docker_settings, firewalls
+from kybern.host import docker_settings, firewalls, neighbours
 from kybern.host.docker_settings import LIVE_RESTORE
 
 DAEMONS = ("kybern-store", "kybern-master", "kybern-node")
@@ -38,7 +38,7 @@ NETWORKD_SETTINGS = (Path("/etc/systemd/networkd.conf.d/kybern.conf"), Path("/et
 NEEDRESTART_SETTINGS = Path("/etc/needrestart/conf.d/kybern.conf")
 # What runs a node's containers: Docker, containerd, or (`cri`) another CRI runtime, which its owner installs.
 DOCKER, CONTAINERD, CRI = RUNTIMES = ("docker", "containerd", "cri")
-_DOCKER_SOCKET = Path("/var/run/docker.sock")
+_DOCKER_SOCKET = docker_settings.SOCKET
 _CRI_SOCKETS = (Path("/run/containerd/containerd.sock"), Path("/var/run/crio/crio.sock"))
 _NODE_SETTINGS = Path("/etc/kybern/node.yaml")
 _CONTAINERD_SETTINGS = Path("/etc/containerd/config.toml")
@@ -54,6 +54,7 @@ _NODE_PROGRAMS = {
     "haproxy": "haproxy",
     "wg": "wireguard-tools",
 }
+_DOCKER_CLIENT = ("docker-cli", "docker-buildx")
 # A node works without them, so they are asked for only where they can be installed.
 _OPTIONAL_PROGRAMS = {"drbdsetup": "drbd-utils", "dmsetup": "dmsetup"}
 # Copied from kybern.config.validation, which needs more than the standard library.
@@ -118,9 +119,12 @@ class HostFacts:
     swap: bool = False
     memory: int = 4 << 30
     docker_settings: Mapping[str, object] | None = field(default_factory=dict)
-    # The arguments of dockerd in its unit.
-    docker_flags: Sequence[str] = ()
+    # The arguments of dockerd in its unit; None if systemd does not tell them.
+    docker_flags: Sequence[str] | None = ()
     docker_in_swarm: bool = False
+    # The bridges of Docker's networks, by their address ranges.
+    docker_networks: Mapping[str, str] = field(default_factory=dict)
+    claimed: neighbours.Claimed = field(default_factory=neighbours.Claimed)
     # The runtimes that are installed but do not start at boot. `make up` leaves them so.
     disabled_runtimes: frozenset[str] = frozenset()
 
@@ -151,7 +155,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
     memory = next(int(x.split()[1]) for x in _read("/proc/meminfo").splitlines() if x.startswith("MemTotal")) * 1024
     systemd = SYSTEMD_RUN_DIR.is_dir()
     settings = _docker_settings()
-    flags = docker_settings.flags_of_unit(_output_of("systemctl", *docker_settings.SHOW_UNIT)) if systemd else []
+    flags = _docker_flags() if systemd else []
     return HostFacts(
         name=socket.gethostname().partition(".")[0].lower(),
         root=os.geteuid() == 0,
@@ -179,7 +183,9 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         memory=memory,
         docker_settings=settings,
         docker_flags=flags,
-        docker_in_swarm=docker_settings.has_swarm_state(settings or {}, flags),
+        docker_in_swarm=docker_settings.has_swarm_state(settings or {}, flags or ()),
+        docker_networks=neighbours.docker_networks(),
+        claimed=neighbours.claimed_by(_read(str(_NODE_SETTINGS))),
         disabled_runtimes=frozenset(
             name
             for name in (DOCKER, CONTAINERD, "crio")
@@ -260,7 +266,26 @@ def _node_preflight_checks(host: HostFacts) -> list[PreflightProblem]:
     if host.swap:
         remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
         failures.append(PreflightProblem("swap is on", remedy))
-    return failures
+    return failures + _neighbour_problems(host)
+
+
+def _neighbour_problems(host: HostFacts) -> list[PreflightProblem]:
+    """What a node would take from the host's own containers. A new cluster that begins here avoids or refuses it."""
+    problems, claimed = [], host.claimed
+    if host.docker_in_swarm and claimed.vxlan_port == neighbours.SWARM_PORT:
+        text = (
+            f"in a cluster with vxlan_port {claimed.vxlan_port}, this node drops the overlay traffic of the Swarm's "
+            "machines that are not nodes too"
+        )
+        command = f"`kybern config set vxlan_port={neighbours.PORT_BESIDE_SWARM}`"
+        remedy = f"run {command}, and restart the nodes' agents"
+        if not host.member:
+            remedy = f"a cluster that begins here takes another port; in one that exists, first {remedy}"
+        problems.append(PreflightProblem(text, remedy))
+    if text := neighbours.overlap(host.docker_networks, (claimed.pod_cidr, claimed.service_cidr)):
+        remedy = "a node cuts its containers off, so give that network another subnet, or a new cluster other ranges"
+        problems.append(PreflightProblem(text, remedy))
+    return problems
 
 
 def _live_restore_problem(host: HostFacts) -> PreflightProblem | None:
@@ -268,11 +293,14 @@ def _live_restore_problem(host: HostFacts) -> PreflightProblem | None:
     settings, remove = host.docker_settings or {}, f'take "{LIVE_RESTORE}" out of {DOCKER_SETTINGS}'
     if host.docker_in_swarm and settings.get(LIVE_RESTORE):
         return PreflightProblem("Docker will not start again, because a Swarm does not allow live-restore", remove)
-    if LIVE_RESTORE in settings and docker_settings.has_flag(host.docker_flags, LIVE_RESTORE):
+    if LIVE_RESTORE in settings and docker_settings.has_flag(host.docker_flags or (), LIVE_RESTORE):
         return PreflightProblem("Docker will not start again, because its unit has --live-restore too", remove)
     if host.docker_in_swarm:
         text = "this machine is in a Swarm, which does not allow live-restore, so pods restart whenever Docker does"
         return PreflightProblem(text, "after `docker swarm leave`, run `kybern install --node` again")
+    if host.docker_flags is None and LIVE_RESTORE not in settings:
+        text = "systemd does not tell Docker's flags, so live-restore is left alone"
+        return PreflightProblem(text, "when `systemctl show docker` works, run `kybern install --node` again")
     if host.docker_settings is None:
         remedy = f'add "{LIVE_RESTORE}": true to it yourself, so that pods survive a restart of the engine'
         return PreflightProblem(f"{DOCKER_SETTINGS} is not JSON", remedy)
@@ -281,7 +309,8 @@ def _live_restore_problem(host: HostFacts) -> PreflightProblem | None:
 
 def _needs_live_restore(host: HostFacts) -> bool:
     """Whether the setting is missing, and Docker would start with it."""
-    is_set = LIVE_RESTORE in (host.docker_settings or {}) or docker_settings.has_flag(host.docker_flags, LIVE_RESTORE)
+    is_flag = docker_settings.has_flag(host.docker_flags or (), LIVE_RESTORE)
+    is_set = LIVE_RESTORE in (host.docker_settings or {}) or is_flag
     return host.runtime == DOCKER and not is_set and _live_restore_problem(host) is None
 
 
@@ -335,9 +364,7 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
 
 
 def _enable(unit: str) -> None:
-    done = subprocess.run(["systemctl", "enable", "--now", unit], check=False, capture_output=True, text=True)
-    if done.returncode != 0:
-        raise OSError(done.stderr.strip())
+    run(["systemctl", "enable", "--now", unit], timeout=None)
 
 
 def _install(packages: Sequence[str]) -> None:
@@ -347,10 +374,10 @@ def _install(packages: Sequence[str]) -> None:
     # One unreachable repository must not stop the installation.
     update_errors = _apt([*command, "-o", "APT::Update::Error-Mode=any", "update"], environment)
     # Debian 13 has the `docker` command, and the builder that it needs, in packages that are only recommended.
-    if "docker.io" in packages and "Recommends: docker-cli" in _output_of(
-        "env", "LC_ALL=C", "apt-cache", "depends", "docker.io"
-    ):
-        packages = [*packages, "docker-cli", "docker-buildx"]
+    if "docker.io" in packages:
+        # 100 stands for a package that apt does not know, which the installation then reports.
+        depends = run(["apt-cache", "depends", "docker.io"], env={**environment, "LC_ALL": "C"}, accept=(100,))
+        packages = [*packages, *(_DOCKER_CLIENT if "Recommends: docker-cli" in depends.stdout else ())]
     install = [*command, "-y", "install", "--no-install-recommends", *packages]
     if errors := _apt(install, environment):
         raise OSError(f"{errors}; before that, `apt-get update` said: {update_errors}" if update_errors else errors)
@@ -369,7 +396,7 @@ def _apt(command: Sequence[str], environment: Mapping[str, str]) -> str:
     """
 
     def errors_of(*words: str) -> str:
-        done = subprocess.run(words, env={**environment, "LC_ALL": "C"}, input="", capture_output=True, text=True)  # noqa: PLW1510
+        done = run(words, env={**environment, "LC_ALL": "C"}, timeout=None, check=False)
         # dpkg gives its reasons on the standard output.
         last_words = [*done.stdout.split()[-80:], *done.stderr.split()[-80:]]
         return " ".join(last_words) or f"exit code {done.returncode}" if done.returncode else ""
@@ -419,21 +446,21 @@ def _write(path: Path, text: str) -> None:
 
 def _systemctl_or_note(consequence: str, *arguments: str) -> None:
     """Run systemctl for something without which the installation is still usable, and say so if it fails."""
-    done = subprocess.run(["systemctl", *arguments], check=False, capture_output=True, text=True)
-    if done.returncode != 0:
-        print(f"note: {consequence}: `systemctl {' '.join(arguments)}` said: {done.stderr.strip()}", file=sys.stderr)
+    try:
+        run(["systemctl", *arguments], timeout=None)
+    except CommandError as error:
+        print(f"note: {consequence}: {error}", file=sys.stderr)
 
 
 def _live_restore(host: HostFacts) -> None:
     before = host.docker_settings or {}
-    if refusal := docker_settings.refusal_of({**before, LIVE_RESTORE: True}, host.docker_flags):
+    if refusal := docker_settings.refusal_of({**before, LIVE_RESTORE: True}, host.docker_flags or ()):
         print(f"note: pods stop when Docker restarts, since it refuses {LIVE_RESTORE}: {refusal}", file=sys.stderr)
         return
     docker_settings.note_change(DOCKER_SETTINGS)
     _write(DOCKER_SETTINGS, json.dumps({**before, LIVE_RESTORE: True}, indent=2) + "\n")
-    if host.systemd and _output_of("systemctl", "is-active", "docker") == "active":
-        # This setting needs only a reload.
-        _systemctl_or_note(f"{LIVE_RESTORE} is off until Docker restarts", "reload", "docker")
+    if host.systemd and (problem := docker_settings.reload(live_restore=True)):
+        print(f"note: Docker runs without {LIVE_RESTORE}, so its restart stops the pods: {problem}", file=sys.stderr)
 
 
 def _configure_networkd(source: Path) -> None:
@@ -460,7 +487,7 @@ def _units(paths: InstallPaths, units: Path, host: HostFacts) -> None:
         _write(paths.units / unit.name, unit_for(unit.read_text(), paths.prefix, Path(sys.base_prefix)))
     Path("/etc/kybern").mkdir(mode=0o700, exist_ok=True)
     if host.systemd:
-        subprocess.run(["systemctl", "daemon-reload"], check=True)
+        run(["systemctl", "daemon-reload"], timeout=None)
         if host.member:
             _systemctl_or_note("the certificates are not renewed", "enable", "--now", f"{RENEWAL_UNIT}.timer")
 
@@ -540,10 +567,23 @@ def _docker_settings() -> Mapping[str, object] | None:
     return settings if isinstance(settings, dict) else None
 
 
-def _output_of(*command: str) -> str:
+def _docker_flags() -> list[str] | None:
     try:
-        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=10).stdout.strip()
-    except (OSError, subprocess.TimeoutExpired):
+        return docker_settings.flags_of_unit(run(["systemctl", *docker_settings.SHOW_UNIT]).stdout)
+    except CommandError:
+        return None
+
+
+def in_swarm() -> bool:
+    """Whether this host's Docker is a member of a Swarm."""
+    return docker_settings.has_swarm_state(_docker_settings() or {}, _docker_flags() or ())
+
+
+def _output_of(*command: str) -> str:
+    """The state that a query of systemd prints, such as `inactive`. Its exit code only repeats that."""
+    try:
+        return run(command, check=False, timeout=10).stdout.strip()
+    except CommandError:
         return ""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,15 +13,18 @@ import yaml
 
 from kybern.admin.host.identity import default_address
 from kybern.admin.host.masters import grpc_addresses
+from kybern.admin.host.systemd import uses_units
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Service
 from kybern.bootstrap import membership
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, check_name, parse_settings
 from kybern.client.grpc import GrpcClient
+from kybern.config.models import Cluster
 from kybern.errors import UserError
-from kybern.host import package_data
+from kybern.host import installer, neighbours, package_data
 from kybern.pki import utc_now
+from kybern.struct import replace
 
 _EXAMPLE_TIMEOUT = 120.0
 _KINDS = {"Deployment": resources.DEPLOYMENTS, "Service": resources.SERVICES}
@@ -34,13 +38,37 @@ def without_node_ports(document: dict[str, Any]) -> dict[str, Any]:
     return {**document, "spec": {**document["spec"], "type": "ClusterIP", "ports": ports}}
 
 
-def configure_machine(layout: Layout, name: str, address: str, options: NodeOptions) -> None:
+def beside_neighbours(layout: Layout, cluster: Cluster, given: Sequence[str], report: Callable[[str], None]) -> Cluster:
+    """The settings of a new cluster that begins on this node, so that the machine's own containers keep working.
+
+    `given` are the user's `NAME=VALUE` pairs, which stay as they are.
+
+    Raises:
+        UserError: when a range of the cluster would cut a network of Docker off.
+    """
+    if not uses_units(layout):
+        return cluster
+    if problem := neighbours.overlap(neighbours.docker_networks(), (cluster.pod_cidr, cluster.service_cidr)):
+        remedy = "give that network another subnet, or choose ranges: `kybern init --node --pod-cidr --service-cidr`"
+        raise UserError(f"{problem}, so its containers would be cut off; no cluster was made", remedy)
+    port = neighbours.PORT_BESIDE_SWARM
+    is_chosen = any(pair.partition("=")[0] == "vxlan_port" for pair in given) or cluster.wireguard_port == port
+    if is_chosen or not installer.in_swarm():
+        return cluster
+    report(f"note: the Swarm keeps UDP port {cluster.vxlan_port}, so nodes use {port} for VXLAN (`vxlan_port`)")
+    return replace(cluster, vxlan_port=port)
+
+
+def configure_machine(
+    layout: Layout, name: str, address: str, options: NodeOptions, report: Callable[[str], None]
+) -> None:
     """Make this machine a master, unless it is one, and a node."""
     now = utc_now()
     if not (layout.folder / "cluster.yaml").exists():
         host_address = address or default_address()
         members = {check_name("--name", name): host_address}
-        file = ClusterFile(f"https://{host_address}:6443", members, parse_settings([]))
+        cluster = beside_neighbours(layout, parse_settings([]), (), report)
+        file = ClusterFile(f"https://{host_address}:6443", members, cluster)
         membership.init(file, name, layout, now)
     membership.add_local_node(layout, options, now)
 

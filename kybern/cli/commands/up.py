@@ -60,7 +60,7 @@ def up(
     if not (layout.folder / "node.yaml").exists():
         cri = "" if docker else installer.cri_endpoint()
         options = NodeOptions(docker, cgroup_parent, cri=cri)
-        configure_machine(layout, name or host_name(), address, options)
+        configure_machine(layout, name or host_name(), address, options, typer.echo)
     node = load_config(layout.folder / "node.yaml", NodeConfig)
     assert node is not None  # noqa: S101 - it was written above
     services = service_manager(layout)

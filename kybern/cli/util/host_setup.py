@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -70,7 +69,7 @@ def install_host(*, node: bool, runtime: str = "", paths: InstallPaths | None = 
             typer.echo(f"==> {step.text}", err=True)
         try:
             step.act()
-        except (subprocess.CalledProcessError, OSError) as error:
+        except OSError as error:
             raise UserError(f"cannot {step.text}: {error}", f"Python is {sys.executable}") from error
     if host.member and enable_joining(CONFIG_DIR):
         typer.echo("master.yaml: hosts can join with tokens once kybern-master is restarted", err=True)

@@ -18,14 +18,14 @@ def test_a_swarm_member_keeps_its_settings_and_gets_a_note():
     host = HostFacts(docker_in_swarm=True)
     assert is_planned(replace(host, docker_in_swarm=False))
     assert not is_planned(host)
-    [note] = preflight_checks(host, node=True)
+    note, _about_the_port = preflight_checks(host, node=True)
     assert not note.fatal
     assert "docker swarm leave" in note.remedy
 
 
 def test_a_swarm_member_with_live_restore_is_told_that_docker_will_not_start_again():
     host = HostFacts(docker_in_swarm=True, docker_settings={"live-restore": True})
-    [note] = preflight_checks(host, node=True)
+    note, _about_the_port = preflight_checks(host, node=True)
     assert "will not start" in note.text
 
 

@@ -89,7 +89,8 @@ def has_held_data(folder: Path) -> bool:
 def size_of(folder: Path) -> int | None:
     """The bytes that a folder takes; None if they cannot be counted soon."""
     try:
-        return int(command.run(["du", "-sxB1", "--", folder], timeout=_MEASURE_TIMEOUT).stdout.split()[0])
+        # These options are POSIX's, because `kybern volume import` measures folders on macOS too.
+        return 1024 * int(command.run(["du", "-skx", "--", folder], timeout=_MEASURE_TIMEOUT).stdout.split()[0])
     except OSError:
         return None
 

@@ -9,6 +9,7 @@ import pytest
 from kybern.admin.host import identity
 from kybern.admin.host.systemd import Systemd
 from kybern.admin.keys import ssh_keys_on_host
+from kybern.admin.volumes import archives
 from kybern.backups import steps
 from kybern.backups.errors import BackupError
 from kybern.errors import UserError
@@ -40,6 +41,11 @@ def test_a_daemon_that_systemd_does_not_stop_and_disable_ends_a_reset(program, s
 def test_units_that_are_not_installed_need_no_stopping(program):
     program("systemctl", "case $1 in is-active) exit 3;; *) exit 1;; esac")
     assert Systemd().stop(["kybern-store"]) == []
+
+
+def test_a_folder_is_measured_with_a_du_that_has_only_the_options_of_posix(program, tmp_path):
+    program("du", 'while getopts aHkLsx option; do [ "$option" != "?" ] || exit 64; done; echo 12 folder')
+    assert archives.size_of(str(tmp_path)) == 12 * 1024
 
 
 def test_the_error_of_ip_is_passed_on(program):

@@ -18,13 +18,14 @@ from tests.lab.machines.asking import ADMIN, answers, containers, join_line
 from tests.lab.machines.hosts import TIMEOUT, Host, Site, wait_for
 from tests.lab.machines.packages import WHEEL
 from tests.manual import typed
+from tests.waiting import eventually
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 OWN_SETTINGS = {"log-driver": "local"}
 LIVE_RESTORE = "docker info --format '{{.LiveRestoreEnabled}}'"
 # A container asks the service `web` by its name, on their network.
-ASKS_WEB = "docker exec $(docker ps --quiet --filter name=client) wget -T 2 -qO- http://web:8080 | grep 'hello 2'"
+ASKS_WEB = "docker exec $(docker ps --quiet --filter name=client) timeout 3 wget -qO- web:8080 | grep 'hello 2'"
 CLIENT = "kybern/busybox:1 sleep 9000"
 
 
@@ -55,7 +56,9 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 def until_docker_serves(site: Site) -> None:
     """Wait until visitors reach both published ports, and both clients their service; one does so across hosts."""
     wait_for(lambda: is_published(site["m1"]) and is_published(site["n2"]), 90)
-    wait_for(lambda: all(site[name].run(ASKS_WEB).returncode == 0 for name in ("n1", "n2")), 60)
+    eventually(
+        lambda: site["n1"](ASKS_WEB) and site["n2"](ASKS_WEB), timeout=90, interval=1, retry_on=(AssertionError,)
+    )
 
 
 def is_published(host: Host) -> bool:
@@ -93,6 +96,14 @@ def test_installing_leaves_the_containers_running_and_reachable(site: Site) -> N
 def test_after_a_reboot_both_the_services_and_a_pod_answer(site: Site) -> None:
     reboot(site["n2"], site["m1"])
     wait_for(lambda: answers(site["m1"]) and answers(site["n2"]))
+    until_docker_serves(site)
+
+
+def test_a_node_that_has_the_swarms_port_admits_the_trusted_machines(site: Site) -> None:
+    m1, n1 = site["m1"], site["n1"]
+    m1("kybern config set vxlan_port=4789 && systemctl restart kybern-node")
+    wait_for(lambda: n1.run(ASKS_WEB).returncode != 0, 60)
+    m1(f"kybern config set trusted_networks={n1.address}/32")
     until_docker_serves(site)
 
 

@@ -16,6 +16,11 @@ NO_RESOURCE = Resource("", "", "", "")
 EVERY_RESOURCE = Resource("*", "", "", "*", namespaced=False)
 
 
+def deputy_verb(mode: str, verb: str) -> str:
+    """The verb that lets a deputy use another user's verb in a mode of constrained impersonation."""
+    return f"impersonate-on:{mode}:{verb}"
+
+
 @dataclass(frozen=True, slots=True)
 class AccessRequest:
     """One request: who wants to do what with which object, or with which path when `path` is set.
@@ -41,7 +46,7 @@ class AccessRequest:
         if self.user.deputy is None:
             return None
         deputy, mode = self.user.deputy
-        return replace(self, user=deputy, verb=f"impersonate-on:{mode}:{self.verb}")
+        return replace(self, user=deputy, verb=deputy_verb(mode, self.verb))
 
     def denied(self, reason: str = "") -> StatusError:
         """The refusal, in Kubernetes' words."""

@@ -66,7 +66,9 @@ class RbacAuthorizer:
             lookup.follow(resource, self._binding_changed)
 
     def decide(self, access: AccessRequest) -> AuthorizationResult:
-        """Whether some role allows a request; it never denies one."""
+        """Whether some role allows a request, and another any deputy who makes it; it never denies one."""
+        if (of_deputy := access.of_deputy()) is not None and not (result := self.decide(of_deputy)).allowed:
+            return result
         resource = access.resource
         key = (
             access.user.name, access.user.groups, access.verb, resource.group, resource.plural, access.subresource,

@@ -11,10 +11,12 @@ from kybern.api.kinds import rbac
 from kybern.api.resources import Resource
 from kybern.api.types.rbac import BindingSubject, ClusterRole, PolicyRule, RoleBinding
 from kybern.document import Document
+from kybern.struct import replace
 from master.admission.attributes import AdmissionRequest, Operation
-from master.auth.attributes import AccessRequest
+from master.auth.attributes import AccessRequest, deputy_verb
 from master.auth.authorizer import Authorizer, privileged
 from master.auth.rbac_rules import EVERYTHING, compact, uncovered
+from master.interface import User
 
 _ROLES = frozenset({rbac.ROLES, rbac.CLUSTER_ROLES})
 _BINDINGS = frozenset({rbac.ROLE_BINDINGS, rbac.CLUSTER_ROLE_BINDINGS})
@@ -79,7 +81,14 @@ class RbacEscalationCheck:
         return (await self._authorizer.decide(access)).allowed
 
     async def _confirm_no_escalation(self, request: AdmissionRequest, granted: Sequence[PolicyRule]) -> None:
-        user = request.user
+        await self._confirm_held(request, request.user, granted)
+        if request.user.deputy is not None:
+            # Otherwise a deputy could give itself all rights of the user whom it may act as only in part.
+            deputy, mode = request.user.deputy
+            rules = [replace(rule, verbs=tuple(deputy_verb(mode, verb) for verb in rule.verbs)) for rule in granted]
+            await self._confirm_held(request, deputy, rules)
+
+    async def _confirm_held(self, request: AdmissionRequest, user: User, granted: Sequence[PolicyRule]) -> None:
         owned = list(self._authorizer.roles.rules(user, request.namespace))
         count = sum(map(_permissions, granted))
         if count > MAX_PERMISSIONS:

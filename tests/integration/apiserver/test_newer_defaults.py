@@ -1,5 +1,7 @@
 """What Kubernetes 1.36 and 1.37 allow without a new field, and the claims for devices that it refuses."""
 
+from contextlib import nullcontext
+
 import msgspec
 import pytest
 
@@ -9,7 +11,9 @@ from kybern.api.kinds import admissionregistration, authentication, rbac
 from kybern.api.kinds.batch import JOBS
 from kybern.api.kinds.resource import RESOURCE_CLAIM_TEMPLATES, RESOURCE_CLAIMS
 from kybern.client.interface import PatchType
+from kybern.findings import Finding, Next, Ref
 from master.auth import users
+from master.health.visibility import visible
 from master.interface import User
 from tests.integration.apiserver.api import config_map, node, pod, service
 
@@ -149,6 +153,30 @@ async def test_a_deputy_may_do_only_what_both_users_may(api):
     for headers in ({"User": f"{BOSS}2"}, {"User": BOSS, "Group": "team"}, {"User": "boss"}):
         with pytest.raises(StatusError, match="cannot impersonate"):
             await acting(api, **headers)
+
+
+@pytest.mark.parametrize("of_boss", [("", "pods", "*"), ("*", "*", "*")])
+@pytest.mark.parametrize("verbs", [(), ("get", "list")])
+async def test_a_deputy_sees_only_the_findings_that_both_users_may(api, of_boss, verbs):
+    await grant(api, BOSS, of_boss)
+    reads = [("", "pods", f"impersonate-on:serviceaccount:{verb}") for verb in verbs]
+    await grant(api, "ann", (IDENTITIES, "serviceaccounts", "impersonate:serviceaccount"), *reads)
+    deputy = await acting(api, User=BOSS)
+    finding = Finding("CrashLoop", "It crashes.", Next("Read its log"), Ref("Pod", "default", "a"))
+    report = await visible([finding], deputy.user, api.server.authorizer, api.server.registry)
+    assert (report.findings, report.complete) == ((finding,) if verbs else (), False)
+
+
+@pytest.mark.parametrize("verbs", [(), ("get",)])
+async def test_a_deputy_grants_only_what_both_users_may(api, verbs):
+    await grant(api, BOSS, ("*", "*", "*"))
+    on = "impersonate-on:serviceaccount"
+    rights = [("", "secrets", f"{on}:{verb}") for verb in verbs], (rbac.ROLES.group, "roles", f"{on}:create")
+    await grant(api, "ann", (IDENTITIES, "serviceaccounts", "impersonate:serviceaccount"), *rights[0], rights[1])
+    deputy = await acting(api, User=BOSS)
+    role = {"metadata": {"name": "r"}, "rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]}
+    with nullcontext() if verbs else pytest.raises(StatusError, match="not currently held"):
+        await deputy.create(rbac.ROLES, role)
 
 
 async def test_a_deputy_cannot_take_a_group_that_bypasses_roles(api):

@@ -35,7 +35,7 @@ def build_images(builds: Sequence[Build], report: Callable[[str], object]) -> di
     """
     results = {}
     # A builder of buildx other than the engine's own keeps the result to itself, unless it is told to load it.
-    load = ["--load"] if builds and not _is_legacy_builder() else []
+    load = ["--load"] if builds and not _lacks_load() else []
     for build in builds:
         report(f"building {build.service}")
         # Attestations hold the time, so an unchanged image would get a new digest.
@@ -58,10 +58,10 @@ def build_images(builds: Sequence[Build], report: Callable[[str], object]) -> di
     return results
 
 
-def _is_legacy_builder() -> bool:
-    """Whether `docker build` is the command from before buildx, which refuses `--load`."""
+def _lacks_load() -> bool:
+    """Whether `docker build` is the command from before buildx, which refuses `--load`, even if it uses BuildKit."""
     text = _ask("build", "--help")
-    return "--force-rm" in text and "--load" not in text
+    return bool(text) and "--load" not in text
 
 
 def _ask(*arguments: str) -> str:

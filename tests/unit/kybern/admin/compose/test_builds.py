@@ -102,7 +102,8 @@ def test_a_missing_docker_and_a_failed_build_stop_the_apply(tmp_path: Path, monk
     assert (tmp_path / "docker.given").read_text() == "FROM x --file=-\n"
 
 
-@pytest.mark.parametrize(("usage", "loads"), [("--load", True), ("--force-rm", False)])
+# With DOCKER_BUILDKIT=1, Docker 20.10 has neither buildx's options nor those of the legacy builder.
+@pytest.mark.parametrize(("usage", "loads"), [("--load", True), ("--force-rm", False), ("--secret", False)])
 def test_a_build_loads_its_result_and_returns_its_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, usage: str, *, loads: bool
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -64,12 +65,14 @@ def repair(device: Path) -> None:
         OSError, VolumeError: when errors remain, or it does not end.
     """
     try:
-        result = command.run(["fsck", "-a", device], timeout=_TIMEOUT, check=False)
+        environment = {**os.environ, "LC_ALL": "C"}
+        result = command.run(["fsck", "-a", device], timeout=_TIMEOUT, check=False, env=environment)
     except command.CommandError as error:
         if error.errno == errno.ENOENT:
             return
         raise
-    # The exit code is a sum of conditions.
-    if result.returncode & _FSCK_UNCORRECTED:
-        output = " ".join(f"{result.stdout} {result.stderr}".split())[:1000]
-        raise VolumeError(f"'fsck' found errors on device {device} but could not correct them: {output}")
+    output = " ".join(f"{result.stdout} {result.stderr}".split())
+    # The exit code is a sum of conditions. e2fsck also reports errors if a newer system has made the file system, which
+    # it then has not checked. The kernel refuses the features that it cannot use.
+    if result.returncode & _FSCK_UNCORRECTED and "has unsupported feature" not in output:
+        raise VolumeError(f"'fsck' found errors on device {device} but could not correct them: {output[:1000]}")

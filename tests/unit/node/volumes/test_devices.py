@@ -87,6 +87,12 @@ def test_a_device_that_fsck_cannot_repair_is_not_mounted(tmp_path: Path, disk: D
     scenario(tmp_path / "node", steps)
 
 
+def test_a_file_system_that_is_too_new_for_fsck_is_left_to_the_kernel(monkeypatch: pytest.MonkeyPatch) -> None:
+    said = "sdb has unsupported feature(s): FEATURE_C12\ne2fsck: Get a newer version of e2fsck!\n"
+    monkeypatch.setattr(command, "run", lambda *_, **__: command.CommandResult(12, "still has errors", said))
+    devices.repair(Path("sdb"))
+
+
 @pytest.mark.parametrize("status", [2, 4, 8])
 def test_a_device_that_blkid_cannot_read_is_not_blank(monkeypatch: pytest.MonkeyPatch, status: int) -> None:
     monkeypatch.setattr(command, "run", lambda *_, **__: command.CommandResult(status, "", "error"))

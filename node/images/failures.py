@@ -21,7 +21,7 @@ _KNOWN = re.compile(
     r"|toomanyrequests|too many requests|internal server error|bad gateway|service unavailable"
     r"|connection refused|connection reset|no such host|server misbehaving|no route to host|unreachable"
     r"|timeout|timed out|deadline exceeded|no progress|unexpected EOF|no space left on device"
-    r"|rate limit|rate exceeded|quota exceeded|unauthenticated|incorrect username|token (?:has |is )?expired"
+    r"|rate limit|rate exceeded|(?:disk )?quota exceeded|unauthenticated|incorrect username|token (?:has |is )?expired"
     r"|CRI-O needs skopeo|source image rejected",
     re.IGNORECASE,
 )

@@ -37,7 +37,7 @@ class PullFault(View):
 
 # The first that matches counts.
 _WORDINGS: tuple[tuple[Reason, str], ...] = (
-    ("Other", r"no space left on device"),
+    ("Other", r"no space left on device|disk quota exceeded"),
     ("CertificateInvalid", r"(?:x509:|verify).{0,80}(?:expired|not yet valid|valid for|mismatch|SANs|Common Name)"),
     ("CAUntrusted", r"x509: |certificate verify failed|failed to verify certificate"),
     ("WithoutTLS", r"HTTP response to HTTPS client"),

@@ -47,6 +47,8 @@ async def test_a_raised_level_is_noticed_and_holds_while_no_master_answers(monke
         ("tls: failed to verify certificate: x509: certificate signed by unknown authority", "CAUntrusted"),
         ("x509: certificate has expired or is not yet valid", "CertificateInvalid"),
         ("x509: certificate is valid for other.org, not r.org", "CertificateInvalid"),
+        ("error from registry: Quota exceeded for quota metric", "RateLimited"),
+        ("failed to register layer: write /var/lib/docker/tmp/a: disk quota exceeded", "Other"),
         ("error parsing HTTP 400 response body", "Other"),
     ],
 )

@@ -31,6 +31,8 @@ SHOW_UNIT = ("show", "docker", "--property=ExecStart,Environment,EnvironmentFile
 # Beside the settings, this file says that the installer has added `live-restore`, and whether it has created them.
 _NOTE = ".kybern-live-restore"
 _CREATED = "created\n"
+# The note gets this line while the setting is taken back, so that a second attempt knows the value `false` as its own.
+_BEGUN = "being taken back\n"
 _VALIDATION_TIMEOUT = 30
 _RELOAD_TIMEOUT = 10.0
 
@@ -121,13 +123,16 @@ def take_back(path: Path) -> None:
     if not note.exists():
         return
     settings = json.loads(path.read_text(encoding="utf-8-sig").strip() or "{}") if path.exists() else {}
-    if isinstance(settings, dict) and settings.get(LIVE_RESTORE) is True:
+    noted = note.read_text()
+    value = settings.get(LIVE_RESTORE) if isinstance(settings, dict) else None
+    if value is True or (value is False and _BEGUN in noted):
+        atomic_file.write(note, (noted + _BEGUN).encode(), mode=0o644)
         # A reload leaves alone what the file does not mention.
         _write(path, {**settings, LIVE_RESTORE: False})
         if problem := reload(live_restore=False):
             print(f"note: Docker keeps {LIVE_RESTORE} until it restarts: {problem}", file=sys.stderr)
         del settings[LIVE_RESTORE]
-        if settings or note.read_text() != _CREATED:
+        if settings or _CREATED not in noted:
             _write(path, settings)
         else:
             path.unlink()

@@ -29,8 +29,15 @@ class Claimed:
 
 
 def claimed_by(node_yaml: str) -> Claimed:
-    """What a node's configuration claims. It is read as text, because there may be no YAML library yet. Pure."""
-    port = re.search(r"^ +vxlan_port: (\d+)", node_yaml, re.MULTILINE)
+    """What a node's configuration claims. It is read as text, because there may be no YAML library yet.
+
+    A port that was set later is only among the cluster's settings, of which the agent keeps a copy.
+    """
+    saved = ""
+    if folder := re.search(r"^data_dir: (/.*)", node_yaml, re.MULTILINE):
+        with contextlib.suppress(OSError):
+            saved = Path(folder[1], "settings.yaml").read_text(encoding="utf-8", errors="replace")
+    port = re.search(r"^ *vxlan_port: (\d+)", f"{saved}\n{node_yaml}", re.MULTILINE)
     ranges = re.findall(r"^ +(pod_cidr|service_cidr): [\"']?([\d.]+/\d+)", node_yaml, re.MULTILINE)
     return Claimed(int(port[1]) if port else SWARM_PORT, **dict(ranges))
 

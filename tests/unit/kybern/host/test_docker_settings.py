@@ -80,6 +80,20 @@ def test_uninstalling_takes_back_only_what_the_installer_has_added(tmp_path, mon
     )
 
 
+def test_uninstalling_goes_on_after_an_interruption(tmp_path, monkeypatch):
+    def interrupt(**_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(installer, "DOCKER_SETTINGS", path := tmp_path / "daemon.json")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    installer._live_restore(HostFacts(systemd=False))
+    with monkeypatch.context() as patches, pytest.raises(KeyboardInterrupt):
+        patches.setattr(docker_settings, "reload", interrupt)
+        docker_settings.take_back(path)
+    docker_settings.take_back(path)
+    assert not list(tmp_path.iterdir())
+
+
 def test_uninstalling_leaves_the_users_own_live_restore(tmp_path):
     (path := tmp_path / "daemon.json").write_text('{"live-restore": true}')
     docker_settings.take_back(path)

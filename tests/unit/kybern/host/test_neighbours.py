@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.host import single_machine
+from kybern.bootstrap import settings_editor
 from kybern.bootstrap.bundles import encode_config
 from kybern.bootstrap.cluster_file import ClusterFile, Layout, NodeOptions, node_config, parse_settings
+from kybern.config import settings
 from kybern.config.models import Cluster
 from kybern.errors import UserError
 from kybern.host import installer, neighbours
@@ -51,6 +53,14 @@ def test_the_claims_are_read_from_a_nodes_file(cluster):
     text = encode_config(node_config(file, "n1", "192.168.1.101", LAYOUT, NodeOptions())).decode()
     assert neighbours.claimed_by(text) == Claimed(cluster.vxlan_port, cluster.pod_cidr, cluster.service_cidr)
     assert neighbours.claimed_by("") == Claimed(Cluster().vxlan_port, Cluster().pod_cidr, Cluster().service_cidr)
+
+
+def test_a_changed_port_is_read_from_the_settings_that_the_agent_has_saved(tmp_path):
+    file = ClusterFile("https://192.168.1.11:6443", {"m1": "192.168.1.11"}, Cluster())
+    node = node_config(file, "n1", "192.168.1.101", Layout(tmp_path, tmp_path), NodeOptions())
+    node.data_dir.mkdir()
+    (node.data_dir / settings.KEY).write_text(settings_editor.dump({"vxlan_port": 4790}))
+    assert neighbours.claimed_by(encode_config(node).decode()).vxlan_port == 4790
 
 
 def test_only_dockers_bridges_count(tmp_path):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from kybern.api import quantity
@@ -100,7 +101,7 @@ def _resize_of(facts: PodFacts) -> ResizeState:
     ):
         return ResizeState(waiting=waiting)
     requested = _totals(facts.pod, lambda spec, name: _request(spec.resources, name))
-    before = _totals(facts.pod, lambda spec, name: _request(actual_resources(facts, spec), name))
+    before = _totals(facts.pod, partial(_held, facts))
     for name in _RESOURCES:
         if requested[name] <= before[name] or facts.room is None:
             continue
@@ -113,6 +114,12 @@ def _resize_of(facts: PodFacts) -> ResizeState:
             text += f", used: {used}, capacity: {capacity}"
             return ResizeState(DEFERRED, text, waiting)
     return ResizeState(waiting=waiting)
+
+
+def _held(facts: PodFacts, spec: ContainerSpec, name: str) -> int:
+    """What the node still keeps for a container. One that has ended is not updated, so it may show more than that."""
+    actual, latest = _request(actual_resources(facts, spec), name), facts.latest(spec.name)
+    return actual if latest is not None and is_live(latest) else min(actual, _request(spec.resources, name))
 
 
 def is_requested(facts: PodFacts) -> bool:

@@ -64,6 +64,19 @@ def test_resize_actions_and_conditions(
     assert decision.status["containerStatuses"][0]["allocatedResources"]["cpu"] == allocated
 
 
+def test_an_init_container_is_resized_while_it_runs() -> None:
+    wanted = pod(init=(asks("1", name="first"),))
+    (action,) = decide(facts(wanted, running("first", labels=made_with("500m")), room=ROOM)).actions
+    assert isinstance(action, ResizeContainer)
+
+
+@pytest.mark.parametrize(("init", "fits"), [("1500m", True), ("100m", False)])
+def test_what_an_ended_init_container_has_given_back_is_no_room_for_the_others(init: str, *, fits: bool) -> None:
+    wanted = pod(asks("1400m"), init=(asks(init, name="first"),))
+    before = exited("first", labels=made_with("1500m")), running(labels=made_with("100m"))
+    assert bool(decide(facts(wanted, *before, room=ROOM)).actions) is fits
+
+
 def test_a_container_that_starts_again_gets_what_the_pod_may_have() -> None:
     for cpu, gets in (("1", "1"), ("3", "500m")):
         (start,) = decide(facts(pod(asks(cpu)), exited(code=1, labels=made_with("500m")), room=ROOM)).actions

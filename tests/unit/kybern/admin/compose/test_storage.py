@@ -183,6 +183,18 @@ def test_only_this_computers_rootless_docker_reads_the_folders_that_it_has_writt
     assert copy.by_engine == by_engine
 
 
+@pytest.mark.parametrize(("offset", "mode", "warnings"), [(1, 0o755, 1), (0, 0o755, 0), (1, 0o777, 0)])
+def test_a_folder_whose_copy_the_service_cannot_write_to_gets_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, offset: int, mode: int, warnings: int
+) -> None:
+    write(tmp_path, "data/row")
+    (tmp_path / "data").chmod(mode)
+    fake_docker(tmp_path, monkeypatch)
+    text = f"services: {{s0: {{image: a, user: '{os.getuid() + offset}', volumes: ['./data:/a']}}}}"
+    _, notes = plan_copies(converted(tmp_path, text), NEW, with_data=True)
+    assert ["its copy keeps that owner" in note.text for note in notes] == [True] * warnings
+
+
 def test_an_anonymous_volume_gets_the_data_of_its_container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fake_docker(tmp_path, monkeypatch, {"Name": "shop_db", "Destination": "/a", "RW": False})
     result = project(tmp_path, "/a /b")

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from kybern.api import errors
+from kybern.api import errors, wellknown
 from kybern.api.errors import StatusError
 from kybern.api.resources import DEPLOYMENTS, NAMESPACES, NODES, PODS, SECRETS
 from kybern.api.types import Object
@@ -74,6 +74,21 @@ def test_namespace_deletion_keeps_secrets_until_the_pods_are_gone() -> None:
             world.client.put(PODS, {"metadata": {"name": "p", "namespace": "shop"}})
             await controller.reconcile(SHOP)
         assert (with_secrets(world), finalizers_of_shop(world)) == (["default"], [])
+
+    run_virtual(scenario())
+
+
+def test_namespace_deletion_passes_an_ended_pod_that_only_its_job_holds() -> None:
+    async def scenario() -> None:
+        world = await deleted_shop()
+        metadata = {"name": "p", "namespace": "shop", "finalizers": [wellknown.FINALIZER_JOB_TRACKING]}
+        world.client.put(PODS, {"metadata": metadata, "spec": {"nodeName": "n1"}})
+        async with emptying(world) as controller:
+            await controller.reconcile(SHOP)
+            assert with_secrets(world) == ["default", "shop"]
+            await world.client.delete(PODS, "p", "shop", grace_seconds=0)
+            await controller.reconcile(SHOP)
+        assert with_secrets(world) == ["default"]
 
     run_virtual(scenario())
 

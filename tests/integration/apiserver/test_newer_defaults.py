@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import msgspec
 import pytest
 
+from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.kinds import admissionregistration, authentication, rbac
@@ -162,7 +163,7 @@ async def test_a_deputy_sees_only_the_findings_that_both_users_may(api, of_boss,
     reads = [("", "pods", f"impersonate-on:serviceaccount:{verb}") for verb in verbs]
     await grant(api, "ann", (IDENTITIES, "serviceaccounts", "impersonate:serviceaccount"), *reads)
     deputy = await acting(api, User=BOSS)
-    finding = Finding("CrashLoop", "It crashes.", Next("Read its log"), Ref("Pod", "default", "a"))
+    finding = Finding(reasons.KEY_MISSING, "A key is missing.", Next("Add it"), Ref("Pod", "default", "a"))
     report = await visible([finding], deputy.user, api.server.authorizer, api.server.registry)
     assert (report.findings, report.complete) == ((finding,) if verbs else (), False)
 

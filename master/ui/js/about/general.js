@@ -36,7 +36,7 @@ export function Pairs({ title, of = {} }) {
 }
 
 // Conditions that are good when they are false.
-const BETTER_FALSE = /Pressure$|^(NetworkUnavailable|ReplicaFailure|Failed|FailureTarget|Disruption|Stalled)/;
+const BETTER_FALSE = /Pressure$|^(NetworkUnavailable|ReplicaFailure|Failed|FailureTarget|Disruption|Stalled|Unused)/;
 
 export function Conditions({ object }) {
   const told = object.status?.conditions ?? [];

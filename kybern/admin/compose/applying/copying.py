@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import stat
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -113,6 +114,7 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
             problem = f"{path} cannot be read whole: {error.filename}: {error.strerror}"
             notes.append(_blocker(f"{problem}. {local_files.SUDO_ADVICE}"))
     notes += (note for copy in copies for note in _foreign_owner(converted, copy))
+    notes += _on_the_engines_machine(converted, new if with_data else (), copies)
     unnamed = {claim for claim in new if claim.startswith(anonymous.PREFIX) and with_data}
     has_folders = any(copy.is_data for copy in copies)
     if (has_folders or volumes or unnamed) and has_docker():
@@ -150,6 +152,34 @@ def _starting_empty(volumes: Mapping[str, DockerVolume], copies: Sequence[Copy])
     return [
         Note("", "volumes", f"these start empty, because {local_docker.engine_name()} lacks them: {names}", Weight.DATA)
     ]
+
+
+def _on_the_engines_machine(converted: ConvertedProject, new: Collection[str], copies: Sequence[Copy]) -> list[Note]:
+    """A project that has run through a remote context has written to that machine's folders, and not to ours."""
+    folders = {claim: folder for claim, folder in converted.folders.items() if claim in new}
+    if not folders or not has_docker() or not local_docker.is_on_another_machine():
+        return []
+    engine, mounts, notes = local_docker.engine_name(), {}, []
+    # Without an answer, each folder still gets its note.
+    with contextlib.suppress(DockerError):
+        mounts = {
+            mount.source: f"{container.name.lstrip('/')}:{mount.destination}/."
+            for container in local_docker.containers()
+            for mount in container.mounts or ()
+            if mount.writable
+        }
+    for claim, folder in folders.items():
+        there = mounts.get(str(folder.path))
+        text = f"{engine} runs on another machine, and the folder {folder.shown} of that machine is not copied"
+        if there is None or any(copy.claim == claim and copy.is_only_here for copy in copies):
+            notes.append(
+                Note("", "volumes", f"{text}. Import data from there with `kybern volume import`", Weight.DATA)
+            )
+            continue
+        command = f"docker cp {shlex.quote(there)} - | kybern volume import {claim} - -n {converted.namespace}"
+        namespace = f"create the namespace {converted.namespace} if it is missing"
+        notes.append(_blocker(f"{text}. Stop the project, {namespace}, and run `{command}`; {_NO_DATA}"))
+    return notes
 
 
 def _foreign_owner(converted: ConvertedProject, copy: Copy) -> Iterator[Note]:

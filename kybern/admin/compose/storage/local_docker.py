@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 from collections.abc import Generator, Sequence
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -108,10 +109,24 @@ def repository_digests(image: str) -> list[str]:
 
 def engine_name() -> str:
     """Where the engine is that the `docker` command talks to, for people."""
+    return f"Docker at {address}" if (address := _address()) else "Docker"
+
+
+def is_on_another_machine() -> bool:
+    """Whether the engine is reached over the network, so that its containers have mounted other folders than ours."""
+    try:
+        host = urlsplit(_address()).hostname or "localhost"
+    except ValueError:
+        return False
+    return host not in ("localhost", "::1", socket.gethostname().lower()) and not host.startswith("127.")
+
+
+def _address() -> str:
+    """The engine's URL; empty if the command does not tell it."""
     with contextlib.suppress(DockerError):
         if address := _docker("context", "inspect", "--format={{.Endpoints.docker.Host}}").strip():
-            return f"Docker at {os.environ.get('DOCKER_HOST') or address}"
-    return "Docker"
+            return os.environ.get("DOCKER_HOST") or address
+    return ""
 
 
 def is_rootless_here() -> bool:

@@ -27,7 +27,8 @@ _LITTER = ("__pycache__", ".DS_Store")
 _STATE_ENDINGS = (".db", ".sqlite", ".sqlite3", ".log", "acme.json")
 # Plain sudo changes `~`, the cluster and the engine. sudo-rs keeps only the variables that it is given by name.
 SUDO_ADVICE = (
-    "Run this with `sudo --preserve-env=HOME,KUBECONFIG,DOCKER_HOST`, and add the variables that the file uses"
+    "Run this with `sudo --preserve-env=HOME,KUBECONFIG,DOCKER_HOST,DOCKER_CONTEXT`, "
+    "and add the variables that the file uses"
 )
 _SQLITE_HEADER = b"SQLite format 3\0"
 

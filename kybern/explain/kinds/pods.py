@@ -79,8 +79,16 @@ def _explain_pod(world: ClusterState, pod: Pod) -> Diagnosis:
     if pod.ready and node is not None and like_docker.is_ignored(pod, node):
         return fine(about, f"is ready, but its node {node.name} ignores the annotation {like_docker.ANNOTATION}")
     if pod.ready:
-        return fine(about, f"runs on {pod.spec.node_name} and is ready")
+        return fine(about, f"runs on {pod.spec.node_name} and is ready{_unfinished_resize(pod)}")
     return _not_yet(world, pod, about, pod_status.reason)
+
+
+def _unfinished_resize(pod: Pod) -> str:
+    """The API accepts a resize before the node has looked at it, so the spec may show what the pod does not have."""
+    for kind, verb in (("PodResizePending", "waits"), ("PodResizeInProgress", "fails")):
+        if (condition := pod.condition(kind)) is not None and condition.true and condition.message:
+            return f", but its resize {verb}: {sentence(condition.message)}"
+    return ""
 
 
 def _times(number: int) -> str:

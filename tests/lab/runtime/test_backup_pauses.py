@@ -20,7 +20,8 @@ pytestmark = pytest.mark.lab
 
 Step = pb.VolumeRequest
 NAMES = ("data", "log")
-# It joins the container's cgroup, and writes each number to one file after the other, unless the step is 0.
+# It joins the container's cgroup, and writes each number to one file after the other. With the step 0 it writes only
+# once: after the kernel has flushed a page, even writing the same bytes changes the file's time.
 WRITER = """
 import itertools, mmap, os, sys, time
 with open(sys.argv[1], "w") as members:
@@ -31,7 +32,7 @@ for turn in itertools.count():
         file[:8] = (turn * int(sys.argv[2])).to_bytes(8)
     if turn == 0:
         print(flush=True)
-    time.sleep(0.005)
+    time.sleep(0.005 if int(sys.argv[2]) else 3600)
 """
 
 

@@ -255,6 +255,7 @@ class Image:
 
     id: str
     tags: tuple[str, ...]
+    # The names by which a registry knows it.
     digests: tuple[str, ...]
     size_bytes: int
     user: str = ""

@@ -16,6 +16,7 @@ from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
 from node.runtime.docker.containers import Containers
 from node.runtime.docker.image_files import ArchivedImage
+from node.runtime.docker.origins import Origins, uses_containerd_store
 from node.runtime.interface import (
     ContainerConfig,
     ContainerRuntimeError,
@@ -26,7 +27,6 @@ from node.runtime.references import normalize, parse
 from node.runtime.tar import unpack
 
 # An engine reports that it stores images in containerd, but not containerd's root directory.
-_IN_CONTAINERD = ["driver-type", "io.containerd.snapshotter.v1"]
 _CONTAINERD_ROOT = Path("/var/lib/containerd")
 
 
@@ -36,6 +36,7 @@ class Images:
     def __init__(self, client: EngineClient, containers: Containers) -> None:
         self._client = client
         self._containers = containers
+        self._origins = Origins(client)
         self._users: dict[str, str] = {}
         # By image id and user.
         self._image_groups: dict[tuple[str, str], tuple[int, ...]] = {}
@@ -45,19 +46,19 @@ class Images:
         # The engine answers nonsense with nonsense.
         normalize(reference)
         inspected = await self._client.call(calls.inspect_image, reference)
-        return convert.image(inspected) if inspected is not None else None
+        return await self._origins.checked(convert.image(inspected)) if inspected is not None else None
 
     async def all(self) -> Sequence[Image]:
         """All images except the pause image, which must not be garbage collected."""
         listed = await self._client.call(calls.list_images)
-        images = [convert.image(await self._with_user(item)) for item in listed]
+        images = [await self._origins.checked(convert.image(await self._with_user(item))) for item in listed]
         own = str(parse(pause.PAUSE_IMAGE))
         return [image for image in images if own not in image.tags]
 
     async def directory(self) -> Path:
         """Where the engine keeps images."""
         info = await self._client.http.call("GET", await self._client.versioned("/info"), seconds=timeouts.REQUEST)
-        if _IN_CONTAINERD in (info.get("DriverStatus") or ()) and await asyncio.to_thread(_CONTAINERD_ROOT.is_dir):
+        if uses_containerd_store(info) and await asyncio.to_thread(_CONTAINERD_ROOT.is_dir):
             return _CONTAINERD_ROOT
         return Path(info["DockerRootDir"])
 
@@ -76,6 +77,7 @@ class Images:
         with with_reason("ImageInUse"):
             await self._client.call(calls.remove_image, image_id, seconds=timeouts.START)
         self._users.pop(image_id, None)
+        self._origins.forget(image_id)
         self._image_groups = {key: ids for key, ids in self._image_groups.items() if key[0] != image_id}
 
     async def rename(self, current: str, new: str) -> None:

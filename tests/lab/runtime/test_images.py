@@ -25,6 +25,12 @@ async def test_a_loaded_image_is_found_by_all_its_names(pods: Pods, name: str) -
     assert await pods.runtime.image(image.id) == image
 
 
+async def test_an_image_that_no_registry_has_had_has_no_digest(pods: Pods) -> None:
+    image = await pods.runtime.image("busybox")
+    assert image is not None
+    assert image.digests == ()
+
+
 async def test_images_that_are_not_there(pods: Pods) -> None:
     assert await pods.runtime.image("absent:7") is None
     with pytest.raises(ContainerRuntimeError) as invalid:

@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+_ROOTLESS = {"bsdtar": "libarchive-tools", "rootlesskit": "rootlesskit", "newuidmap": "uidmap"}
 # For each purpose: the programs that must be there, and the Debian packages that have them.
 PACKAGES: dict[str, dict[str, str]] = {
     # For the virtual environment alone.
@@ -79,9 +80,7 @@ PACKAGES: dict[str, dict[str, str]] = {
         # Without its provider, Vagrant does not check the provider's settings.
         "vagrant": "vagrant vagrant-libvirt",
         "chromium": "chromium",
-        "bsdtar": "libarchive-tools",
-        "rootlesskit": "rootlesskit",
-        "newuidmap": "uidmap",
+        **_ROOTLESS,
     },
     # For tests/fault/databases.
     "databases": {
@@ -99,6 +98,8 @@ PACKAGES: dict[str, dict[str, str]] = {
     },
     # For tests/vm/arm64.sh.
     "arm64": {"qemu-system-aarch64": "qemu-system-arm", "mmdebstrap": "mmdebstrap", "mkfs.ext4": "e2fsprogs"},
+    # For tests/lab/guides, beyond what a lab needs.
+    "guides": _ROOTLESS,
     # For tests/newest.
     "sid": {"mmdebstrap": "mmdebstrap", "git": "git"},
     # For `make conformance`: the pause image's program is C.

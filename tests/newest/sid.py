@@ -69,7 +69,7 @@ class Sid:
         with self.root.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             System(self.root, "sid").bootstrap(_PACKAGES, then=_USE_RUST_PROGRAMS)
-            script = f"python3 lab/system.py run test && make --silent VENV={VENV} test-tools"
+            script = f"python3 lab/system.py run test guides && make --silent VENV={VENV} test-tools"
             if self.run(["sh", "-c", script], online=True) != 0:
                 raise LabError(f"the packages of the tests could not be installed in {self.root}")
 

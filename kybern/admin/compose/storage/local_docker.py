@@ -27,6 +27,7 @@ _FORMAT = (
     '{"name":{{json .Name}},"running":{{.State.Running}},"labels":{{json .Config.Labels}},"mounts":{{json .Mounts}},'
     '"image":{{json .Config.Image}},"image_id":{{json .Image}}}'
 )
+_DIGESTS = "{{.Id}}{{range .RepoDigests}} {{.}}{{end}}"
 # Docker Desktop's virtual machine has this computer's folders here.
 _DESKTOP_PREFIX = "/host_mnt"
 
@@ -104,7 +105,17 @@ def mounting(source: Path | DockerVolume, among: Sequence[Container]) -> list[st
 
 def repository_digests(image: str) -> list[str]:
     """The names `REPOSITORY@DIGEST` by which registries know an image. Raises DockerError."""
-    return _docker("image", "inspect", "--format={{range .RepoDigests}}{{println .}}{{end}}", "--", image).split()
+    image_id, *names = _docker("image", "inspect", f"--format={_DIGESTS}", "--", image).split() or [""]
+    # containerd's image store makes such a name of the id of every image, also of one that was built here.
+    return [name for name in names if not name.endswith(f"@{image_id}") or _is_in_registry(name)]
+
+
+def _is_in_registry(name: str) -> bool:
+    try:
+        _docker("manifest", "inspect", "--", name)
+    except DockerError:
+        return False
+    return True
 
 
 def engine_name() -> str:

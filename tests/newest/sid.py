@@ -5,12 +5,13 @@ The kernel and the control groups are this machine's. There is no systemd.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import json
 import os
 import shlex
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -63,12 +64,16 @@ class Sid:
         """Make what is missing: the system, the lab's packages, the virtual environment and kubectl.
 
         Raises:
-            LabError: when a package cannot be installed.
+            LabError: when the folder holds other files, or a package cannot be installed.
         """
         self.root.parent.mkdir(parents=True, exist_ok=True)
-        with self.root.with_suffix(".lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            System(self.root, "sid").bootstrap(_PACKAGES, then=_USE_RUST_PROGRAMS)
+        system = System(self.root, "sid")
+        with self._locked(".lock", fcntl.LOCK_EX):
+            if not system.was_made_of(_PACKAGES):
+                self._check_replaceable()
+                # It waits for the commands that run there.
+                with self._locked(".in-use", fcntl.LOCK_EX):
+                    system.bootstrap(_PACKAGES, then=_USE_RUST_PROGRAMS)
             script = f"python3 lab/system.py run test guides && make --silent VENV={VENV} test-tools"
             if self.run(["sh", "-c", script], online=True) != 0:
                 raise LabError(f"the packages of the tests could not be installed in {self.root}")
@@ -89,13 +94,27 @@ class Sid:
         # Process 1 must reap the daemons that a lab leaves to it, and pass an interrupt on.
         inside = ["env", "-i", *(f"{name}={value}" for name, value in variables.items()), "tini", "-g", "--", *command]
         words = ["unshare", *namespaces, "sh", "-ec", script, "sh", *inside]
-        with subprocess.Popen(words, stdin=None if stdin else subprocess.DEVNULL) as process:
+        with (
+            self._locked(".in-use", fcntl.LOCK_SH),
+            subprocess.Popen(words, stdin=None if stdin else subprocess.DEVNULL) as process,
+        ):
             try:
                 return process.wait()
             except KeyboardInterrupt:
                 # The command has been interrupted too, and takes its lab down.
                 process.wait()
                 raise
+
+    def _check_replaceable(self) -> None:
+        """Bootstrapping deletes the folder, which the user has named. A lock beside it shows that it is ours."""
+        if self.root.exists() and any(self.root.iterdir()) and not Path(f"{self.root}.in-use").exists():
+            raise LabError(f"{self.root} is not empty, and was not made by this command", "name another --folder")
+
+    @contextlib.contextmanager
+    def _locked(self, suffix: str, kind: int) -> Iterator[None]:
+        with Path(f"{self.root}{suffix}").open("w") as lock:
+            fcntl.flock(lock, kind)
+            yield
 
 
 def _inherited(*names: str) -> dict[str, str]:

@@ -67,18 +67,23 @@ class System:
         namespaces = ("--mount", "--net", "--uts", "--pid", "--kill-child", "--mount-proc")
         run("env", "-i", *variables, "unshare", *namespaces, f"--root={self.root}", "bash", "-ec", script)
 
+    def was_made_of(self, names: Sequence[str]) -> bool:
+        """Whether `bootstrap` has finished with these packages."""
+        record = self.root / "packages"
+        return record.exists() and record.read_text() == ",".join(names)
+
     def bootstrap(self, names: Sequence[str], *, then: str) -> None:
         """Make a minimal system with these packages and run the script `then` in it, unless that has been done."""
-        record, listed = self.root / "packages", ",".join(names)
-        if record.exists() and record.read_text() == listed:
+        if self.was_made_of(names):
             return
+        listed = ",".join(names)
         run("rm", "-rf", "--one-file-system", self.root)
         options = ["--quiet", "--mode=root", "--variant=apt", *(f"--dpkgopt={option}" for option in _DPKG_OPTIONS)]
         settings = subprocess.check_output(["apt-config", "dump", "--no-empty", *_MIRROR_SETTINGS], text=True)
         options += [f"--aptopt={setting}" for setting in settings.splitlines()]
         run("mmdebstrap", *options, f"--include={listed}", self.suite, self.root)
         self(then)
-        record.write_text(listed)
+        (self.root / "packages").write_text(listed)
 
     def write(self, path: str, text: str) -> None:
         """Replace a file. `path` is relative to the root."""

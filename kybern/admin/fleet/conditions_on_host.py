@@ -151,6 +151,9 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "mixed-schedules": lambda listed: _names(
         _pods_by_claims(listed, lambda claim: _annotations(claim).get("backup.kybern.io/schedule"))
     ),
+    "placed-device-claims": lambda listed: _names(
+        pod for pod in listed("/api/v1/pods") if pod["spec"].get("nodeName") and pod["spec"].get("resourceClaims")
+    ),
     "compose": _compose,
     "ingresses": lambda listed: _names(listed(_INGRESSES)),
     "auth-url": lambda listed: _names(

@@ -86,6 +86,13 @@ def test_the_objects_that_meet_a_condition_are_named():
     assert found["namespace-writers"] == ["a/ClusterRole"]
 
 
+def test_only_placed_pods_with_device_claims_are_named():
+    claims = {"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]}
+    specs = {"placed": {"nodeName": "n1", **claims}, "pending": claims, "plain": {"nodeName": "n1"}}
+    pods = [{"metadata": {"namespace": "a", "name": name}, "spec": spec} for name, spec in specs.items()]
+    assert met("0.3.0", objects={"pods": pods})["placed-device-claims"] == ["a/placed"]
+
+
 @pytest.mark.parametrize(
     ("versions", "dry_run", "fails", "done"),
     [

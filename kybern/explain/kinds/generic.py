@@ -122,13 +122,21 @@ def explain_namespace(world: ClusterState, namespace: AnyObject) -> Diagnosis:
     for condition in namespace.conditions:
         if condition.true and condition.type in ("NamespaceFinalizersRemaining", "NamespaceContentRemaining"):
             cause = f"The namespace cannot be deleted until it is empty: {sentence(condition.message)}."
-            step = Next("Ask why one of those objects is not gone", f"kybern why KIND/NAME -n {namespace.name}")
+            step = _about_remaining(world, namespace.name)
             return broken(about, "is blocked by remaining objects", Finding(reasons.NAMESPACE_NOT_EMPTY, cause, step))
         if condition.true and condition.type.endswith("Failure"):
             cause = f"The namespace's contents cannot be deleted: {sentence(condition.message)}."
             step = _unblocking(world, condition.message)
             return broken(about, "cannot be emptied", Finding(reasons.NAMESPACE_STUCK, cause, step))
     return waiting(about, "is being emptied")
+
+
+def _about_remaining(world: ClusterState, namespace: str) -> Next:
+    """Nothing else is deleted while a pod is left, so a pod is what to ask about, and first one with a finalizer."""
+    pods = world.find(PODS, Pod, namespace)
+    if (pod := min(pods, key=lambda pod: (not pod.metadata.finalizers, pod.name), default=None)) is None:
+        return Next("Ask why one of those objects is not gone", f"kybern why KIND/NAME -n {namespace}")
+    return Next("Its other objects stay until its pods are gone. Ask why", f"kybern why pod/{pod.name} -n {namespace}")
 
 
 def _unblocking(world: ClusterState, message: str) -> Next:

@@ -195,7 +195,7 @@ class Backend:
 class UsageQuery:
     """Of what the use over time is wanted: all nodes or pods, those that the labels select, or one by its name."""
 
-    # `nodes` or `pods`.
+    # `nodes`, `pods` or `sites`.
     kind: str
     namespace: str = ""
     name: str = ""

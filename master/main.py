@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import logging
+import os
 import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
@@ -12,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from kybern import daemon, pki
+from kybern.api import resources
 from kybern.client.grpc import GrpcClient
 from kybern.client.interface import Client
 from kybern.client.settings import SettingsFollower, restart_on_change
@@ -60,6 +63,8 @@ from master.rest.server import RestServer
 from master.scheduler.profile import check_profiles
 from master.store_members import follow_members
 from master.tunnels import SERVICE_NAME as TUNNELS_SERVICE
+from master.usage import saving
+from master.usage.saving import HistoryFile
 from master.workers.pool import worker_pool
 
 log = logging.getLogger(__name__)
@@ -187,7 +192,7 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
         after(follower.synced.wait, restart_on_change(server.settings, ["virtual_address"], keep_address)),
         after(follower.synced.wait, restart_on_change(server.settings, ["volume_backup", "drill"], keep_backups)),
         after(follower.synced.wait, restart_on_change(server.settings, ["acme"], report_while_missing)),
-        after(server.synced, server.scraper.run(rest.nodes.stats)),
+        after(server.synced, _measure(config, api)),
     ]
     if pool is not None:
         parts.append(pool.run())
@@ -217,6 +222,20 @@ async def _with_api_server(config: MasterConfig, process: daemon.Daemon, stack: 
 
         parts.append(elect())
     await until_stopped(process, parts)
+
+
+async def _measure(config: MasterConfig, api: Api) -> None:
+    """Collect usage and requests, going on with the history that this master has saved."""
+    server = api.server
+    # systemd sets CACHE_DIRECTORY.
+    folder = Path(os.environ.get("CACHE_DIRECTORY") or config.service_account_key.parent)
+    while (system := server.lookup.cached(resources.NAMESPACES, "", "kube-system")) is None:  # noqa: ASYNC110 - only a new cluster waits
+        await asyncio.sleep(1.0)
+    file = HistoryFile(folder / saving.FILE, system.document()["metadata"]["uid"], server.scraper, server.clock)
+    await file.load()
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(file.run(), name="usage history")
+        await server.scraper.run(api.rest.nodes.stats)
 
 
 async def _keep_backups(config: MasterConfig, api: Api, cluster: Cluster) -> None:

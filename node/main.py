@@ -208,6 +208,8 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             service.pages.add_metrics("metrics/probes", agent.metrics.probes)
             if network.stack is not None:
                 service.pages.add_metrics("metrics", network.stack.paths.metrics)
+                service.pages.add_metrics("metrics", network.stack.proxy_metrics)
+                service.proxy_stats = network.stack.proxy_stats
             node = _Node(config, client, agent, network, informers, masters, follower, revocations)
             await node.run(process)
     finally:

@@ -22,6 +22,7 @@ from kybern.api.wellknown import ANNOTATION_TENANT_EVENT
 from kybern.clock import is_from_the_future
 from kybern.explain import messages
 from kybern.findings import Ref
+from kybern.sites import Sample, Site
 from kybern.struct import replace
 
 T = TypeVar("T", bound=Object)
@@ -133,6 +134,8 @@ class Facts:
     answers: dict[Query, Answer] = field(default_factory=dict)
     # Whether nothing more is fetched: an object can refer to thousands of others.
     exhausted: bool = False
+    # The recent requests of a site. Whoever may read the site may know them.
+    requests: Callable[[Site], Sequence[Sample]] = lambda _: ()
     # Decoded views, cached so that starting over is cheap.
     views: dict[tuple[Query, type[Object]], Any] = field(default_factory=dict)
 
@@ -259,6 +262,10 @@ class ClusterState:
         """A pod's listening TCP ports and whether each is reachable from outside; None if unknown."""
         answer = self._answer(Ports(pod.namespace, pod.name, pod.spec.containers[0].name))
         return answer if isinstance(answer, Mapping) else None
+
+    def requests(self, site: Site) -> Sequence[Sample]:
+        """What the proxies have counted for a site in the last minutes, oldest first."""
+        return self._facts.requests(site)
 
     def _fetched(self, question: Query) -> Answer:
         if question not in self._facts.answers:

@@ -34,6 +34,7 @@ from kybern.explain.kinds.nodes import explain_node
 from kybern.explain.kinds.pods import explain_pod
 from kybern.explain.kinds.routes import explain_route
 from kybern.explain.kinds.services import explain_ingress, explain_service
+from kybern.explain.kinds.traffic import with_requests
 from kybern.explain.kinds.volumes import explain_claim
 from kybern.explain.kinds.workloads import explain_deployment, explain_pod_owner
 from kybern.explain.model import Diagnosis, Explanation, State, also
@@ -79,6 +80,7 @@ _BY_KIND: Mapping[str, _Explainer] = {
 _ANY = _Explainer(AnyObject, explain_any)
 # Kinds whose explainers handle deletion themselves.
 _KNOW_DELETION = frozenset({"pods", "namespaces", "customresourcedefinitions.apiextensions.k8s.io"})
+_SITES = frozenset({"ingresses.networking.k8s.io", "httproutes.gateway.networking.k8s.io"})
 _WORDS = {
     State.FINE: "is healthy",
     State.WAITING: "is in progress",
@@ -121,6 +123,8 @@ def _diagnose(world: ClusterState, resource: Resource, subject: Object) -> Diagn
     if subject.deleting and resource.qualified not in _KNOW_DELETION:
         return explain_terminating(world, subject)
     verdict = _BY_KIND.get(resource.qualified, _ANY).explain(world, subject)
+    if resource.qualified in _SITES:
+        verdict = with_requests(world, subject, resource.kind, verdict)
     return in_terms_of_the_release(world, subject, in_terms_of_the_file(subject, verdict))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Protocol
@@ -25,6 +25,7 @@ from kybern.explain.cluster_state import (
 )
 from kybern.explain.dispatch import explain
 from kybern.explain.model import Explanation
+from kybern.sites import Sample, Site
 
 # More than any chain needs; further objects count as unseen.
 _MAX_QUERIES = 300
@@ -51,14 +52,22 @@ class Nodes(Protocol):
 
 
 async def fetch_and_explain(
-    client: Client, nodes: Nodes, registry: Registry, resource: Resource, namespace: str, name: str, now: datetime
+    client: Client,
+    nodes: Nodes,
+    registry: Registry,
+    resource: Resource,
+    namespace: str,
+    name: str,
+    now: datetime,
+    *,
+    requests: Callable[[Site], Sequence[Sample]] = lambda _: (),
 ) -> Explanation:
     """The explanation of an object, as far as the client's user may see.
 
     Raises:
         StatusError: there is no such object, or the user may not see it.
     """
-    facts = Facts()
+    facts = Facts(requests=requests)
     fetched: list[bytes] = []
     for _ in range(_MAX_QUERIES):
         try:

@@ -29,6 +29,7 @@ from kybern.explain.dispatch import concerns, with_reported
 from kybern.explain.kinds import backups
 from kybern.explain.model import Explanation
 from kybern.findings import CLUSTER, Finding, HealthReport, Next, Ref, Severity, across_namespaces, merged, not_checked
+from kybern.sites import Sample, Site
 from kybern.struct import replace
 from master import control_plane_status
 from master.apiserver.server import ApiServer
@@ -165,6 +166,10 @@ class HealthMonitor:
             with contextlib.suppress(StatusError):
                 return tuple(await self.agents.output(pod.namespace, pod.name)) or finding.lines
         return finding.lines
+
+    def requests(self, site: Site) -> Sequence[Sample]:
+        """Return what the proxies have counted for a site in the last minutes. Any thread may call this."""
+        return self._server.scraper.sites.recent(site, self._clock.now().timestamp())
 
     @property
     def settings(self) -> Cluster:

@@ -390,6 +390,8 @@ class Router:
             return await self._usage(request, user)
         if self._explain.serves(path):
             _only_get(request)
+            if self._main is not None and self._explain.needs_counts(path, request.rel_url.query):
+                return await self._main.forward(request, user)
             async with self._queues.turn(info):
                 return await self._explain.handle(request, user, path)
         if path == "/":

@@ -1,4 +1,4 @@
-"""Polls every node for its own and its pods' usage. Writes nothing: each API server keeps its own metrics.
+"""Polls every node for its usage, its pods' and its sites' requests. Writes nothing: each API server keeps its own.
 
 Polls are spread over the interval. The last two raw readings and one from a minute ago are kept per node, and rates are
 computed on demand.
@@ -23,6 +23,7 @@ from kybern.timing import handshake_time, usage_interval
 from master.interface import PodLocation
 from master.usage.history import History, Subject
 from master.usage.rates import PodUsage, Span
+from master.usage.sites import SiteTraffic
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +71,8 @@ class Scraper:
         self._findings = FindingSet(after=_SILENCE_TIMEOUT)
         self._clock = clock
         self._nodes: dict[str, _Node] = {}
-        self.history = History()
+        self.history: History[Subject] = History()
+        self.sites = SiteTraffic()
 
     @property
     def _interval(self) -> float:
@@ -160,6 +162,7 @@ class Scraper:
         span = Span(node.before, reading) if node.before is not None else None
         node.span = span if span is not None and span.good else None
         now = self._clock.now().timestamp()
+        self.sites.take(name, reading.proxy, now)
         minute = int(now) // _MINUTE
         if minute == node.minute:
             return

@@ -88,6 +88,8 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self.log_archive: LogArchive | None = None
         # Does a step of a backup, restore or move.
         self.volume_step: Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]] | None = None
+        # What the Ingress proxy has served.
+        self.proxy_stats: Callable[[], Awaitable[pb.ProxyStats | None]] | None = None
 
     async def Logs(self, request: pb.LogsRequest, context: Context) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
         """See node_agent.proto."""
@@ -174,7 +176,8 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
             usage = pb.Usage(
                 cpu_nanoseconds=sample.node_cpu_nanoseconds, memory_working_set_bytes=sample.node_memory_bytes
             )
-            response = pb.StatsResponse(node=usage)
+            proxy = await self.proxy_stats() if self.proxy_stats is not None else None
+            response = pb.StatsResponse(node=usage, proxy=proxy)
             response.time.FromDatetime(sample.at)
             response.started.FromDatetime(sample.started)
             if sample.node_traffic is not None:

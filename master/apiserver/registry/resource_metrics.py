@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, TypedDict
+from typing import Any, TypedDict, TypeVar
 
 import msgspec
 
@@ -14,22 +14,27 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.metrics import NODE_METRICS, POD_METRICS
 from kybern.api.metadata import encode
 from kybern.api.quantity import canonical
+from kybern.api.types import Object, decode
 from kybern.clock import rfc3339
 from kybern.document import Document
+from kybern.sites import API_VERSIONS, Site
 from master.apiserver.registry.context import ServerContext
 from master.apiserver.registry.pod_location import agent_address
 from master.interface import Listed, PodLocation, Target, UsageQuery
 from master.storage.cache.selection import Selection, select
 from master.storage.entry import Entry
 from master.storage.lookup import Lookup
-from master.usage.history import TIERS, Subject
+from master.usage.history import TIERS, History, Subject, Tier
 from master.usage.rates import Span
 
 # The resource that each metrics kind describes.
 _MEASURED = {NODE_METRICS: resources.NODES, POD_METRICS: resources.PODS}
-_KINDS = {"nodes": NODE_METRICS, "pods": POD_METRICS}
+# What one must be allowed to list.
+_KINDS = {"nodes": NODE_METRICS, "pods": POD_METRICS, "sites": POD_METRICS}
 # Series in one answer: a day of them has 1 MB.
 MAX_SERIES = 500
+
+S = TypeVar("S", Subject, Site)
 
 
 class _AgentStatus(TypedDict, total=False):
@@ -72,14 +77,14 @@ def usage_target(query: UsageQuery) -> Target:
     """
     resource = _KINDS.get(query.kind)
     if resource is None:
-        raise errors.bad_request(f"kind: Unsupported value: {query.kind[:100]!r}: must be nodes or pods")
+        raise errors.bad_request(f"kind: Unsupported value: {query.kind[:100]!r}: must be nodes, pods or sites")
     if query.window not in TIERS:
         text = f"window: Unsupported value: {query.window[:100]!r}: must be {', '.join(TIERS)}"
         raise errors.bad_request(text)
     if query.kind == "nodes" and query.namespace:
         raise errors.bad_request("namespace: Forbidden: nodes are not namespaced")
-    if query.name and query.kind == "pods" and not query.namespace:
-        raise errors.bad_request("namespace: Required value: needed when a pod is named")
+    if query.name and query.kind != "nodes" and not query.namespace:
+        raise errors.bad_request(f"namespace: Required value: needed when a {query.kind[:-1]} is named")
     return Target(resource, query.namespace)
 
 
@@ -151,18 +156,20 @@ class ResourceMetrics:
 
     def usage(self, query: UsageQuery) -> bytes:
         """Use over time, as docs/design/rest.md describes it."""
-        history, tier = self._scraper.history, TIERS[query.window]
-        chosen = sorted(self._subjects(query))
-        series = history.series(chosen[:MAX_SERIES], tier)
-        return msgspec.json.encode(
-            {
-                "since": _timestamp(history.since) if history.since else None,
-                "start": _timestamp(history.start(tier)),
-                "stepSeconds": tier.minutes * 60,
-                "omitted": len(chosen) - len(series),
-                "items": [{k: v for k, v in s.subject._asdict().items() if v} | dict(s.values) for s in series],
-            }
-        )
+        if query.kind == "sites":
+            return _over_time(self._scraper.sites.history, sorted(self._sites(query)), TIERS[query.window])
+        return _over_time(self._scraper.history, sorted(self._subjects(query)), TIERS[query.window])
+
+    def _sites(self, query: UsageQuery) -> Iterator[Site]:
+        """The recorded sites that match, and still exist."""
+        selection = select(resources.INGRESSES, query.namespace, query.labels, "")
+        for site in self._scraper.sites.history.subjects():
+            if query.namespace not in ("", site.namespace) or query.name not in ("", site.name):
+                continue
+            resource = self._context.registry.by_kind(API_VERSIONS.get(site.kind, ""), site.kind)
+            entry = self._context.lookup.cached(resource, site.namespace, site.name) if resource is not None else None
+            if entry is not None and decode(entry.raw, Object).uid == site.uid and selection.matches(entry):
+                yield site
 
     def _subjects(self, query: UsageQuery) -> Iterator[Subject]:
         """The recorded series that match. Labels are only known for objects that still exist."""
@@ -178,6 +185,19 @@ class ResourceMetrics:
                 if entry is None or not selection.matches(entry):
                     continue
             yield subject
+
+
+def _over_time(history: History[S], chosen: Sequence[S], tier: Tier) -> bytes:
+    series = history.series(chosen[:MAX_SERIES], tier)
+    return msgspec.json.encode(
+        {
+            "since": _timestamp(history.since) if history.since else None,
+            "start": _timestamp(history.start(tier)),
+            "stepSeconds": tier.minutes * 60,
+            "omitted": len(chosen) - len(series),
+            "items": [{k: v for k, v in s.subject._asdict().items() if v} | dict(s.values) for s in series],
+        }
+    )
 
 
 def _usage(cores: float, memory: float) -> dict[str, str]:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import partial
 
 import msgspec
 from aiohttp import web
 
+from kybern import sites
 from kybern.api import offload, resources
 from kybern.api.errors import bad_request
 from kybern.api.helpers.checklist import CHECKLIST_PATH, Checklist
@@ -60,6 +62,10 @@ class ExplainHandler:
         """Whether a path is one of these."""
         return path in self._pages or (path == CHECKLIST_PATH and self._monitor is not None)
 
+    def needs_counts(self, path: str, query: Mapping[str, str]) -> bool:
+        """Whether the answer has a site's requests, which only a master's main process knows."""
+        return path == WHY and self._parse_query(query)[0].kind in sites.API_VERSIONS
+
     async def handle(self, request: web.BaseRequest, user: User, path: str) -> web.Response:
         """Answer a GET. An object is named by the parameters `kind`, `name` and, if it has one, `namespace`."""
         query = request.rel_url.query
@@ -97,8 +103,10 @@ class ExplainHandler:
     async def why(self, user: User, subject: ObjectQuery) -> Explanation:
         """Explain an object, with what masters and nodes report about it."""
         client, nodes = LocalClient(self._handlers, user), UserNodes(self._handlers, self._nodes, user)
-        explanation = await fetch_and_explain(client, nodes, self._handlers.registry, *subject, now=self._clock.now())
-        return await self._monitor.completed(explanation, user) if self._monitor is not None else explanation
+        explain = partial(fetch_and_explain, client, nodes, self._handlers.registry, *subject, now=self._clock.now())
+        if self._monitor is None:
+            return await explain()
+        return await self._monitor.completed(await explain(requests=self._monitor.requests), user)
 
     async def _why_page(self, user: User, subject: ObjectQuery) -> object:
         return (await self.why(user, subject)).on_the_wire()

@@ -12,6 +12,8 @@ import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from prometheus_client.metrics_core import Metric
+
 from kybern import atomic_file, reasons
 from kybern.api.types.ingresses import DEFAULT_PORTS, STARTING, is_autostarted
 from kybern.client import kinds
@@ -21,10 +23,12 @@ from kybern.clock import Clock
 from kybern.config.live import LiveSettings
 from kybern.config.models import NodeConfig
 from kybern.key import Key
+from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.problems import problems
 from node.findings import restart_agent, warning
 from node.network.linux.commands import RoutingError
 from node.proxy.ingress.haproxy.process import FOLDER, PROGRAM, Haproxy, require_free
+from node.proxy.ingress.metrics import as_message, as_metrics
 
 if TYPE_CHECKING:
     from node.proxy.ingress.server import IngressServer
@@ -75,6 +79,20 @@ class ProxyLauncher:
         """The addresses and ranges of the load balancers in front of the proxy."""
         settings = self._live.current.ingress
         return (*settings.proxy_protocol_from, *settings.forwarded_headers_from)
+
+    async def metrics(self) -> list[Metric]:
+        """The requests of each site, for `/metrics`."""
+        if (server := self._server) is None:
+            return []
+        await server.counters.refresh()
+        return as_metrics(server.counters.totals)
+
+    async def stats(self) -> pb.ProxyStats | None:
+        """The same for the masters; None while this node runs no proxy."""
+        if (server := self._server) is None:
+            return None
+        await server.counters.refresh()
+        return as_message(server.counters.epoch, server.counters.totals)
 
     async def run(self) -> None:
         """Start and stop the proxy until cancelled; HAProxy then keeps running."""

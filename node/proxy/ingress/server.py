@@ -120,6 +120,7 @@ class IngressServer:
         self._reach = Reach(self._cluster)
         self._loader = Loader(self._folder, ports, self._shared, self._reach)
         self._haproxy = self._loader.haproxy
+        self.counters = self._loader.counters
         self._ports = ports
         self._clock = clock
         self._events = EventRecorder(client, "kybern-ingress", clock, host=node)
@@ -184,10 +185,13 @@ class IngressServer:
         self._loaded = None
         # After a reboot, the last good state is served before any master answers.
         last_good = await asyncio.to_thread(self._folder.current)
-        if last_good and not self._haproxy.running():
-            with contextlib.suppress(RoutingError):
-                await self._loading(self._loader.load())
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.counters.run(), name="ingress counters")
+            if self._haproxy.running():
+                await self._loader.adopt()
+            elif last_good:
+                with contextlib.suppress(RoutingError):
+                    await self._loading(self._loader.load())
             tasks.create_task(self._ingresses.run(), name="ingresses")
             tasks.create_task(self._classes.run(), name="ingress classes")
             shared = self._shared

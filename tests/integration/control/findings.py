@@ -67,7 +67,8 @@ class Checked:
     async def why(self, resource: resources.Resource, name: str, user: User = users.APISERVER) -> Explanation:
         server, namespace = self.world.server, NAMESPACE if resource.namespaced else ""
         client, now = LocalClient(server.handlers, user), self.world.clock.now()
-        explanation = await fetch_and_explain(client, self, server.registry, resource, namespace, name, now)  # type: ignore[arg-type]
+        subject = (resource, namespace, name, now)
+        explanation = await fetch_and_explain(client, self, server.registry, *subject, requests=self.monitor.requests)  # type: ignore[arg-type]
         return await self.monitor.completed(explanation, user)
 
     async def deploy(self, name: str = "web", replicas: int = 3, image: str = "v1", namespace: str = NAMESPACE) -> None:

@@ -4,10 +4,11 @@ import { useSummary } from "../answers.js";
 import { Answered, Card } from "../parts/basics.js";
 import { Addresses } from "../parts/summary.js";
 import { General } from "./general.js";
+import { Requests } from "./usage.js";
 
 export function SiteSummary({ object }) {
   const { namespace, uid } = object.metadata;
   return html`<${Card} title="Sites" wide><${Answered} answer=${useSummary("applications", namespace)}>
     ${({ sites }) => html`<${Addresses} of=${sites.filter((site) => site.source.uid === uid).map((site) => site.address)} />`}
-  <//><//><${General} object=${object} />`;
+  <//><//><${Requests} namespace=${namespace} of=${[{ uid }]} /><${General} object=${object} />`;
 }

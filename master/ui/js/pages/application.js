@@ -1,5 +1,6 @@
 // One application: what is wrong with it, its services, volumes and recent changes, and the logs of all its pods.
 import { html, useEffect, useState } from "../../vendor/preact.js";
+import { Requests } from "../about/usage.js";
 import { Volumes } from "../about/volumes.js";
 import { useAllowed } from "../access.js";
 import { revisions } from "../actions.js";
@@ -54,6 +55,7 @@ function Known({ application, summary, volumes }) {
         <div><dt>Usage</dt><dd>${usageOf(use, namespace, members) || "Not measured"}</dd></div>
         <div><dt>Data</dt><dd><${DataState} application=${application} unseen=${summary.unseen} /></dd></div>
       </dl>
+      <${Requests} namespace=${namespace} of=${members} />
       <${Card} title="Services"><${ListsNote} lists=${lists} />
         <${Services} application=${application} workloads=${workloads} verdicts=${verdicts} use=${use} /><//>
       ${volumes.length > 0 && html`<${Card} title="Volumes"><${Volumes} namespace=${namespace} summary=${summary} volumes=${volumes} /><//>`}

@@ -7,7 +7,7 @@ const HEIGHT = 60;
 export function Chart({ title, points, start, step, show }) {
   const [at, setAt] = useState(null);
   const known = points.filter((one) => one !== null);
-  const most = Math.max(...known, 0) || 1;
+  const most = Math.max(...known, 0);
   const last = at !== null && points[at] !== undefined ? points[at] : known.at(-1);
   const time = at === null ? "" : new Date(Date.parse(start) + at * step * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
   const move = ({ currentTarget, clientX }) => {
@@ -19,7 +19,7 @@ export function Chart({ title, points, start, step, show }) {
     <figcaption>${title} <strong>${now}</strong> <span class="small">${time || `peak ${show(most)}`}</span></figcaption>
     <svg class="chart" role="img" aria-label="${title}: ${now} now, at most ${show(most)}" viewBox="0 0 ${points.length - 1} ${HEIGHT}" preserveAspectRatio="none"
         onPointerMove=${move} onPointerLeave=${() => setAt(null)}>
-      ${runs(points).map(([from, run]) => html`<path key=${from} d=${line(from, run, most)} />`)}
+      ${runs(points).map(([from, run]) => html`<path key=${from} d=${line(from, run, most || 1)} />`)}
       ${at !== null && html`<path class="at" d="M${at},0V${HEIGHT}" />`}
     </svg>
   </figure>`;

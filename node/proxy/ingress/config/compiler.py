@@ -25,7 +25,7 @@ from node.proxy.ingress.config.annotations.directives import SECURED
 from node.proxy.ingress.config.certificates import compile_certificates
 from node.proxy.ingress.config.forwarding import Forwarding
 from node.proxy.ingress.config.gateways import GatewayLines, Gateways
-from node.proxy.ingress.config.ingresses import ANY_HOST, Ingresses, IngressMaps
+from node.proxy.ingress.config.ingresses import ANY_HOST, NO_SERVICE, Ingresses, IngressMaps
 from node.proxy.ingress.config.ownership import Budget, Ownership, Problems, Reservations, Source
 
 CONFIG = "haproxy.cfg"
@@ -130,7 +130,13 @@ def _frame(
     http, https = (f":{port},:::{port} v6only" if ipv6 else f":{port}" for port in ports)
     jail = "" if user is None else f"  uid {user[0]}\n  gid {user[1]}\n  chroot {folder}/{JAIL}\n"
     return _FRAME.format(
-        folder=folder, http=http, https=https, jail=jail, not_found=_NOT_FOUND, rules="\n  ".join(rules)
+        folder=folder,
+        http=http,
+        https=https,
+        jail=jail,
+        not_found=_NOT_FOUND,
+        no_service=NO_SERVICE,
+        rules="\n  ".join(rules),
     )
 
 
@@ -235,5 +241,5 @@ backend nobody
   http-request return {not_found}
 
 backend unavailable
-  http-request return status 503 content-type text/plain string "this Ingress has no usable Service: see kybern why\\n"
+  {no_service}
 """

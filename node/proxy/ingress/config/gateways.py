@@ -31,6 +31,7 @@ from kybern.api.types.gateways import (
 )
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Services, section
+from node.proxy.ingress.config import sites
 from node.proxy.ingress.config.annotations.directives import REDIRECTABLE, TO_HTTPS
 from node.proxy.ingress.config.annotations.text import FRAMING, literal
 from node.proxy.ingress.config.certificates import CertificateClaim
@@ -78,6 +79,7 @@ class Gateways:
     def __init__(self, table: RoutingTable, budget: Budget, rejected: Collection[Source], problems: Problems) -> None:
         self._targets: dict[Claim, _Target] = {}
         self._listeners: set[str] = set()
+        self._uids = {route_source(route): origin.uid for route, origin in table.origins.items()}
         self.certificates: list[CertificateClaim] = []
         attached: dict[str, list[tuple[ServedListener, str]]] = defaultdict(list)
         listeners = sorted((*table.listeners, *table.closed_listeners), key=lambda item: _specific_first(item.hostname))
@@ -145,7 +147,8 @@ class Gateways:
         for name, (rule, source) in {target.name: (target.rule, claim.source) for claim, target in served}.items():
             fragments = [backend for backend in rule.backend_refs if backend.weight] or [Backend()]
             weighted = dict(zip([name, *(f"{name}-{n}" for n in range(1, len(fragments)))], fragments, strict=True))
-            backends += [section(n, _backend(rule, backend, services)) for n, backend in weighted.items()]
+            note = sites.note(source, self._uids.get(source, ""))
+            backends += [section(n, [*note, *_backend(rule, backend, services)]) for n, backend in weighted.items()]
             owners |= dict.fromkeys(weighted, source.key.namespace)
             closed = not rule.backend_refs and not rule.filters
             rules[name] = {

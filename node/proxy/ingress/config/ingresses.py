@@ -14,6 +14,7 @@ from kybern.api.helpers.route_claims import ClaimTimes
 from kybern.api.types.ingresses import Ingress, IngressBackend, IngressPath, literal_prefixes
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Access, Services
+from node.proxy.ingress.config import sites
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.auth import Authentication
 from node.proxy.ingress.config.annotations.policy import CLOSED, Policy
@@ -27,6 +28,12 @@ ANY_HOST = "_"
 # How the names of backends begin that keep some clients out.
 _GUARDED = "guarded-"
 _UNAVAILABLE = "unavailable"
+NO_SERVICE = (
+    "http-request return status 503 content-type text/plain string "
+    '"this Ingress has no usable Service: see kybern why\\n"'
+)
+# KiB of a backend that cost nothing if another Ingress of the namespace has the same lines.
+_FREE_REPETITION = 4
 _PATH = re.compile(rf"/[!-~]{{0,{MAX_PATH_LENGTH - 1}}}")
 # `/*`, as cloud load balancers write a prefix.
 _GLOB = re.compile(r"(/[^*()|^$\[\]?\\]*)?/\*")
@@ -81,6 +88,9 @@ class Ingresses:
         self._maps = IngressMaps()
         self._targets: dict[Claim, _Target] = {}
         self._policies: dict[Source, Policy] = {}
+        self._uids: dict[Source, str] = {}
+        # The digests of the backends' lines, with their namespaces.
+        self._bodies: set[str] = set()
         # Namespaces and hosts: where an Ingress uses expressions, and where one has an unsupported guard of the host.
         self._regex_hosts: set[tuple[str, str]] = set()
         self._closed_hosts: dict[tuple[str, str], str] = {}
@@ -98,7 +108,7 @@ class Ingresses:
 
     def _add(self, ingress: Ingress) -> None:
         source, spec, times = Source("Ingress", ingress.key), ingress.spec, ClaimTimes.of(ingress)
-        owners = frozenset({ingress.namespace})
+        owners, self._uids[source] = frozenset({ingress.namespace}), ingress.uid
         policy = self._policies[source] = Policy(ingress, self._folder, self._problems, redirect=self._redirect)
         if policy.nginx.canary:
             return
@@ -344,14 +354,16 @@ class Ingresses:
         return self._named(source, lines if CLOSED in lines else [*lines, *shaping, *servers], guarded=guarded)
 
     def _named(self, source: Source, body: list[str], *, guarded: bool) -> str:
-        if not body:
-            return _UNAVAILABLE
-        namespace = source.key.namespace
-        name = f"{_GUARDED if guarded else 'service-'}{digest(repr((namespace, body)))}"
+        """Ingresses share no backend, because HAProxy counts requests by backend."""
+        namespace, body = source.key.namespace, body or [NO_SERVICE]
+        lines = digest(repr((namespace, body)))
+        name = f"{_GUARDED if guarded else 'service-'}{digest(f'{lines} {source.key.name}')}"
         # Annotations are repeated for each backend, and may be long.
-        if name not in self._maps.backends and not self._budget.spend(source, sum(map(len, body)) // 1024):
+        cost = max(0, sum(map(len, body)) // 1024 - (_FREE_REPETITION if lines in self._bodies else 0))
+        if name not in self._maps.backends and not self._budget.spend(source, cost):
             return _UNAVAILABLE
-        self._maps.backends[name], self._maps.owners[name] = body, namespace
+        self._bodies.add(lines)
+        self._maps.backends[name], self._maps.owners[name] = [*sites.note(source, self._uids[source]), *body], namespace
         return name
 
 

@@ -9,10 +9,13 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kybern.api.types import EndpointSlice
 from kybern.key import Key
+from kybern.sites import Site
 from node.network.informers import NetworkInformers
 from node.network.linux.commands import RoutingError
 from node.proxy.ingress.backends.endpoints import Pools
 from node.proxy.ingress.backends.reach import Reach
+from node.proxy.ingress.config.sites import sites_in
+from node.proxy.ingress.haproxy.counters import RequestCounters
 from node.proxy.ingress.haproxy.files import ConfigDirectory, Staged
 from node.proxy.ingress.haproxy.process import Haproxy, require_free
 
@@ -22,7 +25,7 @@ _LISTENING = re.compile(r"^  bind (:\S+)", re.MULTILINE)
 
 
 class Loader:
-    """Run `follow_endpoints` in a task. Methods raise RoutingError when HAProxy does not take a configuration."""
+    """Run `follow_endpoints` and `counters` in tasks. Methods raise RoutingError if HAProxy takes no configuration."""
 
     def __init__(
         self,
@@ -32,6 +35,7 @@ class Loader:
         reach: Reach,
     ) -> None:
         self.haproxy = Haproxy(folder.path)
+        self.counters = RequestCounters(self.haproxy)
         self._folder = folder
         self._ports = ports
         self._shared = shared
@@ -121,4 +125,14 @@ class Loader:
         if not self.haproxy.running():
             await self.haproxy.stop()
             require_free(self._ports)
+        sites = await asyncio.to_thread(self._sites)
         await self.haproxy.load()
+        await self.counters.follow(sites)
+
+    async def adopt(self) -> None:
+        """Count the requests of the HAProxy that an earlier agent has left running."""
+        await asyncio.to_thread(self.haproxy.adopt)
+        await self.counters.follow(await asyncio.to_thread(self._sites), inherited=True)
+
+    def _sites(self) -> dict[str, Site]:
+        return sites_in(self._folder.current())

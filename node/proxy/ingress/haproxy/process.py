@@ -28,6 +28,8 @@ _NOBODY = 65534
 # A line of the runtime API must fit into a buffer.
 _COMMANDS_PER_LINE = 100
 _COMMAND_TIMEOUT = 10.0
+# The statistics of 100,000 backends fit.
+_MAX_ANSWER_BYTES = 64 * 2**20
 # It has no status codes. Any other answer counts as a refusal, which costs no more than a reload.
 _DONE = re.compile(r"(IP|port|nothing) changed|no need to change")
 
@@ -65,7 +67,8 @@ class Haproxy:
     def __init__(self, folder: Path) -> None:
         self._folder = folder.absolute()
         self._number = 0
-        self._socket = ""
+        # The file name of the runtime API of the configuration that was last loaded.
+        self.socket = ""
         self._config = str(self._folder / "haproxy.cfg")
 
     def running(self) -> bool:
@@ -82,8 +85,10 @@ class Haproxy:
         for old in self._folder.glob("*.sock"):
             old.unlink()
         mark = self._folder / f"{secrets.token_hex(8)}.sock"
-        self._socket = mark.name
-        (self._folder / "loaded.new").write_text(f"global\n  stats socket unix@{mark.name} mode 600 level admin\n")
+        self.socket = mark.name
+        # The connections that count requests are silent between two readings.
+        text = f"global\n  stats socket unix@{mark.name} mode 600 level admin\n  stats timeout 5m\n"
+        (self._folder / "loaded.new").write_text(text)
         (self._folder / "loaded.new").replace(self._folder / _MARK)
         if self.running():
             await self._signal(signal.SIGUSR2, mark.exists)
@@ -119,12 +124,24 @@ class Haproxy:
             if not all(map(_DONE.match, filter(str.strip, answer.splitlines()))):
                 raise RoutingError(f"haproxy's runtime API answers: {' '.join(answer.split())[:200]}")
 
-    async def _ask(self, line: str) -> str:
+    def adopt(self) -> None:
+        """Find the socket of the HAProxy that an earlier agent has left running. This blocks."""
+        self.socket = next((path.name for path in self._folder.glob("*.sock")), "")
+
+    async def connect(self, name: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Open a connection to the runtime API at a `socket`.
+
+        Raises:
+            OSError: when it is not there.
+        """
         folder = os.open(self._folder, os.O_PATH | os.O_DIRECTORY)
         try:
-            reader, writer = await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/{self._socket}")
+            return await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/{name}", limit=_MAX_ANSWER_BYTES)
         finally:
             os.close(folder)
+
+    async def _ask(self, line: str) -> str:
+        reader, writer = await self.connect(self.socket)
         with contextlib.closing(writer):
             writer.write(f"{line}\n".encode())
             return (await reader.read()).decode(errors="replace")

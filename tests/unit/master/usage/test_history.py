@@ -34,7 +34,7 @@ def test_missing_sample_is_not_zero() -> None:
 
 @given(st.dictionaries(st.integers(0, 40 * 60), st.floats(0.001, 64), min_size=1, max_size=200), st.integers(0, 59))
 def test_every_window_has_the_means_of_what_was_recorded(minutes: dict[int, float], second: int) -> None:
-    history = History()
+    history = History[Subject]()
     for minute in sorted(minutes):
         history.record([(WEB, ResourceUsage(minutes[minute], 0))], BEGIN + minute * 60 + second)
     newest = max(minutes)
@@ -49,7 +49,7 @@ def test_every_window_has_the_means_of_what_was_recorded(minutes: dict[int, floa
 
 
 def test_current_minute_is_omitted_until_all_nodes_have_reported() -> None:
-    history = History()
+    history = History[Subject]()
     history.record([(WEB, ResourceUsage(1, 0))], BEGIN)
     history.record([(WEB, ResourceUsage(2, 0))], BEGIN + 60)
     assert cpu(history, WEB, "1h")[-2:] == [None, 1]
@@ -57,7 +57,7 @@ def test_current_minute_is_omitted_until_all_nodes_have_reported() -> None:
 
 
 def test_deleted_subjects_are_evicted_and_live_ones_are_not() -> None:
-    history = History(most=2)
+    history = History[Subject](most=2)
     history.record([(WEB, ResourceUsage(1, 0)), (DB, ResourceUsage(1, 0))], BEGIN)
     history.record([(DB, ResourceUsage(1, 0)), (Subject("", "new"), ResourceUsage(1, 0))], BEGIN + 60)
     assert (set(history.subjects()), history.left_out) == ({WEB, DB}, 1)
@@ -69,7 +69,7 @@ def test_deleted_subjects_are_evicted_and_live_ones_are_not() -> None:
 
 
 def test_a_day_after_its_end_a_pod_is_forgotten() -> None:
-    history = History()
+    history = History[Subject]()
     history.record([(WEB, ResourceUsage(1, 0))], BEGIN)
     for hour in range(1, 26):
         history.record([(DB, ResourceUsage(1, 0))], BEGIN + hour * 3600)
@@ -77,14 +77,14 @@ def test_a_day_after_its_end_a_pod_is_forgotten() -> None:
 
 
 def test_clock_rollback_resets_the_history() -> None:
-    history = History()
+    history = History[Subject]()
     history.record([(WEB, ResourceUsage(1, 0))], BEGIN)
     history.record([(DB, ResourceUsage(1, 0))], BEGIN - 3600)
     assert (set(history.subjects()), history.since) == ({DB}, BEGIN - 3600)
 
 
 def test_memory_limit() -> None:
-    history = History()
+    history = History[Subject]()
     for at in range(0, 17_000, 1000):
         history.record([(Subject("default", str(at + n)), ResourceUsage(1, 1, 1, 1)) for n in range(1000)], BEGIN)
     assert history.left_out == 1000

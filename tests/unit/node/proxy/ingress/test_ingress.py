@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import msgspec
@@ -32,21 +33,15 @@ def test_hosts_and_paths_are_entries_of_maps_and_the_older_ingress_wins() -> Non
         ingress("old", ("shop.example", [path("/"), path("/exact/", kind="Exact"), path("/api/", "api", name="http")])),
         ingress("all", ("", [path("/health", "api")])),
     )
-    [web, api] = [
-        line.split()[1] for line in files.texts["haproxy.cfg"].splitlines() if line.startswith("backend serv")
-    ]
-    addresses = files.texts["haproxy.cfg"]
-    assert f"backend {web}\n  server service 10.96.0.2" in addresses
-    named = {
-        address: name
-        for name in (web, api)
-        for address in ("10.96.0.20:80", "10.96.0.21:80")
-        if f"backend {name}\n  server service {address}" in addresses
-    }
-    web, api = named["10.96.0.20:80"], named["10.96.0.21:80"]
+    backends = re.findall(
+        r"backend (\S+)\n  # site Ingress default (\w+) .*\n  server service (\S+)", files.texts["haproxy.cfg"]
+    )
+    named = {(site, address): name for name, site, address in backends}
+    assert len(named) == 3
+    web, api, health = named["old", "10.96.0.20:80"], named["old", "10.96.0.21:80"], named["all", "10.96.0.21:80"]
     assert files.texts["exact.map"] == f"shop.example/exact/ {web}\n"
     assert files.texts["prefix.map"].splitlines() == [
-        f"_/health/ {api}",
+        f"_/health/ {health}",
         f"shop.example/ {web}",
         f"shop.example/api/ {api}",
     ]
@@ -62,7 +57,11 @@ def test_text_of_users_never_becomes_configuration() -> None:
 def test_unresolvable_backend_is_unavailable() -> None:
     paths = [path("/a", "gone"), path("/b", "headless", name="none"), path("/c", number=81)]
     files = compiled(ingress("broken", ("a.example", paths)))
-    assert {line.split()[1] for line in files.texts["prefix.map"].splitlines()} == {"unavailable"}
+    (name,) = {line.split()[1] for line in files.texts["prefix.map"].splitlines()}
+    assert (
+        f"backend {name}\n  # site Ingress default broken uid=\n  http-request return status 503"
+        in files.texts["haproxy.cfg"]
+    )
 
 
 def test_certificates_are_listed_with_their_hosts() -> None:

@@ -1,0 +1,107 @@
+"""The requests of each site, as a real HAProxy counts them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.helpers.ingress_annotations import NGINX
+from node.proxy.ingress.metrics import as_metrics
+from node.proxy.ingress.server import IngressServer
+from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
+from tests.integration.node.ingress_scene import add_route
+from tests.waiting import eventually_async
+
+
+@pytest.fixture
+async def proxy(tmp_path: Path) -> AsyncIterator[Proxy]:
+    async with proxy_in(tmp_path) as running:
+        yield running
+
+
+async def expect(server: IngressServer, expected: dict[str, int]) -> None:
+    """Wait until `/metrics` has these numbers, by `KIND NAMESPACE/NAME CODE`."""
+
+    async def check() -> bool:
+        await server.counters.refresh()
+        samples = (s for s in as_metrics(server.counters.totals)[0].samples if s.labels["namespace"] != "marker")
+        return {"{kind} {namespace}/{name} {code}".format(**s.labels): s.value for s in samples if s.value} == expected
+
+    await eventually_async(check, f"the counts {expected}")
+
+
+async def test_requests_count_for_the_object_that_serves_them_whatever_their_host(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/a")
+    proxy.ingress("a/same-service", "blog.test/")
+    proxy.ingress("b/shared", "shop.test/b")
+    proxy.ingress("b/any", "/")
+    proxy.ingress("a/moved", "moved.test/", annotations={f"{NGINX}permanent-redirect": "http://blog.test/"})
+    proxy.ingress("a/closed", "closed.test/", annotations={f"{NGINX}whitelist-source-range": "192.0.2.1"})
+    proxy.ingress("c/no-service", "gone.test/")
+    add_route(proxy, {}, "a/route", "route.test", "route.test/")
+    async with proxy.agent() as server:
+        await proxy.settle()
+        urls = ("shop.test/a", "SHOP.test./a", "blog.test/", "shop.test/b", "made.up/", "route.test/")
+        assert await proxy.answers(*urls) == ["a", "a", "a", "b", "b", "a"]
+        others = ("moved.test/", "closed.test/", "gone.test/", "shop.test/nobody")
+        assert await proxy.answers(*others) == ["301", "403", "503", "b"]
+        expected = {"Ingress a/shop 2xx": 2, "Ingress a/same-service 2xx": 1, "Ingress b/shared 2xx": 1}
+        expected |= {"Ingress b/any 2xx": 2, "Ingress a/moved 3xx": 1, "Ingress a/closed 4xx": 1}
+        await expect(server, expected | {"Ingress c/no-service 5xx": 1, "HTTPRoute a/route 2xx": 1})
+
+
+async def test_counts_equal_the_clients_across_reloads(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/")
+    answers: Counter[str] = Counter()
+    stop = asyncio.Event()
+
+    async def visit() -> None:
+        while not stop.is_set():
+            answers[await proxy.get("shop.test/")] += 1
+            await asyncio.sleep(0.005)
+
+    async with proxy.agent() as server:
+        await proxy.settle()
+        # This request begins in the first worker, and ends when that has long been replaced.
+        reader, writer = await asyncio.open_connection("127.0.0.1", proxy.ports[0])
+        with contextlib.closing(writer):
+            writer.write(b"GET / HTTP/1.1\r\nHost: shop.test\r\n")
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(visit())
+                for _ in range(3):
+                    await proxy.settle()
+                stop.set()
+            await expect(server, {"Ingress a/shop 2xx": answers["a"]})
+            writer.write(b"Connection: close\r\n\r\n")
+            assert (await reader.read()).startswith(b"HTTP/1.1 200")
+        await expect(server, {"Ingress a/shop 2xx": answers["a"] + 1})
+        master = int((proxy.folder / "haproxy.pid").read_text())
+
+        async def old_workers_have_ended() -> bool:
+            children = await asyncio.to_thread(Path(f"/proc/{master}/task/{master}/children").read_text)
+            return len(children.split()) == 1
+
+        await until(old_workers_have_ended)
+
+
+async def test_a_new_agent_counts_nothing_twice_and_a_new_object_starts_at_zero(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/")
+    async with proxy.agent() as first:
+        await proxy.settle()
+        await proxy.answers("shop.test/", "shop.test/")
+        await expect(first, {"Ingress a/shop 2xx": 2})
+    async with proxy.agent() as second:
+        await proxy.settle()
+        await proxy.get("shop.test/")
+        await expect(second, {"Ingress a/shop 2xx": 1})
+        assert second.counters.epoch != first.counters.epoch
+        await proxy.client.delete(resources.INGRESSES, "shop", "a")
+        proxy.ingress("a/shop", "shop.test/")
+        await proxy.settle()
+        await expect(second, {})

@@ -487,6 +487,8 @@ NETWORK_RULES_REFUSED = _reason("NetworkRulesRefused")
 # No controller or no node serves the Ingress.
 INGRESS_CLASS_MISSING = _reason("IngressClassMissing")
 NO_PROXY = _reason("NoProxy")
+# The pods behind an Ingress or an HTTPRoute are ready, but [its requests fail](ingress.md#a-failing-site).
+SITE_FAILING = _reason("SiteFailing")
 # It names a Service or a port that does not exist.
 BACKEND_MISSING = _reason("BackendMissing")
 BACKEND_PORT_MISSING = _reason("BackendPortMissing")

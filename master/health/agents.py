@@ -15,6 +15,7 @@ from kybern.api.errors import StatusError
 from kybern.clock import Clock
 from kybern.document import Document
 from kybern.explain.cluster_state import Ports
+from kybern.findings import Ref
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -39,6 +40,10 @@ class Agents(Protocol):
 
     async def output(self, namespace: str, pod: str) -> Sequence[str]:
         """Fetch the last log lines of a pod's failing container, which `kybern why` also shows."""
+        ...
+
+    async def site_output(self, site: Ref) -> Sequence[str]:
+        """The same for a pod behind a failing Ingress or HTTPRoute."""
         ...
 
 

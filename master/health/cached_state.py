@@ -11,6 +11,7 @@ from kybern.api.errors import StatusError
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import Registry
 from kybern.explain.cluster_state import Answer, ClusterState, Facts, Find, Get, Ports, Query, Unavailable
+from kybern.sites import Sample, Site
 from master.storage.cache.cacher import Cacher
 from master.storage.cache.selection import select
 from master.storage.entry import Entry
@@ -27,7 +28,7 @@ class CachedState:
     """A source of cluster state for explanations that reads only the watch cache.
 
     `events` maps a namespace and an object's UID to the object's events, newest first. `listening` returns a pod's
-    cached listening ports without asking the node.
+    cached listening ports without asking the node, and `requests` a site's recent requests.
     """
 
     def __init__(
@@ -37,6 +38,7 @@ class CachedState:
         events: Mapping[tuple[str, str], Sequence[Entry]],
         suspect_pods: Container[bytes],
         listening: Callable[[Ports], Answer],
+        requests: Callable[[Site], Sequence[Sample]] = lambda _: (),
     ) -> None:
         self._cacher = cacher
         self._registry = registry
@@ -44,7 +46,7 @@ class CachedState:
         self._suspect_pods = suspect_pods
         self._listening = listening
         # Many explanations list the same nodes and classes.
-        self._shared = Facts()
+        self._shared = Facts(requests=requests)
 
     def world(self, now: datetime) -> ClusterState:
         """Return the `ClusterState` for one explanation. Only lists of cluster-scoped objects are reused."""

@@ -102,7 +102,7 @@ class HealthMonitor:
         self._replicated = Digest(volumes.replicated)
         self._backups = _CachedValue(self._backup_findings, clock)
         self._reading = asyncio.Lock()
-        self._objects = ObjectChecks(server.cacher, server.registry, clock)
+        self._objects = ObjectChecks(server.cacher, server.registry, clock, self.requests)
         self._drains = DrainCheck(server.cacher)
         self._differences: Answers[tuple[str, int, bytes], list[str]] = Answers(
             clock, lambda names: _SETTINGS_INTERVAL if names == [] else _DIFFERING_INTERVAL
@@ -162,8 +162,10 @@ class HealthMonitor:
     async def output(self, finding: Finding) -> tuple[str, ...]:
         """Fetch the last log lines of the container that a finding is about, or return the finding's own lines."""
         pod = self._objects.samples.get(finding.key)
-        if pod is not None and self.agents is not None:
-            with contextlib.suppress(StatusError):
+        with contextlib.suppress(StatusError):
+            if finding.reason == reasons.SITE_FAILING and finding.object is not None and self.agents is not None:
+                return tuple(await self.agents.site_output(finding.object))
+            if pod is not None and self.agents is not None:
                 return tuple(await self.agents.output(pod.namespace, pod.name)) or finding.lines
         return finding.lines
 

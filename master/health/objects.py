@@ -10,7 +10,7 @@ import logging
 import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
@@ -26,6 +26,7 @@ from kybern.explain.cluster_state import Answer, Ports
 from kybern.explain.kinds.containers import is_stop_by_node
 from kybern.explain.kinds.ignored import EVENT_REASONS
 from kybern.findings import Finding, Identity, Next, Ref, Severity, not_checked
+from kybern.sites import Sample, Site
 from master.health import examination, suspects
 from master.health.agents import Agents, Answers
 from master.health.cached_state import CachedState
@@ -83,7 +84,10 @@ class Outcome:
 class ObjectChecks:
     """The health checks of API objects. Suspects and their results are cached from one check to the next."""
 
-    def __init__(self, cacher: Cacher, registry: Registry, clock: Clock) -> None:
+    def __init__(
+        self, cacher: Cacher, registry: Registry, clock: Clock, requests: Callable[[Site], Sequence[Sample]]
+    ) -> None:
+        self._requests = requests
         self._cacher = cacher
         self._registry = registry
         self._clock = clock
@@ -104,7 +108,12 @@ class ObjectChecks:
         await self._refresh()
         now = self._clock.now()
         state = CachedState(
-            self._cacher, self._registry, self._events_by_uid(), self._digests[PODS].kept, self._cached_ports
+            self._cacher,
+            self._registry,
+            self._events_by_uid(),
+            self._digests[PODS].kept,
+            self._cached_ports,
+            self._requests,
         )
         subjects, stranded, young = await self._subjects(down, now)
         self._examined = {group: known for group, known in self._examined.items() if group in subjects}

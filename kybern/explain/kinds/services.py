@@ -43,9 +43,9 @@ def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
         return fine(about, f"is an alias for {service.spec.external_name}")
     if not service.spec.selector:
         return _without_selector(world, service, about)
-    pods = world.find(PODS, Pod, service.namespace, labels=_selector_text(service))
+    pods = world.find(PODS, Pod, service.namespace, labels=selector_text(service))
     if not pods:
-        if not world.may_find(PODS, service.namespace, labels=_selector_text(service)):
+        if not world.may_find(PODS, service.namespace, labels=selector_text(service)):
             return _by_slices(world, service, about)
         return broken(about, "has no endpoints", _no_pods(world, service))
     world.depend_on(pods)
@@ -68,7 +68,8 @@ def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
     return fine(about, f"{len(ready)} ready pods answer behind it")
 
 
-def _selector_text(service: Service) -> str:
+def selector_text(service: Service) -> str:
+    """The selector of a Service that has one, for a query."""
     selector = selectors.from_mapping(service.spec.selector)
     assert selector is not None  # noqa: S101 - the map is not empty
     return selectors.to_text(selector)
@@ -93,7 +94,7 @@ def _why_idle(world: ClusterState, service: Service) -> str:
     """Why a Service is meant to have no running pods; empty if it should have some."""
     if not service.spec.selector:
         return ""
-    text = _selector_text(service)
+    text = selector_text(service)
     if not world.may_find(PODS, service.namespace, labels=text):
         return ""
     if not all(pod.finished for pod in world.find(PODS, Pod, service.namespace, labels=text)):
@@ -256,7 +257,7 @@ def _explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
     chosen = CLASS_ANNOTATION in ingress.metadata.annotations or is_ours(ingress, classes)
     if world.may_find(INGRESS_CLASSES) and (name not in classes if name else not chosen):
         return broken(about, "has no ingress controller", _classless(ingress, name or "", sorted(classes)))
-    wrong = [finding for backend in _backends(ingress) if (finding := _backend(world, ingress, backend)) is not None]
+    wrong = [finding for backend in backends_of(ingress) if (finding := _backend(world, ingress, backend)) is not None]
     reported = proxy_finding(world, ingress, "Ingress")
     if reported is not None and reported.reason != IGNORED:
         return broken(about, "is not served as it is written", reported, *wrong)
@@ -284,7 +285,7 @@ def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Findi
     return Finding(reasons.INGRESS_CLASS_MISSING, cause, step)
 
 
-def _backends(ingress: Ingress) -> Iterator[IngressBackend]:
+def backends_of(ingress: Ingress) -> Iterator[IngressBackend]:
     """Every backend once."""
     backends = [p.backend for rule in ingress.spec.rules if rule.http for p in rule.http.paths]
     if ingress.spec.default_backend is not None:

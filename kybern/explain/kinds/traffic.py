@@ -2,21 +2,110 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+
+from kybern import reasons
+from kybern.api.resources import PODS, SERVICES
+from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
-from kybern.explain.cluster_state import ClusterState
-from kybern.explain.model import Diagnosis
-from kybern.formatting import count
-from kybern.sites import RECENT, Counts, Site, total
+from kybern.api.types.ingresses import Ingress
+from kybern.explain.cluster_state import AnyObject, ClusterState
+from kybern.explain.kinds.services import backends_of, explain_backend, selector_text
+from kybern.explain.model import Diagnosis, State, also
+from kybern.findings import Finding, Next
+from kybern.formatting import ago, count, kubectl, ref, sentence
+from kybern.sites import RECENT, Counts, Sample, Site, total
 from kybern.struct import replace
+
+# Fewer requests say too little about a site.
+MIN_REQUESTS = 20
+# Seconds for which requests must have failed, so that the gap of a restart is no finding.
+MIN_DURATION = 120
+# Seconds that the latest requests are taken from, and that pods get after they have become ready.
+_LATELY = 60
+# How many of a site's Services are looked at.
+_MAX_SERVICES = 10
+_ERROR_WORDS = ("error", "exception", "traceback", "fatal", "panic")
 
 
 def with_requests(world: ClusterState, about: Object, kind: str, verdict: Diagnosis) -> Diagnosis:
-    """The verdict on a site, with its counts if it has had requests."""
+    """The verdict on a site, with its counts if it has had requests, and a finding if those fail."""
     samples = world.requests(Site(kind, about.namespace, about.name, about.uid))
     if not samples:
         return verdict
     first = replace(verdict.chain[0], says=f"{verdict.says}; {_in_words(total(s.counts for s in samples))}")
-    return replace(verdict, chain=(first, *verdict.chain[1:]))
+    verdict = replace(verdict, chain=(first, *verdict.chain[1:]))
+    return also(verdict, _failure(world, about, kind, samples)) if is_failing(samples) else verdict
+
+
+def is_failing(samples: Sequence[Sample]) -> bool:
+    """Whether enough requests have got 5xx, for long enough, and the latest ones still do."""
+    whole, failed = total(s.counts for s in samples), [s.at for s in samples if _mostly_fail(s.counts)]
+    if whole.requests < MIN_REQUESTS or not _mostly_fail(whole):
+        return False
+    latest = total(s.counts for s in samples if samples[-1].at - s.at < _LATELY)
+    return failed[-1] - failed[0] >= MIN_DURATION and _mostly_fail(latest)
+
+
+def _mostly_fail(counts: Counts) -> bool:
+    # Half is enough, because a visitor may be redirected to HTTPS before each error.
+    return 2 * counts.server_errors >= counts.requests
+
+
+def _failure(world: ClusterState, about: Object, kind: str, samples: Sequence[Sample]) -> Iterator[Finding]:
+    """There is none while a Service lacks ready pods: those are being replaced, or have a finding with the cause."""
+    pods = []
+    last_error = max(sample.at for sample in samples if sample.counts.server_errors)
+    for name in list(dict.fromkeys(_service_names(about)))[:_MAX_SERVICES]:
+        service = world.get(SERVICES, Service, name, about.namespace)
+        if service is None or explain_backend(world, service).state is not State.FINE:
+            return
+        selected = (
+            world.find(PODS, Pod, about.namespace, labels=selector_text(service)) if service.spec.selector else ()
+        )
+        if ready := [pod for pod in selected if pod.ready and not pod.deleting]:
+            pods.append(min(ready, key=_ready_since))
+            if last_error < _ready_since(pods[-1]) + _LATELY:
+                return
+    counts, site = total(sample.counts for sample in samples), ref(about, kind)
+    share = f"{counts.server_errors} of {counts.requests} requests"
+    cause = f"{share} to {site} in {RECENT // 60} minutes got a server error (5xx)"
+    if not pods:
+        step = Next("See where its requests go", kubectl(about.namespace, "describe", str(ref(about, kind))))
+        yield Finding(reasons.SITE_FAILING, f"{cause}.", step)
+        return
+    logs = [(pod, world.log(pod.namespace, pod.name, pod.spec.containers[0].name, previous=False)) for pod in pods]
+    pod, lines = max(logs, key=lambda log: any(word in line.lower() for line in log[1] for word in _ERROR_WORDS))
+    step = Next("Read what the pod writes", kubectl(pod.namespace, "logs", pod.name))
+    yield Finding(
+        reasons.SITE_FAILING, f"{cause}, although its pods are ready{_restart(world, pod)}.", step, lines=lines
+    )
+
+
+def _service_names(about: Object) -> Iterator[str]:
+    """Only those of its own namespace: the finding must not name another's pods."""
+    if isinstance(about, Ingress):
+        yield from (backend.service.name for backend in backends_of(about) if backend.service is not None)
+    elif isinstance(about, AnyObject):
+        for rule in about.wanted.get("rules") or ():
+            for backend in rule.get("backendRefs") or ():
+                if backend.get("namespace", about.namespace) == about.namespace:
+                    yield backend.get("name", "")
+
+
+def _ready_since(pod: Pod) -> float:
+    ready = pod.condition("Ready")
+    return ready.last_transition_time.timestamp() if ready is not None and ready.last_transition_time else 0.0
+
+
+def _restart(world: ClusterState, pod: Pod) -> str:
+    """A clause about a container that has ended while the requests failed."""
+    for status in pod.status.container_statuses:
+        ended = status.last_state.terminated
+        if ended is not None and ended.finished_at and (world.now - ended.finished_at).total_seconds() < RECENT:
+            how = f"{sentence(ended.reason or 'Error', 40)}, exit code {ended.exit_code}"
+            return f"; container {status.name} of pod {pod.name} ended {ago(ended.finished_at, world.now)} ago ({how})"
+    return ""
 
 
 def _in_words(counts: Counts) -> str:

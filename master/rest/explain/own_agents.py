@@ -6,10 +6,13 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from kybern import reasons
 from kybern.api import errors, resources
 from kybern.document import Document
 from kybern.explain.cluster_state import Ports
+from kybern.findings import Ref
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.sites import API_VERSIONS
 from master.auth.users import APISERVER
 from master.interface import Handlers, Target
 from master.rest.explain.why import ExplainHandler, UserNodes
@@ -48,3 +51,12 @@ class OwnAgents:
         """The lines that `kybern why` shows for a pod."""
         finding = (await self._explain.why(APISERVER, (resources.PODS, namespace, pod))).finding
         return finding.lines if finding is not None else ()
+
+    async def site_output(self, site: Ref) -> Sequence[str]:
+        """The lines that `kybern why` shows for a failing site."""
+        resource = self._handlers.registry.by_kind(API_VERSIONS.get(site.kind, ""), site.kind)
+        if resource is None:
+            return ()
+        answer = await self._explain.why(APISERVER, (resource, site.namespace, site.name))
+        found = (f for f in (answer.finding, *answer.others) if f is not None and f.reason == reasons.SITE_FAILING)
+        return next((finding.lines for finding in found), ())

@@ -53,6 +53,9 @@ class Checked:
     async def output(self, namespace: str, pod: str) -> list[str]:
         return [f"the log of {pod}"]
 
+    async def site_output(self, site: Ref) -> list[str]:
+        return [f"the log behind {site}"]
+
     async def found(self) -> list[str]:
         return [f"{finding.reason} {finding.object}" for finding in await self.monitor.findings()]
 

@@ -9,7 +9,8 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.sites import Counts
+from kybern.explain.kinds.traffic import is_failing
+from kybern.sites import Counts, Sample
 from master.interface import UsageQuery
 from tests.integration.control.findings import TENANT, checked
 from tests.integration.control.visitors import Visitors
@@ -45,3 +46,58 @@ async def test_why_and_the_history_show_requests_to_the_sites_namespace_only():
         await visitors.come(15)
         assert await history(NAMESPACE) == []
         assert "requests" not in (await cluster.why(resources.INGRESSES, "web")).summary
+
+
+GOOD, BAD = Counts(successes=30), Counts(redirects=15, server_errors=15)
+
+
+@virtual
+async def test_a_failing_site_is_a_finding_with_its_log_until_it_recovers():
+    async with checked() as cluster:
+        visitors = Visitors(cluster)
+        await visitors.open_site()
+        assert await visitors.come(300, GOOD) == set()
+        # With the alerts' delay, that is within four minutes.
+        assert await visitors.come(180, Counts(server_errors=30)) == {"SiteFailing ingress/web"}
+        (finding,) = await cluster.monitor.findings()
+        assert finding.lines == (), "whoever sees findings may not be allowed to read logs"
+        assert await cluster.monitor.output(finding) == ("the log behind ingress/web",)
+        explained = (await cluster.why(resources.INGRESSES, "web")).finding
+        assert explained is not None
+        assert explained.cause.endswith("got a server error (5xx), although its pods are ready.")
+        assert (explained.lines, explained.next.command.split()[-2]) == (("a secret",), "logs")
+        await visitors.come(45, GOOD)
+        assert await cluster.found() == []
+
+
+@virtual
+async def test_a_site_without_ready_pods_leaves_the_finding_to_them():
+    async with checked() as cluster:
+        visitors, client = Visitors(cluster), cluster.client
+        await visitors.open_site()
+
+        async def roll_out(image: str) -> None:
+            template = {"spec": {"containers": [{"name": "c", "image": image}]}}
+            spec = {"strategy": {"type": "Recreate", "rollingUpdate": None}, "template": template}
+            await client.patch(resources.DEPLOYMENTS, "web", {"spec": spec}, NAMESPACE)
+
+        await roll_out("absent")
+        found = await visitors.come(180, BAD)
+        assert [text.split()[1] for text in found] == ["deployment/web"]
+        await roll_out("v2")
+        # Nobody comes to see that it works again, and the errors are still the latest requests.
+        assert "SiteFailing ingress/web" not in await visitors.come(90)
+
+
+@pytest.mark.parametrize(
+    ("quarters", "fails"),
+    [
+        pytest.param([BAD] * 9, True, id="a redirect before each error"),
+        pytest.param([Counts(server_errors=1)] * 19, False, id="a quiet site"),
+        pytest.param([Counts(client_errors=500, server_errors=5)] * 20, False, id="a scanner"),
+        pytest.param([Counts(server_errors=900)] * 5, False, id="a restart"),
+        pytest.param([Counts(successes=20, server_errors=10)] * 20, False, id="one broken page"),
+    ],
+)
+def test_what_counts_as_failing(quarters: list[Counts], fails: bool):
+    assert is_failing([Sample(15 * number, counts) for number, counts in enumerate(quarters)]) is fails

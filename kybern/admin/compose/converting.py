@@ -111,7 +111,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     naming.labels_of(project.networks, "the networks")
     where = namespace or project.name
     settings, collected = settings or ConvertOptions(), Notes()
-    project, routes = sites.plan(project, settings, collected)
+    project, routes = sites.plan(project, where, settings, collected)
     named = claim_names.of_volumes(project, settings.mounted)
     building = ProjectBuilder(project, where, settings, collected, labels, claims=named)
     for document in routes:

@@ -159,6 +159,11 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "auth-url": lambda listed: _names(
         each for each in listed(_INGRESSES) if any(key.endswith("/auth-url") for key in _annotations(each))
     ),
+    "rate-limits": lambda listed: _names(
+        each
+        for each in listed(_INGRESSES)
+        if any(key.endswith(("/limit-rps", "/limit-rpm", "/limit-connections")) for key in _annotations(each))
+    ),
     "shared-hosts": _shared_hosts,
     "wildcard-hosts": lambda listed: [host for host in _hosts(listed) if host.startswith("*")],
     "network-policies": lambda listed: _names(listed("/apis/networking.k8s.io/v1/networkpolicies")),

@@ -15,6 +15,11 @@ from dataclasses import dataclass
 from kybern.api.syntax import names
 
 NGINX = "nginx.ingress.kubernetes.io/"
+# Kybern's own, for what Traefik's middlewares do. The first has a value such as `100/10s`. With the second, the client
+# gets a redirect with which the server of `auth-url` answers.
+RATE_LIMIT = "kybern.io/rate-limit"
+AUTH_REDIRECTS = "kybern.io/auth-redirects"
+MAX_RATE_WINDOW_MS = 86_400_000
 MAX_ADDRESSES = 5000
 # HAProxy's longest timeout, almost 25 days.
 MAX_TIMEOUT_MS = 2**31 - 1
@@ -84,7 +89,7 @@ def options_of(annotations: Mapping[str, str]) -> Options:
         if name == "ingress.allow-http":
             https_only = value != "true"
         elif foreign and name in _ALLOW | _DENY and value:
-            if networks := _networks(value):
+            if networks := networks_in(value):
                 (allowed if name in _ALLOW else denied).append(networks)
             else:
                 unsupported.append(key)
@@ -128,7 +133,7 @@ def _restricts(prefix: str, name: str, value: str, *, foreign: bool) -> bool:
 
 
 @functools.lru_cache(maxsize=64)
-def _networks(value: str) -> tuple[str, ...]:
+def networks_in(value: str) -> tuple[str, ...]:
     """Empty unless all entries are addresses or ranges."""
     words = value.replace(",", " ").split()
     # Python accepts any text as the zone of an IPv6 address.

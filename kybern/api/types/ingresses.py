@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 import msgspec
 
@@ -97,6 +98,9 @@ class IngressClass(Object):
 
 # The class that this cluster's own proxies serve, and the label of the nodes that run one.
 OWN_CLASS = "kybern"
+# On an IngressClass: its Ingresses get the rate limits of ingress-nginx's annotations. The masters set it when they
+# create the class. A class from an earlier version lacks it, because its Ingresses have been served without limits.
+RATE_LIMITS = "kybern.io/nginx-rate-limits"
 OWN_CONTROLLER = "kybern.io/ingress"
 SERVING = "kybern.io/ingress"
 # That label's value when the masters have set it, to have the node start the proxy; and the declared feature of the
@@ -145,11 +149,17 @@ _ANY_REST = re.compile(r"\$|\(/\|\$\)\(?\.\*\)?|\(/\.\*\)\?\$?|/\?\(?\.\*\)?")
 
 def is_ours(ingress: Ingress, classes: dict[str, IngressClass]) -> bool:
     """Whether the cluster's own proxies serve the Ingress. `classes` are all, by name."""
+    return own_class(ingress, classes) is not None
+
+
+def own_class(ingress: Ingress, classes: Mapping[str, IngressClass]) -> IngressClass | None:
+    """The class by which they serve it, if they do."""
     name = ingress.spec.ingress_class_name or ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is None:
         chosen = [c for c in classes.values() if c.metadata.annotations.get(DEFAULT_CLASS) == "true"]
-        return any(c.spec.controller == OWN_CONTROLLER for c in chosen)
-    return name in classes and classes[name].spec.controller == OWN_CONTROLLER
+    else:
+        chosen = [classes[name]] if name in classes else []
+    return min((c for c in chosen if c.spec.controller == OWN_CONTROLLER), key=lambda c: c.name, default=None)
 
 
 def literal_prefixes(pattern: str) -> list[str]:

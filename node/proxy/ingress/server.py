@@ -22,7 +22,7 @@ from kybern.api.types import Service, acme
 from kybern.api.types.acme import AcmeTable
 from kybern.api.types.base import Object, ObjectMeta
 from kybern.api.types.gateways import ENTRY, GROUP, TABLE, RoutingTable
-from kybern.api.types.ingresses import REPORT_INTERVAL, STARTING, Ingress, is_ours
+from kybern.api.types.ingresses import REPORT_INTERVAL, STARTING, Ingress, IngressClass, is_ours
 from kybern.backoff import Backoff
 from kybern.client import kinds
 from kybern.client.events import EventRecorder
@@ -75,6 +75,7 @@ class _Snapshot:
     passwords: Mapping[Key, Mapping[str, str]]
     reservations: Reservations
     cluster: Cluster
+    classes: Mapping[str, IngressClass]
 
     def versions(self) -> dict[Source, object]:
         """The objects, each with a value that changes when it does."""
@@ -258,7 +259,9 @@ class IngressServer:
         services = Services(by_key.get, self._reach, self._shared.slices_of, by_key.values())
         passwords = {key: secret.data for key in logins if (secret := secrets.get(key)) is not None}
         reservations = reservations_of(self._namespaces.all())
-        snapshot = _Snapshot(ingresses, table, automatic, pems, services, passwords, reservations, self._live.current)
+        snapshot = _Snapshot(
+            ingresses, table, automatic, pems, services, passwords, reservations, self._live.current, classes
+        )
         self._services = None
         files = await self._apply(snapshot)
         self._services = services
@@ -312,6 +315,7 @@ class IngressServer:
             ports=self._ports,
             passwords=snapshot.passwords,
             cluster=snapshot.cluster,
+            classes=snapshot.classes,
             gateways=snapshot.table,
             automatic=snapshot.automatic,
             ipv6=bool(self._cluster.pod_cidr_v6),

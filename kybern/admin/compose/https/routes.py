@@ -10,7 +10,7 @@ from typing import Any
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.service.config_objects import content_object
-from kybern.api.helpers.ingress_annotations import NGINX
+from kybern.api.helpers.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT
 from kybern.api.syntax import ip, names
 from kybern.api.types.ingresses import OWN_CLASS
 from kybern.document import Document
@@ -31,17 +31,31 @@ class RouteError(Exception):
 
 
 @dataclass(frozen=True)
+class Login:
+    """A server that is asked about each request, and the headers of its answer that the request gets."""
+
+    scheme: str
+    host: str
+    port: int
+    target: str
+    headers: tuple[str, ...]
+    # The Compose service behind `host`, once that is known; empty for a server elsewhere.
+    service: str = ""
+
+
+@dataclass(frozen=True)
 class Access:
     """Who may use a route. The default admits everybody."""
 
     # The lines of an htpasswd file.
     users: tuple[str, ...] = ()
     ranges: tuple[str, ...] = ()
+    login: Login | None = None
 
     @property
     def restricted(self) -> bool:
         """Whether it keeps anybody out."""
-        return bool(self.users or self.ranges)
+        return bool(self.users or self.ranges or self.login)
 
 
 @dataclass(frozen=True)
@@ -57,6 +71,8 @@ class Route:
     exact: bool = False
     strips_path: bool = False
     access: Access = Access()
+    # The value of the annotation for a rate limit.
+    rate_limit: str = ""
     https_only: bool = False
     backend_protocol: str = "HTTP"
     # Of two routes that match a request, Traefik takes the higher one.
@@ -105,7 +121,8 @@ def merged(routes: Iterable[Route]) -> list[Route]:
         if not same_backend or (route.access.restricted and route.access != first.access):
             raise route.error(f"{route.host}{route.path} has a different route in {first.field} of {first.service}")
         priority = max(first.priority, route.priority)
-        by_place[place] = replace(first, https_only=first.https_only and route.https_only, priority=priority)
+        https_only, rate_limit = first.https_only and route.https_only, first.rate_limit or route.rate_limit
+        by_place[place] = replace(first, https_only=https_only, rate_limit=rate_limit, priority=priority)
     for route in by_place.values():
         for wider in by_place.values():
             # An Ingress prefers the longer path, which would be a way around the wider route.
@@ -117,10 +134,10 @@ def merged(routes: Iterable[Route]) -> list[Route]:
 def is_restricted(document: Mapping[str, Any]) -> bool:
     """Whether an object is the Ingress of a route that keeps anybody out."""
     annotations = document["metadata"].get("annotations", {})
-    return f"{NGINX}auth-type" in annotations or f"{NGINX}allowlist-source-range" in annotations
+    return any(NGINX + name in annotations for name in ("auth-type", "auth-url", "allowlist-source-range"))
 
 
-def documents(route: Route) -> Iterator[Document]:
+def documents(route: Route, namespace: str) -> Iterator[Document]:
     """The Ingress of a route that has its port, after the Secret with its users."""
     # The name follows from host and path alone, so a new restriction takes effect in one write.
     digest = hashlib.sha256(repr((route.host, route.path, route.exact)).encode()).hexdigest()[:8]
@@ -135,6 +152,12 @@ def documents(route: Route) -> Iterator[Document]:
     if route.access.users:
         options |= {"auth-type": "basic", "auth-secret": f"https-users-{digest}"}
         yield content_object("Secret", options["auth-secret"], {"auth": "\n".join(route.access.users).encode()})
+    own = {RATE_LIMIT: route.rate_limit} if route.rate_limit else {}
+    if (login := route.access.login) is not None:
+        host = f"{naming.label(login.service)}.{namespace}.svc" if login.service else login.host
+        options["auth-url"], own[AUTH_REDIRECTS] = f"{login.scheme}://{host}:{login.port}{login.target}", "true"
+        if login.headers:
+            options["auth-response-headers"] = ",".join(login.headers)
     path = route.path
     if route.strips_path:
         path = path.replace(".", r"\.") + ("(.*)" if path.endswith("/") else "/?(.*)")
@@ -145,7 +168,7 @@ def documents(route: Route) -> Iterator[Document]:
     yield {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "Ingress",
-        "metadata": {"name": name, "annotations": {NGINX + key: value for key, value in options.items()}},
+        "metadata": {"name": name, "annotations": {NGINX + key: value for key, value in options.items()} | own},
         # Another controller might ignore the restrictions.
         "spec": {"ingressClassName": OWN_CLASS, "rules": [{"host": route.host, "http": {"paths": [entry]}}]},
     }

@@ -16,7 +16,7 @@ from kybern.admin.compose.definitions import (
 )
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.https import label_proxies, nginx_proxy
-from kybern.admin.compose.https.routes import Route, RouteError, documents, merged
+from kybern.admin.compose.https.routes import Login, Route, RouteError, documents, merged
 from kybern.admin.compose.https.traefik import PASSWORDS, TraefikLabels
 from kybern.admin.compose.https_choices import HttpsChoices
 from kybern.admin.compose.notes import Blocker, Notes, Remark
@@ -44,7 +44,7 @@ class _Labelled:
         return [(r.service, r.field) for r in self.routes] + [(e.service, e.field) for e in self.errors]
 
 
-def plan(project: Project, settings: ConvertOptions, notes: Notes) -> tuple[Project, list[Document]]:
+def plan(project: Project, namespace: str, settings: ConvertOptions, notes: Notes) -> tuple[Project, list[Document]]:
     """The project as it runs behind the Ingress proxy, and the objects of its routes in the order to apply them.
 
     If one route cannot be served, there is a blocking note and no Ingress: a wider route would get its requests.
@@ -73,12 +73,14 @@ def plan(project: Project, settings: ConvertOptions, notes: Notes) -> tuple[Proj
         if routes and (holder := _own_proxy(project, {*behind, *replaced})):
             raise routes[0].error(f"the Ingress proxy needs the ports 80 and 443, and {holder} publishes one of them")
         routes = merged(
-            _with_backend(project, route, notes, settings) for route in routes if route.service not in replaced
+            _with_backend(project, _with_login(project, route, replaced), notes, settings)
+            for route in routes
+            if route.service not in replaced
         )
     except RouteError as error:
         notes.add(error.service, error.field, Blocker(str(error)))
         return project, record
-    objects = [document for route in routes for document in documents(route)]
+    objects = [document for route in routes for document in documents(route, namespace)]
     return _behind_ingress(project, routes, replaced, notes) if routes else project, [*record, *objects]
 
 
@@ -146,6 +148,21 @@ def _named_routes(project: Project, choices: HttpsChoices) -> Iterator[Route]:
         yield from (Route(service, "--https", s.host, s.port) for s in choices.sites if s.service == service and s.host)
 
 
+def _with_login(project: Project, route: Route, replaced: Collection[str]) -> Route:
+    """The route with the service that its authentication server's name stands for, as on a network of Docker."""
+    if (login := route.access.login) is None:
+        return route
+    for name, definition in project.services.items():
+        if name not in replaced and login.host in (name.lower(), str(definition.get("container_name", name)).lower()):
+            login = replace(login, service=network_owner(project, name))
+            return replace(route, access=replace(route.access, login=login))
+    if "." not in login.host:
+        raise route.error(
+            f"forwardauth.address names {login.host}, which is no service of this project; write NAME.NAMESPACE.svc"
+        )
+    return route
+
+
 def _with_backend(project: Project, route: Route, notes: Notes, settings: ConvertOptions) -> Route:
     """The route with its port, and with the service whose network has that port."""
     port = route.port
@@ -171,6 +188,7 @@ def _with_backend(project: Project, route: Route, notes: Notes, settings: Conver
 
 def _behind_ingress(project: Project, routes: Sequence[Route], replaced: Collection[str], notes: Notes) -> Project:
     services = {}
+    targets: list[Route | Login] = [*routes, *(route.access.login for route in routes if route.access.login)]
     for name, definition in project.services.items():
         if name in replaced:
             text = "left out: the Ingress proxy takes its place. Configuration in its named volumes is not read"
@@ -180,7 +198,7 @@ def _behind_ingress(project: Project, routes: Sequence[Route], replaced: Collect
         if taken := web_ports(project, name):
             service["ports"] = [port for port in service["ports"] if port not in taken]
             notes.add(name, "ports", Remark("the Ingress proxy has the ports 80 and 443, and passes its requests on"))
-        if ports := [str(route.port) for route in routes if route.service == name]:
+        if ports := [str(target.port) for target in targets if target.service == name]:
             service["expose"] = [*fields_of(project, name).texts("expose"), *ports]
         if isinstance(service.get("depends_on"), dict):
             service["depends_on"] = {key: value for key, value in service["depends_on"].items() if key not in replaced}

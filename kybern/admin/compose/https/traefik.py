@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
-from kybern.admin.compose.https import traefik_rules
+from kybern.admin.compose.https import traefik_middlewares, traefik_rules
 from kybern.admin.compose.https.routes import Access, Route, RouteError, port_number
 from kybern.admin.compose.notes import Notes, Remark
 from kybern.api.syntax import ip
@@ -102,6 +102,8 @@ class TraefikLabels:
         if not re.fullmatch(r"-?[0-9]{1,19}", priority):
             raise ValueError(f"its priority {priority!r} is not a number")
         service, port, protocol = self._backend(router)
+        limit, login = _take(middlewares, "ratelimit"), _take(middlewares, "forwardauth")
+        access = Access(login=traefik_middlewares.login(login) if login else None)
         routes = []
         for match in traefik_rules.parse(rule):
             route = Route(
@@ -111,6 +113,8 @@ class TraefikLabels:
                 port,
                 match.path or "/",
                 match.exact,
+                access=access,
+                rate_limit=traefik_middlewares.rate_limit(limit),
                 https_only=tls or bool(redirects),
                 backend_protocol=protocol,
                 priority=int(priority) or len(rule),
@@ -168,11 +172,11 @@ class TraefikLabels:
         if key == "basicauth.users" and not route.access.users:
             if not items or not all(re.fullmatch(r"[^:\s]+:\S{13,}", user) for user in items):
                 raise ValueError(f"{key} must list NAME:HASH, with each $ written as $$")
-            return replace(route, access=Access(items, route.access.ranges))
+            return replace(route, access=replace(route.access, users=items))
         if key in ("ipallowlist.sourcerange", "ipwhitelist.sourcerange") and not route.access.ranges:
             if not items or not all(ip.parse_cidr(item) or ip.parse_address(item) for item in items):
                 raise ValueError(f"{key} must list addresses or CIDR ranges")
-            return replace(route, access=Access(route.access.users, items))
+            return replace(route, access=replace(route.access, ranges=items))
         if key == "stripprefix.prefixes" and route.path in items and not route.exact and not route.strips_path:
             return replace(route, strips_path=route.path != "/")
         if _RESPONSE_HEADERS.fullmatch(key):
@@ -182,6 +186,15 @@ class TraefikLabels:
         elif key.startswith("compress"):
             self._notes.add(route.service, "labels", Remark("the Ingress proxy does not compress responses"))
         return route
+
+
+def _take(middlewares: list[tuple[str, str]], kind: str) -> dict[str, str]:
+    """Remove the options of the one middleware of a kind from a list, and return them without their prefix."""
+    own = [(key, value) for key, value in middlewares if key.startswith(f"{kind}.")]
+    if len(dict(own)) < len(own):
+        raise ValueError(f"it has several {kind} middlewares, and only one can be converted")
+    middlewares[:] = [option for option in middlewares if option not in own]
+    return {key.removeprefix(f"{kind}."): value for key, value in own}
 
 
 def _items(text: str) -> list[str]:

@@ -13,7 +13,7 @@ from kybern.api.helpers.route_claims import created_at
 from kybern.api.types import Service
 from kybern.api.types.acme import AcmeTable
 from kybern.api.types.gateways import RoutingTable
-from kybern.api.types.ingresses import Ingress
+from kybern.api.types.ingresses import Ingress, IngressClass
 from kybern.config.models import Cluster
 from kybern.key import Key
 from node.proxy.ingress.backends.reach import Reach
@@ -22,6 +22,7 @@ from node.proxy.ingress.config import acme, requests
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.auth import Authentication, Surroundings
 from node.proxy.ingress.config.annotations.directives import SECURED
+from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.certificates import compile_certificates
 from node.proxy.ingress.config.forwarding import Forwarding
 from node.proxy.ingress.config.gateways import GatewayLines, Gateways
@@ -60,6 +61,7 @@ def compile_ingresses(
     user: tuple[int, int] | None = None,
     passwords: Mapping[Key, Mapping[str, str]] | None = None,
     cluster: Cluster | None = None,
+    classes: Mapping[str, IngressClass] | None = None,
 ) -> Files:
     """The configuration for these Ingresses and Gateways, and what it leaves out.
 
@@ -77,13 +79,15 @@ def compile_ingresses(
         user: the uid and gid of the workers; None unless root starts HAProxy.
         passwords: the data of the Secrets for basic authentication.
         cluster: the settings: those below `ingress`, and the DNS server and domain for authentication servers.
+        classes: the IngressClasses by name, which say whether the rate limits of ingress-nginx apply.
     """
     problems, cluster, table = Problems(), cluster or Cluster(), gateways or RoutingTable()
     budget, automatic = Budget(problems), automatic or AcmeTable()
     services = service if isinstance(service, Services) else Services(service, Reach(cluster))
     ingresses = sorted(ingresses, key=lambda i: (created_at(i), i.key))
     forwarding, redirect = Forwarding(cluster.ingress, services.reach, folder), cluster.ingress.redirect_to_https
-    own = Ingresses(ingresses, folder, budget, rejected, problems, redirect=redirect)
+    tables = LimitTables(folder, services.reach.pod_ranges[0].network_address)
+    own = Ingresses(ingresses, folder, budget, rejected, problems, tables, classes=classes or {}, redirect=redirect)
     routes = Gateways(table, budget, rejected, problems)
     ownership = Ownership([*own.claims, *routes.claims], reservations or {}, problems)
     dns, domain = f"{cluster.dns_address}:53", cluster.domain.strip(".")
@@ -105,7 +109,11 @@ def compile_ingresses(
         *challenges,
         *_Rules(folder, maps, ownership).lines(lines),
     ]
-    backends = [*lines.backends, *(section(name, body) for name, body in sorted(maps.backends.items()))]
+    backends = [
+        *lines.backends,
+        *(section(name, body) for name, body in sorted(maps.backends.items())),
+        *tables.sections(),
+    ]
     deep = sorted(ownership.deep_wildcards(), key=lambda host: (-len(host), host))
     loads = [f"global\n  lua-load {folder}/{name}" for name in lines.scripts]
     texts = {
@@ -120,7 +128,9 @@ def compile_ingresses(
         SECURED: _lines(sorted({*certified, *issued})),
         "certificates.list": _lines(f"{folder}/{line}" for line in ("default.pem", *listed)),
     }
-    texts |= maps.lists | maps.guards.files() | lines.scripts | challenged | auth.files | forwarding.files
+    texts |= (
+        maps.lists | maps.guards.files() | lines.scripts | challenged | auth.files | forwarding.files | tables.files
+    )
     return Files(texts, pems, problems.by_source)
 
 

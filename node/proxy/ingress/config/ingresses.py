@@ -11,12 +11,21 @@ from typing import NamedTuple
 from kybern import reasons
 from kybern.api.helpers import ingress_annotations
 from kybern.api.helpers.route_claims import ClaimTimes
-from kybern.api.types.ingresses import Ingress, IngressBackend, IngressPath, literal_prefixes
+from kybern.api.types.ingresses import (
+    RATE_LIMITS,
+    Ingress,
+    IngressBackend,
+    IngressClass,
+    IngressPath,
+    literal_prefixes,
+    own_class,
+)
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Access, Services
 from node.proxy.ingress.config import sites
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.auth import Authentication
+from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.annotations.policy import CLOSED, Policy
 from node.proxy.ingress.config.annotations.text import digest
 from node.proxy.ingress.config.certificates import CertificateClaim
@@ -76,10 +85,14 @@ class Ingresses:
         budget: Budget,
         rejected: Collection[Source],
         problems: Problems,
+        tables: LimitTables,
         *,
+        classes: Mapping[str, IngressClass],
         redirect: bool = False,
     ) -> None:
         """`redirect` is the setting `ingress.redirect_to_https`."""
+        self._tables = tables
+        self._classes = classes
         self._redirect = redirect
         self._folder = folder
         self._budget = budget
@@ -109,7 +122,11 @@ class Ingresses:
     def _add(self, ingress: Ingress) -> None:
         source, spec, times = Source("Ingress", ingress.key), ingress.spec, ClaimTimes.of(ingress)
         owners, self._uids[source] = frozenset({ingress.namespace}), ingress.uid
-        policy = self._policies[source] = Policy(ingress, self._folder, self._problems, redirect=self._redirect)
+        own = own_class(ingress, self._classes)
+        unlimited_by = own.name if own is not None and own.metadata.annotations.get(RATE_LIMITS) != "true" else ""
+        policy = self._policies[source] = Policy(
+            ingress, self._folder, self._problems, self._tables, redirect=self._redirect, unlimited_by=unlimited_by
+        )
         if policy.nginx.canary:
             return
         hosts = {} if spec.rules else {"": ""}

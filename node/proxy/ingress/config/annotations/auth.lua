@@ -126,6 +126,7 @@ core.register_action("ask_server", {"http-req"}, function(txn, backend, method, 
   for _, header in ipairs(headers) do
     if copied[header.name:gsub("_", "-")] then txn.http:req_add_header(header.name, header.value) end
     if header.name == "www-authenticate" and status == 401 then txn:set_var("txn.challenge", header.value) end
+    if header.name == "location" then txn:set_var("txn.location", header.value, true) end
     if header.name == "set-cookie" then
       cookies = cookies + 1
       txn:set_var("txn.cookie" .. cookies, header.value, true)

@@ -30,6 +30,7 @@ _COST_PER_MILLISECOND = 2
 # Marks a request for authentication; the script names the backend in it.
 _MARK = "req.fhdr(x-kybern-auth)"
 _MAX_COOKIES = 3
+_REDIRECT_CODES = (301, 302, 303, 307, 308)
 _RANGES_PER_RULE = 50
 _WHY = "a NetworkPolicy forbids it, or the address is a node's, a pod's, loopback or link-local"
 
@@ -129,6 +130,11 @@ class Authentication:
                 for n in range(1, _MAX_COOKIES + 1)
             ),
             "http-after-response set-header WWW-Authenticate %[var(txn.challenge)] if { var(txn.challenge) -m found }",
+            *(
+                f"http-request redirect code {code} location %[var(txn.location)] "
+                f"if {{ var(txn.verdict) -m int {code} }} {{ var(txn.location) -m found }}"
+                for code in (_REDIRECT_CODES if auth.redirects else ())
+            ),
             f"http-request {unknown} if {{ var(txn.verdict) -m int 401 }}",
             "http-request deny deny_status 403 if { var(txn.verdict) -m int 403 }",
             "http-request deny deny_status 500 unless { var(txn.verdict) -m int 200:299 }",

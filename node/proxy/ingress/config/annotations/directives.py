@@ -14,12 +14,10 @@ from node.proxy.ingress.config.forwarding import SECURE
 # The file with the hosts that have a certificate.
 SECURED = "secured.list"
 TO_HTTPS = "http-request redirect code 308 location https://%[var(txn.host)]%[pathq]"
+IS_CHALLENGE = f"{{ path_reg '^{re.escape(CHALLENGE_PATH)}[A-Za-z0-9_-]+$' }}"
 # What the cluster's redirect applies to. It leaves out the challenges of other ACME clients, and the proxy's own
 # requests for authentication, which follow no redirect.
-REDIRECTABLE = (
-    f"{{ var(txn.host) -m found }} !{{ path_reg '^{re.escape(CHALLENGE_PATH)}[A-Za-z0-9_-]+$' }} "
-    "!{ req.fhdr(x-kybern-auth) -m found }"
-)
+REDIRECTABLE = f"{{ var(txn.host) -m found }} !{IS_CHALLENGE} !{{ req.fhdr(x-kybern-auth) -m found }}"
 
 
 def before_auth(options: NginxOptions, folder: str, *, redirect: bool) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Reads the annotations of ingress-nginx that are implemented. Pure.
+"""Reads the annotations of ingress-nginx that are implemented, and Kybern's own additions to them. Pure.
 
 What comes out is validated or encoded, and safe to write into the configuration. Address lists and read timeouts,
 which other controllers have too, are in `kybern.api.helpers.ingress_annotations`.
@@ -11,7 +11,15 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from kybern.api.helpers.ingress_annotations import MAX_TIMEOUT_MS, NGINX, auth_secret
+from kybern.api.helpers.ingress_annotations import (
+    AUTH_REDIRECTS,
+    MAX_RATE_WINDOW_MS,
+    MAX_TIMEOUT_MS,
+    NGINX,
+    RATE_LIMIT,
+    auth_secret,
+    networks_in,
+)
 from node.proxy.ingress.config.annotations.text import FRAMING, template
 
 T = TypeVar("T")
@@ -41,6 +49,12 @@ _DISPENSABLE = (
     "auth-cache-key", "auth-cache-duration", "auth-keepalive", "auth-keepalive-requests", "auth-keepalive-timeout",
     "auth-keepalive-share-vars", "auth-always-set-cookie", "auth-request-redirect",
 )  # fmt: skip
+# They act only if the Ingress's class says so.
+LIMITS = frozenset(NGINX + name for name in ("limit-rps", "limit-rpm", "limit-connections"))
+_DEFAULT_BURST_MULTIPLIER = 5
+_MAX_REQUESTS = 10**9
+_RATE = re.compile(r"([1-9][0-9]{0,8})/([1-9][0-9]{0,8})(ms|s|m|h)")
+_MILLISECONDS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
 _CORS_HEADERS = (
     "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization"
 )
@@ -93,6 +107,25 @@ class ExternalAuth:
     signin: str
     request_headers: tuple[tuple[str, str], ...]
     response_headers: tuple[str, ...]
+    # Whether the client gets the server's redirect, as from Traefik. To nginx, that is an error.
+    redirects: bool = False
+
+
+@dataclass(frozen=True)
+class Rate:
+    """So many requests within a window, at once or spread over it."""
+
+    requests: int
+    window_ms: int
+
+
+@dataclass(frozen=True)
+class Limits:
+    """What one client may ask: at most two rates, and how many requests at a time. `exempt` are networks."""
+
+    rates: tuple[Rate, ...]
+    connections: int
+    exempt: tuple[str, ...]
 
 
 @dataclass
@@ -116,6 +149,7 @@ class NginxOptions:
     cookie: Cookie | None = None
     basic_auth: BasicAuth | None = None
     external_auth: ExternalAuth | None = None
+    limits: Limits | None = None
     canary: bool = False
     # The annotations that were read, and those that are left out though they look like guards.
     read: set[str] = field(default_factory=set)
@@ -127,18 +161,18 @@ class NginxOptions:
 
 class _Reader:
     def __init__(self, annotations: Mapping[str, str]) -> None:
-        self._annotations = annotations
+        self.annotations = annotations
         self.options = NginxOptions()
 
     def has(self, name: str) -> bool:
-        return bool(self._annotations.get(NGINX + name, "").strip())
+        return bool(self.annotations.get(NGINX + name, "").strip())
 
     def get(self, name: str, pattern: str, rule: str, convert: Callable[[re.Match[str]], T]) -> T | None:
         """None if it is not set, or breaks the rule."""
         if not self.has(name):
             return None
         self.options.read.add(NGINX + name)
-        value = self._annotations[NGINX + name].strip()
+        value = self.annotations[NGINX + name].strip()
         if len(value) > MAX_VALUE_LENGTH:
             self.refuse(name, f"it may have {MAX_VALUE_LENGTH} characters")
         elif (match := re.fullmatch(pattern, value)) is None:
@@ -175,10 +209,11 @@ class _Reader:
         return tuple(text.replace(",", " ").split())
 
 
-def parse(annotations: Mapping[str, str], namespace: str) -> NginxOptions:
-    """Read the annotations of an Ingress."""
+def parse(annotations: Mapping[str, str], namespace: str, *, with_limits: bool = False) -> NginxOptions:
+    """Read the annotations of an Ingress. Those in `LIMITS` are left unread unless `with_limits` is set."""
     reader = _Reader(annotations)
     options = reader.options
+    options.limits = _limits(reader, of_nginx=with_limits)
     if not any(key.startswith(NGINX) for key in annotations):
         return options
     rule = "a path or a URL, with $1 to $9 as its only variables"
@@ -196,6 +231,39 @@ def parse(annotations: Mapping[str, str], namespace: str) -> NginxOptions:
         if re.fullmatch(pattern, annotations.get(NGINX + name, "").strip().lower()):
             options.read.add(NGINX + name)
     return options
+
+
+def _limits(reader: _Reader, *, of_nginx: bool) -> Limits | None:
+    """Nginx allows a burst of some seconds' or minutes' requests, so that is the length of a window."""
+    own, rates, connections = _own_rate(reader), [], 0
+    if of_nginx and any(key in LIMITS for key in reader.annotations):
+        multiplier = int(
+            reader.text("limit-burst-multiplier", "[1-9][0-9]{0,2}", "1 to 999") or _DEFAULT_BURST_MULTIPLIER
+        )
+        # A table has two counters.
+        units = {"limit-rpm": 60_000} | ({} if own else {"limit-rps": 1000})
+        asked = ((reader.number(name), unit) for name, unit in units.items())
+        rates = [Rate(min(number * multiplier, _MAX_REQUESTS), unit * multiplier) for number, unit in asked if number]
+        connections = reader.number("limit-connections")
+    if not (own or rates or connections):
+        return None
+    lists = (reader.get(f"limit-{word}list", "(?s).*", "", _exempt) or () for word in ("white", "allow"))
+    return Limits((own, *rates) if own else tuple(rates), connections, tuple(n for listed in lists for n in listed))
+
+
+def _own_rate(reader: _Reader) -> Rate | None:
+    if not (text := reader.annotations.get(RATE_LIMIT, "").strip()):
+        return None
+    if (match := _RATE.fullmatch(text)) and (window := int(match[2]) * _MILLISECONDS[match[3]]) <= MAX_RATE_WINDOW_MS:
+        return Rate(int(match[1]), window)
+    reader.options.invalid[RATE_LIMIT] = "it must be a number of requests and a time of at most 24h, such as 100/10s"
+    return None
+
+
+def _exempt(match: re.Match[str]) -> tuple[str, ...]:
+    if not (networks := networks_in(match[0])):
+        raise ValueError("it must be a list of addresses or CIDR ranges")
+    return networks
 
 
 def _redirects(reader: _Reader) -> None:
@@ -298,12 +366,14 @@ def _external_auth(reader: _Reader) -> ExternalAuth | None:
     options.dispensed += [NGINX + name for name in _DISPENSABLE if reader.has(name)]
     options.read.update(options.dispensed)
 
+    redirects = reader.annotations.get(AUTH_REDIRECTS, "").strip() == "true"
+
     def server(match: re.Match[str]) -> ExternalAuth:
         tls, host = match[1] == "https", "" if match[2].startswith("$") else match[2]
         port = int(match[3] or (443 if tls else 80))
         if not 0 < port < 2**16:
             raise ValueError("its port must be between 1 and 65535")
         uri = template("/" + (match[4] or "").removeprefix("/"))
-        return ExternalAuth(tls, host, port, uri, method, location, sent, copied)
+        return ExternalAuth(tls, host, port, uri, method, location, sent, copied, redirects)
 
     return reader.get("auth-url", _AUTH_URL, "a URL with $host or a full DNS name, such as NAME.NAMESPACE.svc", server)

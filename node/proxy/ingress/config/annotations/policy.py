@@ -6,11 +6,13 @@ from collections.abc import Iterable, Iterator
 
 from kybern import reasons
 from kybern.api.helpers import ingress_annotations
-from kybern.api.types.ingresses import IGNORED, BackendPort, Ingress
+from kybern.api.types.ingresses import IGNORED, RATE_LIMITS, BackendPort, Ingress
+from kybern.formatting import argument, command_line
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Services
 from node.proxy.ingress.config.annotations import directives, nginx
 from node.proxy.ingress.config.annotations.auth import Authentication
+from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.annotations.text import digest
 from node.proxy.ingress.config.forwarding import CLIENT, SECURE
 from node.proxy.ingress.config.ownership import Problems, Source
@@ -29,7 +31,19 @@ _OF_THE_HOST = ("/auth-tls-secret", "/server-snippet", "/server-snippets")
 class Policy:
     """Making one notes the annotations' problems."""
 
-    def __init__(self, ingress: Ingress, folder: str, problems: Problems, *, redirect: bool) -> None:
+    def __init__(
+        self,
+        ingress: Ingress,
+        folder: str,
+        problems: Problems,
+        tables: LimitTables,
+        *,
+        redirect: bool,
+        unlimited_by: str,
+    ) -> None:
+        """`unlimited_by` names the Ingress's class if that does not turn on the rate limits of ingress-nginx."""
+        self._tables = tables
+        self._unlimited_by = unlimited_by
         self._redirect = redirect
         self._source = Source("Ingress", ingress.key)
         self._hosts = {rule.host.lower().rstrip(".") for rule in ingress.spec.rules} or {""}
@@ -37,7 +51,7 @@ class Policy:
         self._problems = problems
         self._admission: list[str] | None = None
         annotations = ingress.metadata.annotations
-        self.nginx = nginx.parse(annotations, ingress.namespace)
+        self.nginx = nginx.parse(annotations, ingress.namespace, with_limits=not unlimited_by)
         self._common = ingress_annotations.options_of(
             {k: v for k, v in annotations.items() if k not in self.nginx.read}
         )
@@ -67,7 +81,13 @@ class Policy:
             texts = (f"the annotation {key} is ignored, as {why}" for key, why in self.nginx.invalid.items())
             self._problems.add(self._source, reasons.INVALID_ANNOTATION, "; ".join(texts))
         if ignored := sorted([*self._common.ignored, *self.nginx.dispensed]):
-            self._problems.add(self._source, IGNORED, f"these annotations are ignored: {_abridged(ignored)}")
+            text = f"these annotations are ignored: {_abridged(ignored)}"
+            if self._unlimited_by and not nginx.LIMITS.isdisjoint(ignored):
+                command = command_line(
+                    "kubectl", "annotate", "ingressclass", argument(self._unlimited_by), f"{RATE_LIMITS}=true"
+                )
+                text = f"rate limits are off until an administrator runs `{command}`, and {text}"
+            self._problems.add(self._source, IGNORED, text)
 
     def admission(self, services: Services, auth: Authentication) -> list[str]:
         """The lines that decide whether a request gets to a backend."""
@@ -90,6 +110,8 @@ class Policy:
         if common.https_only:
             yield f"http-request deny unless {SECURE}"
         yield from directives.before_auth(self.nginx, self._folder, redirect=self._redirect)
+        if self.nginx.limits is not None:
+            yield from self._tables.lines(self._source, self.nginx.limits)
         if self.nginx.basic_auth is not None:
             yield from auth.basic(self._source, self.nginx.basic_auth)
         if self.nginx.external_auth is not None:

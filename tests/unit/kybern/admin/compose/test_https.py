@@ -96,7 +96,11 @@ def test_routes_become_ingresses(tmp_path: Path, app: dict[str, Any], expected: 
     ("app", "reason"),
     [
         (labels(HOST, ADMIN, "routers.b.middlewares=auth@file"), "auth@file"),
-        (labels(HOST, "routers.a.middlewares=m", "middlewares.m.forwardauth.address=http://sso"), "forwardauth"),
+        (labels(HOST, "routers.a.middlewares=m", "middlewares.m.forwardauth.address=http://sso"), "no service of"),
+        (labels(HOST, "routers.a.middlewares=m", "middlewares.m.forwardauth.address=https://s.test"), "not verify"),
+        (labels(HOST, "routers.a.middlewares=m", "middlewares.m.forwardauth.trustForwardHeader=true"), "be a URL"),
+        (labels(HOST, "routers.a.middlewares=m", "middlewares.m.ratelimit.sourceCriterion.requestHost=true"), "source"),
+        (labels(HOST, "routers.a.middlewares=m", "middlewares.m.ratelimit.average=many"), "whole number"),
         (labels(HOST, "routers.a.middlewares=m", "middlewares.m.basicauth.realm=x"), "NAME:HASH"),
         (labels(HOST, "routers.a.middlewares=m", "middlewares.m.ipallowlist.sourcerange="), "CIDR"),
         (labels(HOST, "routers.a.middlewares=m", "middlewares.m.chain.middlewares=m"), "contains itself"),
@@ -153,3 +157,30 @@ def test_misspelt_key_is_an_error(tmp_path: Path) -> None:
 def test_host_gateway_is_left_to_the_node(tmp_path: Path) -> None:
     template = service(tmp_path, "extra_hosts: ['host.docker.internal:host-gateway']")[0]["spec"]["template"]
     assert template["metadata"]["annotations"][docker_network.HOST_GATEWAY_NAMES] == "host.docker.internal"
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        (["average=100"], "100/1s"),
+        (["average=6", "period=1m30s", "burst=2"], "6/90s"),
+        (["average=100", "burst=250"], "250/2500ms"),
+        (["average=0", "burst=5"], None),
+    ],
+)
+def test_ratelimit_keeps_its_average(tmp_path: Path, options: list[str], expected: str | None) -> None:
+    app = labels(HOST, "routers.a.middlewares=m", *(f"middlewares.m.ratelimit.{option}" for option in options))
+    [ingress] = (document for document in project(tmp_path, app).shared if document["kind"] == "Ingress")
+    assert ingress["metadata"]["annotations"].get("kybern.io/rate-limit") == expected
+
+
+def test_forwardauth_asks_the_projects_service(tmp_path: Path) -> None:
+    options = ("address=http://sso:9091/verify?rd=x", "authResponseHeaders=Remote-User, Remote-Name")
+    app = labels(HOST, "routers.a.middlewares=m", *(f"middlewares.m.forwardauth.{option}" for option in options))
+    result = project(tmp_path, app, log_in={"image": "a", "container_name": "sso"})
+    by_name = {(document["kind"], document["metadata"]["name"]): document for document in result.shared}
+    annotations = by_name["Ingress", "a.test"]["metadata"]["annotations"]
+    assert annotations[f"{NGINX}auth-url"] == f"http://log-in.{result.namespace}.svc:9091/verify?rd=x"
+    assert annotations[f"{NGINX}auth-response-headers"] == "Remote-User,Remote-Name"
+    assert annotations["kybern.io/auth-redirects"] == "true"
+    assert 9091 in [port["port"] for port in by_name["Service", "log-in"]["spec"]["ports"]]

@@ -1,0 +1,100 @@
+"""Rate limits, and the redirects of authentication servers, with real requests through HAProxy."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+
+from kybern.api import resources
+from kybern.api.helpers.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT
+from kybern.api.types.ingresses import OWN_CONTROLLER, RATE_LIMITS
+from kybern.config.models import Cluster, ClusterIngress
+from tests.integration.node.ingress_scene import Scene, scene_in
+
+
+@pytest.fixture
+async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
+    async with scene_in(tmp_path) as running:
+        yield running
+
+
+def turn_on(scene: Scene) -> None:
+    metadata = {"name": "kybern", "annotations": {RATE_LIMITS: "true"}}
+    scene.proxy.client.put(resources.INGRESS_CLASSES, {"metadata": metadata, "spec": {"controller": OWN_CONTROLLER}})
+
+
+async def statuses(scene: Scene, url: str, *clients: str) -> list[int]:
+    return [(await scene.ask(url, X__Forwarded__For=client)).status for client in clients]
+
+
+async def test_annotations_that_were_ignored_act_only_once_the_class_says_so(scene: Scene) -> None:
+    scene.ingress("a/old", "old.test/", "second.test/", limit_rpm="1", limit_burst_multiplier="3")
+    scene.proxy.ingress("a/own", "own.test/", annotations={RATE_LIMIT: "2/1h"})
+    scene.proxy.ingress("a/wrong", "wrong.test/", annotations={RATE_LIMIT: "2/25h"})
+    made_up = [f"192.0.2.{number}" for number in range(4)]
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        assert await statuses(scene, "old.test/", *made_up) == [200] * 4
+        assert await statuses(scene, "own.test/", *made_up) == [200, 200, 429, 429]
+        assert await statuses(scene, "wrong.test/", *made_up) == [200] * 4
+        await scene.proxy.event("old", "IgnoredAnnotation")
+        await scene.proxy.event("wrong", "InvalidAnnotation")
+        assert f"kubectl annotate ingressclass kybern {RATE_LIMITS}=true" in scene.complaints("old")
+        turn_on(scene)
+        await scene.proxy.settle()
+        assert await statuses(scene, "old.test/", *made_up) == [200, 200, 200, 429]
+        assert await scene.uris("second.test/", "old.test/.well-known/acme-challenge/t", "own.test/") == [
+            429, "/.well-known/acme-challenge/t", "/",
+        ]  # fmt: skip
+
+
+async def test_limits_go_by_the_client_behind_a_balancer(scene: Scene) -> None:
+    turn_on(scene)
+    scene.proxy.live.set(Cluster(ingress=ClusterIngress(forwarded_headers_from=["127.0.0.1"])))
+    arrived, release = asyncio.Event(), asyncio.Event()
+
+    async def slow(request: web.BaseRequest) -> web.Response:
+        if request.path == "/slow":
+            arrived.set()
+            await release.wait()
+        return web.Response()
+
+    scene.service("c/web", await scene.serve("c", slow))
+    scene.ingress("c/busy", "busy.test/", limit_connections="1")
+    rates = {"limit_rps": "100", "limit_rpm": "1", "limit_burst_multiplier": "2"}
+    scene.ingress("a/shop", "shop.test/", limit_whitelist="198.51.100.0/24", **rates)
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        assert await statuses(scene, "shop.test/", *["192.0.2.1"] * 3, "192.0.2.2") == [200, 200, 429, 200]
+        six = ("2001:db8::1", "2001:db8::2", "2001:db8::3", "2001:db8:1::1")
+        assert await statuses(scene, "shop.test/", *six) == [200, 200, 429, 200]
+        assert await statuses(scene, "shop.test/", *["198.51.100.7"] * 3) == [200] * 3
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(statuses(scene, "busy.test/slow", "192.0.2.1"))
+            await arrived.wait()
+            assert await statuses(scene, "busy.test/", "192.0.2.1", "192.0.2.2") == [429, 200]
+            release.set()
+        assert await statuses(scene, "busy.test/", "192.0.2.1") == [200]
+
+
+async def test_an_authentication_servers_redirect_reaches_the_client_on_request(scene: Scene) -> None:
+    async def verify(request: web.BaseRequest) -> web.Response:
+        if request.headers.get("Cookie") == "session=1":
+            return web.Response()
+        location = f"https://login.test/?rd={request.headers['X-Forwarded-Uri']}"
+        return web.Response(status=302, headers={"Location": location, "Set-Cookie": "state=1"})
+
+    scene.service("a/login", await scene.serve("login", verify))
+    asks = {f"{NGINX}auth-url": "http://login.a.svc:1/verify"}
+    scene.proxy.ingress("a/traefik", "traefik.test/", annotations=asks | {AUTH_REDIRECTS: "true"})
+    scene.proxy.ingress("a/nginx", "nginx.test/", annotations=asks)
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        status, headers, _ = await scene.ask("traefik.test/cart")
+        assert (status, headers["Location"], headers["Set-Cookie"]) == (302, "https://login.test/?rd=/cart", "state=1")
+        assert (await scene.ask("traefik.test/cart", Cookie="session=1")).seen["uri"] == "/cart"
+        assert (await scene.ask("nginx.test/cart")).status == 500

@@ -210,6 +210,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
                 service.pages.add_metrics("metrics", network.stack.paths.metrics)
                 service.pages.add_metrics("metrics", network.stack.proxy_metrics)
                 service.proxy_stats = network.stack.proxy_stats
+                service.access_log = network.stack.access_log
             node = _Node(config, client, agent, network, informers, masters, follower, revocations)
             await node.run(process)
     finally:

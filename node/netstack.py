@@ -123,6 +123,7 @@ class NetworkStack:
         self._ingress = ProxyLauncher(config, client, self._informers, clock, self._live)
         self._ingress.on_change = self._notify
         self.proxy_metrics, self.proxy_stats = self._ingress.metrics, self._ingress.stats
+        self.access_log = self._ingress.access_log
         self.pods = LocalPods()
         self._events = EventRecorder(client, "kybern-network", clock, host=config.name)
         self._problems = ObjectProblems(self._events, config.data_dir / "refused-rules.json")

@@ -30,6 +30,7 @@ from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS, peer_identity
 from kybern.rpc.errors import abort
 from kybern.rpc.registration import Admit
 from kybern.rpc.server import RpcServer
+from kybern.sites import Site
 from node.images.service import SERVICE_NAME as BLOBS_SERVICE
 from node.images.service import BlobService
 from node.runtime.interface import (
@@ -89,6 +90,7 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         # Does a step of a backup, restore or move.
         self.volume_step: Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]] | None = None
         # What the Ingress proxy has served.
+        self.access_log: Callable[[Site, LogOptions], AsyncIterator[bytes]] | None = None
         self.proxy_stats: Callable[[], Awaitable[pb.ProxyStats | None]] | None = None
 
     async def Logs(self, request: pb.LogsRequest, context: Context) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
@@ -103,6 +105,22 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
                 async for data in chunks:
                     for at in range(0, len(data), _MAX_MESSAGE_BYTES):
                         yield pb.LogsResponse(data=data[at : at + _MAX_MESSAGE_BYTES])
+
+    async def AccessLog(self, request: pb.LogsRequest, context: Context) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
+        """See node_agent.proto."""
+        async with _abort_on_error(context):
+            self._admit(context)
+            if self.access_log is None:
+                raise errors.unavailable("its agent is starting")
+            site = request.site
+            chunks = self.access_log(Site(site.kind, site.namespace, site.name, site.uid), _log_options(request))
+            try:
+                async with _closing(chunks):
+                    async for data in chunks:
+                        for at in range(0, len(data), _MAX_MESSAGE_BYTES):
+                            yield pb.LogsResponse(data=data[at : at + _MAX_MESSAGE_BYTES])
+            except OSError as error:
+                raise errors.unavailable(f"its access log cannot be read: {error.strerror}") from error
 
     async def KeptLogs(self, request: pb.KeptLogsRequest, context: Context) -> pb.KeptLogsResponse:  # noqa: N802
         """See node_agent.proto."""

@@ -20,6 +20,8 @@ NGINX = "nginx.ingress.kubernetes.io/"
 RATE_LIMIT = "kybern.io/rate-limit"
 AUTH_REDIRECTS = "kybern.io/auth-redirects"
 MAX_RATE_WINDOW_MS = 86_400_000
+# With `true`, the nodes keep the Ingress's requests for `kybern logs`.
+ACCESS_LOG = "kybern.io/access-log"
 MAX_ADDRESSES = 5000
 # HAProxy's longest timeout, almost 25 days.
 MAX_TIMEOUT_MS = 2**31 - 1

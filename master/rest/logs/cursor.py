@@ -53,7 +53,7 @@ class Cursor:
 
         try:
             async with nodes.stub(location) as stub:
-                stream = stub.Logs(self._request(follow))
+                stream = (stub.Logs if self.source.site is None else stub.AccessLog)(self._request(follow))
                 pieces = aiter(stream)
                 try:
                     while piece := await _next(pieces, None if follow else _READ_TIMEOUT):
@@ -79,6 +79,8 @@ class Cursor:
         request = pb.LogsRequest(
             container=ref, container_id=source.container_id, previous=source.previous, follow=follow, timestamps=True
         )
+        if source.site is not None:
+            request.site.CopyFrom(pb.SiteRef(**source.site._asdict()))
         if self._at:
             try:
                 request.since.FromJsonString(self._at)

@@ -50,6 +50,9 @@ class Choice:
 class Session:
     """`send` writes records to the client; `authorize` raises a StatusError once the user has lost the right."""
 
+    # What a node that does not answer has.
+    _MISSING = "logs of its pods"
+
     def __init__(
         self,
         workload: Workload,
@@ -258,7 +261,7 @@ class Session:
         except StatusError as error:
             if node not in self._silent_nodes:
                 self._silent_nodes.add(node)
-                text = f"node {node} does not answer, so logs of its pods are missing ({error})"
+                text = f"node {node} does not answer, so {self._MISSING} are missing ({error})"
                 await self._send([Notice(text, incomplete=True)])
             raise
 

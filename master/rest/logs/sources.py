@@ -23,6 +23,7 @@ from kybern.api.resources import Resource
 from kybern.api.types import Object, Pod, decode
 from kybern.api.types.base import OwnerReference
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.sites import Site
 from master.apiserver.registry.pod_location import agent_address
 from master.auth.users import APISERVER
 from master.interface import Handlers, ListOptions, PodLocation, Target
@@ -40,7 +41,7 @@ _MINUTE_DIGITS = 8
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """One run of a container."""
+    """One run of a container, or one node's access log."""
 
     node: str
     pod: str
@@ -56,6 +57,8 @@ class Source:
     cut_at: datetime | None = None
     # How many runs there were before it, if the pod's status names it.
     attempt: int = 0
+    # Set if this is no container, but the node's access log of a site.
+    site: Site | None = None
 
     @property
     def slot(self) -> tuple[str, str]:

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import shutil
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import Metric
@@ -25,12 +25,14 @@ from kybern.config.models import NodeConfig
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.problems import problems
+from kybern.sites import Site
 from node.findings import restart_agent, warning
 from node.network.linux.commands import RoutingError
 from node.proxy.ingress.haproxy.process import FOLDER, PROGRAM, Haproxy, require_free
 from node.proxy.ingress.metrics import as_message, as_metrics
 
 if TYPE_CHECKING:
+    from node.proxy.ingress.haproxy.log_files import LineChoice
     from node.proxy.ingress.server import IngressServer
 
 log = logging.getLogger(__name__)
@@ -93,6 +95,12 @@ class ProxyLauncher:
             return None
         await server.counters.refresh()
         return as_message(server.counters.epoch, server.counters.totals)
+
+    def access_log(self, site: Site, options: LineChoice) -> AsyncIterator[bytes]:
+        """The lines that this node has of a site."""
+        from node.proxy.ingress.haproxy import log_files  # noqa: PLC0415 - not loaded while unused
+
+        return log_files.read(self._folder, site, options)
 
     async def run(self) -> None:
         """Start and stop the proxy until cancelled; HAProxy then keeps running."""

@@ -188,6 +188,7 @@ class IngressServer:
         last_good = await asyncio.to_thread(self._folder.current)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.counters.run(), name="ingress counters")
+            tasks.create_task(self._loader.pump.run(), name="ingress access log")
             if self._haproxy.running():
                 await self._loader.adopt()
             elif last_good:

@@ -6,6 +6,7 @@ import contextlib
 import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from kybern.api import resources
@@ -14,10 +15,14 @@ from kybern.client.informer import Informer
 from kybern.clock import SystemClock, rfc3339
 from kybern.config.models import KeptLogs
 from kybern.document import Document
+from kybern.sites import Site
 from kybern.tasks import spawn
 from node.agent.log_keeper import LogKeeper
 from node.agent.pleg import PLEG
 from node.network.fake import UnwiredPodNetwork
+from node.proxy.ingress.config.access_log import key_of
+from node.proxy.ingress.haproxy import log_files
+from node.proxy.ingress.haproxy.log_copier import Copier
 from node.runtime.fake.runtime import FakeRuntime
 from node.runtime.interface import LogOptions, PodIdentity, SandboxConfig
 from node.runtime.logs.archive import LogArchive
@@ -54,11 +59,19 @@ class LogNode:
         self.keeper = LogKeeper(self._archive, world.client, self.pods, pleg, self._clock, run_in_thread)
         self.keeper.static_pods = lambda: self.static_pods
         self._tls = node_tls(folder, name)
+        self._proxy_folder = folder / f"ingress-{name}"
 
     async def start_agent(self) -> None:
         self._server = NodeAgentServer(self.address, self._tls, self.runtime, name=self.name)
         self._server.service.log_archive = self._archive
+        self._server.service.access_log = partial(log_files.read, self._proxy_folder)
         await self._server.start()
+
+    def serve(self, ingress: Document, second: int, text: str) -> None:
+        """The proxy has served a request."""
+        key = key_of(Site("Ingress", *(ingress["metadata"][name] for name in ("namespace", "name", "uid"))))
+        (folder := self._proxy_folder / log_files.FOLDER).mkdir(parents=True, exist_ok=True)
+        Copier(folder).copy([f"{key} {second} 0 {text}".encode()])
 
     async def stop_agent(self) -> None:
         await self._server.stop(0)

@@ -14,9 +14,11 @@ from typing_extensions import override
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.ingress_annotations import ACCESS_LOG
 from kybern.api.helpers.log_records import Line, Notice
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.rbac import CLUSTER_ROLES
+from kybern.api.types.ingresses import SERVING
 from kybern.api.types.pods import MIRROR
 from kybern.cli.util.log_stream import Printer, harmless, show
 from kybern.client.interface import Propagation
@@ -300,3 +302,32 @@ async def test_the_mirror_annotation_counts_only_for_the_own_static_pods_of_a_no
     ordinary = await site.n1.start("shop", "ordinary", None)
     assert site.n1.keeper.archive.noted() == {own, ordinary.pod.uid}
     assert not (tmp_path / "outside.json").exists()
+
+
+async def test_access_log_of_an_ingress_is_merged_over_the_nodes(site: Site) -> None:
+    world, query = site.world, {"kind": "ingress", "name": "web", "namespace": "shop"}
+    for node in (site.n1, site.n2):
+        await world.client.patch(resources.NODES, node.name, {"metadata": {"labels": {SERVING: "true"}}})
+    backend = {"service": {"name": "web", "port": {"number": 80}}}
+    document = {"metadata": {"name": "web"}, "spec": {"ingressClassName": "other", "defaultBackend": backend}}
+    ingress = await make(world, resources.INGRESSES, document, "shop")
+    with pytest.raises(StatusError, match=r"annotate --overwrite ingress/web kybern\.io/access-log=true"):
+        await site.logs(query)
+    await world.client.patch(resources.INGRESSES, "web", {"metadata": {"annotations": {ACCESS_LOG: "true"}}}, "shop")
+    site.n1.serve({"metadata": ingress["metadata"] | {"uid": "of-an-earlier-tenant"}}, 1, "GET /theirs 1")
+    for second, node in enumerate((site.n1, site.n2, site.n1), 1):
+        node.serve(ingress, second, f"GET /{second} 1")
+    past = [f"{site.n1.name}: GET /1 1ms", f"{site.n2.name}: GET /2 1ms", f"{site.n1.name}: GET /3 1ms"]
+    assert (await site.logs(query)).lines == past
+    with pytest.raises(StatusError, match="forbidden"):
+        await site.logs(query, await token(world, "neighbour", "admin", "default"))
+    async with site.following(query) as followed:
+        await eventually_async(lambda: len(followed.lines) == 3)
+        site.n2.serve(ingress, 4, "GET /4 1")
+        await eventually_async(lambda: len(followed.lines) > 3)
+        assert followed.lines == [*past, f"{site.n2.name}: GET /4 1ms"]
+    await site.n2.stop_agent()
+    incomplete = await site.logs(query)
+    await site.n2.start_agent()
+    assert incomplete.lines == past[::2]
+    assert f"node {site.n2.name} does not answer, so its requests are missing" in incomplete.notices[0]

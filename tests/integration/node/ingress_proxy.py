@@ -62,6 +62,11 @@ class Proxy:
             for task in tasks:
                 task.cancel()
 
+    def workers(self) -> list[str]:
+        """The pids of HAProxy's workers."""
+        master = int((self.folder / "haproxy.pid").read_text())
+        return Path(f"/proc/{master}/task/{master}/children").read_text().split()
+
     def tick(self) -> int:
         """A time after all earlier ones."""
         self._count += 1

@@ -14,7 +14,7 @@ from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import NGINX
 from node.proxy.ingress.metrics import as_metrics
 from node.proxy.ingress.server import IngressServer
-from tests.integration.node.ingress_proxy import Proxy, proxy_in, until
+from tests.integration.node.ingress_proxy import Proxy, proxy_in
 from tests.integration.node.ingress_scene import add_route
 from tests.waiting import eventually_async
 
@@ -81,13 +81,7 @@ async def test_counts_equal_the_clients_across_reloads(proxy: Proxy) -> None:
             writer.write(b"Connection: close\r\n\r\n")
             assert (await reader.read()).startswith(b"HTTP/1.1 200")
         await expect(server, {"Ingress a/shop 2xx": answers["a"] + 1})
-        master = int((proxy.folder / "haproxy.pid").read_text())
-
-        async def old_workers_have_ended() -> bool:
-            children = await asyncio.to_thread(Path(f"/proc/{master}/task/{master}/children").read_text)
-            return len(children.split()) == 1
-
-        await until(old_workers_have_ended)
+        await eventually_async(lambda: len(proxy.workers()) == 1, "the old workers end")
 
 
 async def test_a_new_agent_counts_nothing_twice_and_a_new_object_starts_at_zero(proxy: Proxy) -> None:

@@ -42,6 +42,10 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
         finally:
             self.ended.set()
 
+    async def AccessLog(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:  # noqa: N802
+        self.requests.append(request)
+        yield pb.LogsResponse()
+
     async def KeptLogs(self, request: pb.KeptLogsRequest, context: Any) -> pb.KeptLogsResponse:  # noqa: N802
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "as an agent of version 0.2.0")
         raise AssertionError

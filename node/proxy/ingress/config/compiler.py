@@ -18,7 +18,7 @@ from kybern.config.models import Cluster
 from kybern.key import Key
 from node.proxy.ingress.backends.reach import Reach
 from node.proxy.ingress.backends.services import Services, section
-from node.proxy.ingress.config import acme, requests
+from node.proxy.ingress.config import access_log, acme, requests
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.auth import Authentication, Surroundings
 from node.proxy.ingress.config.annotations.directives import SECURED
@@ -104,6 +104,7 @@ def compile_ingresses(
     challenges, challenged = acme.challenge_rules(automatic, ownership.admitted, folder)
     rules = [
         *forwarding.of_connection(),
+        *(access_log.FRONTEND_LINES if maps.logged else ()),
         *auth.frontend_lines(services.reach),
         *requests.checks(forwarding, keep_odd_headers=lines.odd_headers),
         *challenges,
@@ -114,6 +115,7 @@ def compile_ingresses(
         *(section(name, body) for name, body in sorted(maps.backends.items())),
         *tables.sections(),
     ]
+    backends += [access_log.SECTION] if maps.logged else []
     deep = sorted(ownership.deep_wildcards(), key=lambda host: (-len(host), host))
     loads = [f"global\n  lua-load {folder}/{name}" for name in lines.scripts]
     texts = {

@@ -21,8 +21,9 @@ from kybern.api.types.ingresses import (
     own_class,
 )
 from kybern.key import Key
+from kybern.sites import Site
 from node.proxy.ingress.backends.services import Access, Services
-from node.proxy.ingress.config import sites
+from node.proxy.ingress.config import access_log, sites
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.auth import Authentication
 from node.proxy.ingress.config.annotations.limits import LimitTables
@@ -73,6 +74,8 @@ class IngressMaps:
     owners: dict[str, str] = field(default_factory=dict)
     # The files that backends and expressions name.
     lists: dict[str, str] = field(default_factory=dict)
+    # The Ingresses with an access log, by namespace.
+    logged: dict[str, set[Source]] = field(default_factory=dict)
 
 
 class Ingresses:
@@ -129,6 +132,7 @@ class Ingresses:
         )
         if policy.nginx.canary:
             return
+        self._note_access_log(source, ingress.metadata.annotations.get(ingress_annotations.ACCESS_LOG, "false"))
         hosts = {} if spec.rules else {"": ""}
         for rule in spec.rules:
             host = hosts[rule.host] = rule.host.lower().rstrip(".")
@@ -159,6 +163,21 @@ class Ingresses:
                 CertificateClaim(times.since(("tls", host)), source, secret, host.lower().rstrip("."))
                 for host in tls.hosts or ("",)
             ]
+
+    def _note_access_log(self, source: Source, value: str) -> None:
+        if value == "false":
+            return
+        if value != "true":
+            why = "it must be true or false"
+        elif (
+            len(logged := self._maps.logged.setdefault(source.key.namespace, set())) < access_log.MAX_LOGS_PER_NAMESPACE
+        ):
+            logged.add(source)
+            return
+        else:
+            why = f"{len(logged)} older Ingresses of the namespace have an access log"
+        text = f"the annotation {ingress_annotations.ACCESS_LOG} is ignored, as {why}"
+        self._problems.add(source, reasons.INVALID_ANNOTATION, text)
 
     def _places(self, source: Source, path: IngressPath) -> list[tuple[str, bool, str]]:
         """The paths to claim, whether exactly, and an expression that must match too; none if the rule is left out."""
@@ -373,6 +392,8 @@ class Ingresses:
     def _named(self, source: Source, body: list[str], *, guarded: bool) -> str:
         """Ingresses share no backend, because HAProxy counts requests by backend."""
         namespace, body = source.key.namespace, body or [NO_SERVICE]
+        if source in self._maps.logged.get(namespace, ()):
+            body = [*access_log.backend_lines(Site(source.kind, *source.key, self._uids[source])), *body]
         lines = digest(repr((namespace, body)))
         name = f"{_GUARDED if guarded else 'service-'}{digest(f'{lines} {source.key.name}')}"
         # Annotations are repeated for each backend, and may be long.

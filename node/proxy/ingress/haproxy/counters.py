@@ -1,7 +1,7 @@
 """Counts the requests of each site. Reads HAProxy's statistics through its runtime API, and writes nothing.
 
 A reload starts a new worker at zero, while the old one finishes its requests. So each worker has a connection from
-here, which keeps it alive until its last request is counted.
+here, which keeps it alive until its last request is counted. The same holds for its access log.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from kybern.sites import Counts, Site, total
+from node.proxy.ingress.haproxy.log_pump import LogPump
 from node.proxy.ingress.haproxy.process import Haproxy
 
 log = logging.getLogger(__name__)
@@ -51,6 +52,8 @@ class _Worker:
     sites: Mapping[str, Site]
     counted: dict[str, Counts] = field(default_factory=dict)
     stopping: bool = False
+    # The connection on which its access log comes, if it has one.
+    log: asyncio.StreamWriter | None = None
 
     async def ask(self, command: str) -> str:
         async with asyncio.timeout(_ANSWER_TIMEOUT):
@@ -74,7 +77,9 @@ class _Worker:
 class RequestCounters:
     """The requests of each site since this was made. Run it in a task."""
 
-    def __init__(self, haproxy: Haproxy) -> None:
+    def __init__(self, haproxy: Haproxy, pump: LogPump) -> None:
+        self._pump = pump
+        self._has_log = False
         self._haproxy = haproxy
         # Tells readers when the counts have begun anew.
         self.epoch = secrets.token_hex(8)
@@ -90,12 +95,12 @@ class RequestCounters:
         self._wake = asyncio.Event()
         self._waiting: list[asyncio.Event] = []
 
-    async def follow(self, sites: Mapping[str, Site], *, inherited: bool = False) -> None:
+    async def follow(self, sites: Mapping[str, Site], *, has_log: bool, inherited: bool = False) -> None:
         """Count in the worker that was started last, whose backends have these sites.
 
         An `inherited` worker was started by an earlier agent, which has reported its requests so far.
         """
-        self._socket, self._sites = self._haproxy.socket, sites
+        self._socket, self._sites, self._has_log = self._haproxy.socket, sites, has_log
         self.totals = dict.fromkeys(sites.values(), Counts()) | self.totals
         await self._connect(inherited=inherited)
         self._wake.set()
@@ -144,16 +149,22 @@ class RequestCounters:
             for site, counts in await worker.added():
                 self.totals[site] = total([self.totals.get(site, Counts()), counts])
             worker.stopping = info["Stopping"] != "0"
+            if not worker.stopping and worker.log is not None and worker.log.is_closing():
+                worker.log = await self._pump.attach(self._socket, with_past=False)
             if not worker.stopping or info["CurrConns"] != "0":
                 return
         except _FAILURES as error:
             log.info("HAProxy's worker %s does not answer, so its last requests are not counted: %r", pid, error)
             self._lost = pid, worker.counted
+        if worker.log is not None and not worker.log.is_closing():
+            # A newline should end the stream too, but HAProxy 2.6 then keeps it, and the worker, for good.
+            with contextlib.suppress(OSError):
+                worker.log.write_eof()
         self._workers.pop(pid).writer.close()
 
     async def _connect(self, *, inherited: bool) -> None:
         async with self._connecting:
-            socket, sites = self._socket, self._sites
+            socket, sites, has_log = self._socket, self._sites, self._has_log
             if not socket:
                 return
             try:
@@ -167,6 +178,8 @@ class RequestCounters:
                         await worker.added()
                     elif pid == self._lost[0]:
                         worker.counted = self._lost[1]
+                    if has_log:
+                        worker.log = await self._pump.attach(socket, with_past=pid != self._lost[0])
                     self._workers[pid] = worker
                     closing.pop_all()
             except _FAILURES as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -14,9 +15,12 @@ from node.network.informers import NetworkInformers
 from node.network.linux.commands import RoutingError
 from node.proxy.ingress.backends.endpoints import Pools
 from node.proxy.ingress.backends.reach import Reach
+from node.proxy.ingress.config.access_log import keys_in
 from node.proxy.ingress.config.sites import sites_in
+from node.proxy.ingress.haproxy import log_files
 from node.proxy.ingress.haproxy.counters import RequestCounters
 from node.proxy.ingress.haproxy.files import ConfigDirectory, Staged
+from node.proxy.ingress.haproxy.log_pump import LogPump
 from node.proxy.ingress.haproxy.process import Haproxy, require_free
 
 log = logging.getLogger(__name__)
@@ -25,7 +29,7 @@ _LISTENING = re.compile(r"^  bind (:\S+)", re.MULTILINE)
 
 
 class Loader:
-    """Run `follow_endpoints` and `counters` in tasks. Methods raise RoutingError if HAProxy takes no configuration."""
+    """Run `follow_endpoints`, `counters` and `pump` in tasks. Methods raise RoutingError if a configuration fails."""
 
     def __init__(
         self,
@@ -35,7 +39,8 @@ class Loader:
         reach: Reach,
     ) -> None:
         self.haproxy = Haproxy(folder.path)
-        self.counters = RequestCounters(self.haproxy)
+        self.pump = LogPump(self.haproxy, folder.path)
+        self.counters = RequestCounters(self.haproxy, self.pump)
         self._folder = folder
         self._ports = ports
         self._shared = shared
@@ -125,14 +130,18 @@ class Loader:
         if not self.haproxy.running():
             await self.haproxy.stop()
             require_free(self._ports)
-        sites = await asyncio.to_thread(self._sites)
+        sites, logs = await asyncio.to_thread(self._sites_and_logs)
         await self.haproxy.load()
-        await self.counters.follow(sites)
+        await self.counters.follow(sites, has_log=bool(logs))
+        with contextlib.suppress(OSError):
+            await asyncio.to_thread(log_files.prune, self.pump.folder, logs)
 
     async def adopt(self) -> None:
         """Count the requests of the HAProxy that an earlier agent has left running."""
         await asyncio.to_thread(self.haproxy.adopt)
-        await self.counters.follow(await asyncio.to_thread(self._sites), inherited=True)
+        sites, logs = await asyncio.to_thread(self._sites_and_logs)
+        await self.counters.follow(sites, has_log=bool(logs), inherited=True)
 
-    def _sites(self) -> dict[str, Site]:
-        return sites_in(self._folder.current())
+    def _sites_and_logs(self) -> tuple[dict[str, Site], frozenset[str]]:
+        config = self._folder.current()
+        return sites_in(config), keys_in(config)

@@ -128,15 +128,17 @@ class Haproxy:
         """Find the socket of the HAProxy that an earlier agent has left running. This blocks."""
         self.socket = next((path.name for path in self._folder.glob("*.sock")), "")
 
-    async def connect(self, name: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Open a connection to the runtime API at a `socket`.
+    async def connect(
+        self, name: str, *, limit: int = _MAX_ANSWER_BYTES
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Open a connection to the runtime API at a `socket`. It buffers about `limit` bytes.
 
         Raises:
             OSError: when it is not there.
         """
         folder = os.open(self._folder, os.O_PATH | os.O_DIRECTORY)
         try:
-            return await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/{name}", limit=_MAX_ANSWER_BYTES)
+            return await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/{name}", limit=limit)
         finally:
             os.close(folder)
 

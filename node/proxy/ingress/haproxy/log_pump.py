@@ -1,0 +1,102 @@
+"""Passes the access log from the rings of HAProxy's workers to `log_copier`, in large pieces."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+from pathlib import Path
+
+from node.proxy.ingress.config.access_log import RING
+from node.proxy.ingress.haproxy import log_copier, log_files
+from node.proxy.ingress.haproxy.process import Haproxy
+
+log = logging.getLogger(__name__)
+
+_PIECE_BYTES = 256 * 1024
+# After a smaller piece than this, lines are left to gather for some seconds.
+_SMALL_PIECE_BYTES = 16 * 1024
+_PAUSE = 0.1
+# Seconds for which HAProxy keeps a silent connection; about the most that it takes.
+_IDLE_TIMEOUT = 2_000_000
+_EXIT_TIMEOUT = 1.0
+
+
+class LogPump:
+    """Run it in a task. The copier runs only while some worker logs."""
+
+    def __init__(self, haproxy: Haproxy, proxy_folder: Path) -> None:
+        self._haproxy = haproxy
+        self.folder = proxy_folder / log_files.FOLDER
+        self._new: asyncio.Queue[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = asyncio.Queue()
+        self._connections: set[asyncio.StreamWriter] = set()
+        self._copier: asyncio.subprocess.Process | None = None
+        self._writing = asyncio.Lock()
+
+    async def attach(self, socket: str, *, with_past: bool) -> asyncio.StreamWriter:
+        """Copy the lines of the worker at a socket. `write_eof` on the returned connection ends that.
+
+        Raises:
+            OSError: when the worker is not there.
+        """
+        reader, writer = await self._haproxy.connect(socket, limit=_PIECE_BYTES)
+        writer.write(f"set timeout cli {_IDLE_TIMEOUT}; show events {RING} {'-w' if with_past else '-nw'}\n".encode())
+        self._connections.add(writer)
+        self._new.put_nowait((reader, writer))
+        return writer
+
+    async def run(self) -> None:
+        """Copy until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                while True:
+                    tasks.create_task(self._pump(*await self._new.get()), name="access log")
+        finally:
+            for writer in self._connections:
+                writer.close()
+            await self._end_copier()
+
+    async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        rest, transport = b"", writer.transport
+        assert isinstance(transport, asyncio.ReadTransport)  # noqa: S101 - it is a socket's
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            while piece := await reader.read(_PIECE_BYTES):
+                lines, newline, rest = (rest + piece).rpartition(b"\n")
+                await self._write(lines + newline)
+                if len(piece) < _SMALL_PIECE_BYTES:
+                    transport.pause_reading()
+                    await asyncio.sleep(_PAUSE)
+                    transport.resume_reading()
+        self._connections.discard(writer)
+        async with self._writing:
+            if not self._connections:
+                await self._end_copier()
+
+    async def _write(self, lines: bytes) -> None:
+        async with self._writing:
+            try:
+                if self._copier is None:
+                    await asyncio.to_thread(self.folder.mkdir, mode=0o700, exist_ok=True)
+                    command = (sys.executable, "-I", "-S", log_copier.__file__, self.folder)
+                    self._copier = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE)
+                assert self._copier.stdin is not None  # noqa: S101 - it is a pipe
+                self._copier.stdin.write(lines)
+                await self._copier.stdin.drain()
+            except OSError as error:
+                log.warning("lines of the access log are lost: %r", error)
+                await self._end_copier()
+                await asyncio.sleep(_EXIT_TIMEOUT)
+
+    async def _end_copier(self) -> None:
+        if (copier := self._copier) is None or copier.stdin is None:
+            return
+        copier.stdin.close()
+        try:
+            async with asyncio.timeout(_EXIT_TIMEOUT):
+                await copier.wait()
+        except TimeoutError:
+            with contextlib.suppress(ProcessLookupError):
+                copier.kill()
+            await copier.wait()
+        self._copier = None

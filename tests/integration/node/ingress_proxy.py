@@ -27,6 +27,7 @@ from kybern.client.informer import Informers
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
+from kybern.process.event_loop import EventLoop
 from node.proxy.ingress.haproxy.process import Haproxy
 from node.proxy.ingress.server import IngressServer
 from tests.needs import require
@@ -183,3 +184,17 @@ async def proxy_in(folder: Path) -> AsyncIterator[Proxy]:
             proxy.client.put(resources.SERVICES, service_document("web", "127.0.0.1", namespace=namespace, ports=ports))
         stack.push_async_callback(Haproxy(folder).stop)
         yield proxy
+
+
+def on_the_agents_loop(test: Callable[[Proxy], Awaitable[None]]) -> Callable[[Path], None]:
+    """Run a test with a proxy on uvloop, whose sockets and child processes fail in other ways than those of asyncio."""
+
+    async def with_proxy(folder: Path) -> None:
+        async with proxy_in(folder) as proxy:
+            await test(proxy)
+
+    def run(tmp_path: Path) -> None:
+        with asyncio.Runner(loop_factory=EventLoop) as runner:
+            runner.run(with_proxy(tmp_path))
+
+    return run

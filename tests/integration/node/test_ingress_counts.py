@@ -4,25 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 from collections import Counter
-from collections.abc import AsyncIterator
-from pathlib import Path
-
-import pytest
 
 from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import NGINX
 from node.proxy.ingress.metrics import as_metrics
 from node.proxy.ingress.server import IngressServer
-from tests.integration.node.ingress_proxy import Proxy, proxy_in
+from tests.integration.node.ingress_proxy import Proxy, on_the_agents_loop
 from tests.integration.node.ingress_scene import add_route
 from tests.waiting import eventually_async
-
-
-@pytest.fixture
-async def proxy(tmp_path: Path) -> AsyncIterator[Proxy]:
-    async with proxy_in(tmp_path) as running:
-        yield running
 
 
 async def expect(server: IngressServer, expected: dict[str, int]) -> None:
@@ -36,6 +28,7 @@ async def expect(server: IngressServer, expected: dict[str, int]) -> None:
     await eventually_async(check, f"the counts {expected}")
 
 
+@on_the_agents_loop
 async def test_requests_count_for_the_object_that_serves_them_whatever_their_host(proxy: Proxy) -> None:
     proxy.ingress("a/shop", "shop.test/a")
     proxy.ingress("a/same-service", "blog.test/")
@@ -56,6 +49,7 @@ async def test_requests_count_for_the_object_that_serves_them_whatever_their_hos
         await expect(server, expected | {"Ingress c/no-service 5xx": 1, "HTTPRoute a/route 2xx": 1})
 
 
+@on_the_agents_loop
 async def test_counts_equal_the_clients_across_reloads(proxy: Proxy) -> None:
     proxy.ingress("a/shop", "shop.test/")
     answers: Counter[str] = Counter()
@@ -84,6 +78,7 @@ async def test_counts_equal_the_clients_across_reloads(proxy: Proxy) -> None:
         await eventually_async(lambda: len(proxy.workers()) == 1, "the old workers end")
 
 
+@on_the_agents_loop
 async def test_a_new_agent_counts_nothing_twice_and_a_new_object_starts_at_zero(proxy: Proxy) -> None:
     proxy.ingress("a/shop", "shop.test/")
     async with proxy.agent() as first:
@@ -99,3 +94,27 @@ async def test_a_new_agent_counts_nothing_twice_and_a_new_object_starts_at_zero(
         proxy.ingress("a/shop", "shop.test/")
         await proxy.settle()
         await expect(second, {})
+
+
+@on_the_agents_loop
+async def test_a_wider_rule_without_a_service_neither_answers_nor_counts_for_anothers_host(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/cart")
+    proxy.ingress("c/no-service", "/", annotations={f"{NGINX}ssl-redirect": "false"})
+    async with proxy.agent() as server:
+        await proxy.settle()
+        assert await proxy.answers("shop.test/other", "made.up/") == ["404", "503"]
+        await expect(server, {"Ingress c/no-service 5xx": 1})
+
+
+@on_the_agents_loop
+async def test_counting_goes_on_after_a_worker_has_crashed(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/")
+    async with proxy.agent() as server:
+        await proxy.settle()
+        await eventually_async(lambda: len(proxy.workers()) == 1, "the old workers end")
+        await proxy.get("shop.test/")
+        await expect(server, {"Ingress a/shop 2xx": 1})
+        os.kill(int(proxy.workers()[0]), signal.SIGKILL)
+        await proxy.settle()
+        await proxy.get("shop.test/")
+        await expect(server, {"Ingress a/shop 2xx": 2})

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from kybern.sites import Counts, Site, total
 from node.proxy.ingress.haproxy.log_pump import LogPump
-from node.proxy.ingress.haproxy.process import Haproxy
+from node.proxy.ingress.haproxy.process import Haproxy, send
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ class _Worker:
 
     async def ask(self, command: str) -> str:
         async with asyncio.timeout(_ANSWER_TIMEOUT):
-            self.writer.write(f"{command}\n".encode())
+            send(self.writer, f"{command}\n".encode())
             return (await self.reader.readuntil(_PROMPT)).removesuffix(_PROMPT).decode(errors="replace")
 
     async def info(self) -> dict[str, str]:

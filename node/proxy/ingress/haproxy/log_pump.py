@@ -7,10 +7,11 @@ import contextlib
 import logging
 import sys
 from pathlib import Path
+from typing import cast
 
 from node.proxy.ingress.config.access_log import RING
 from node.proxy.ingress.haproxy import log_copier, log_files
-from node.proxy.ingress.haproxy.process import Haproxy
+from node.proxy.ingress.haproxy.process import Haproxy, send
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ class LogPump:
             OSError: when the worker is not there.
         """
         reader, writer = await self._haproxy.connect(socket, limit=_PIECE_BYTES)
-        writer.write(f"set timeout cli {_IDLE_TIMEOUT}; show events {RING} {'-w' if with_past else '-nw'}\n".encode())
+        send(writer, f"set timeout cli {_IDLE_TIMEOUT}; show events {RING} {'-w' if with_past else '-nw'}\n".encode())
         self._connections.add(writer)
         self._new.put_nowait((reader, writer))
         return writer
@@ -58,8 +59,8 @@ class LogPump:
             await self._end_copier()
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        rest, transport = b"", writer.transport
-        assert isinstance(transport, asyncio.ReadTransport)  # noqa: S101 - it is a socket's
+        # The transports of uvloop have the methods of this class, but do not inherit from it.
+        rest, transport = b"", cast("asyncio.ReadTransport", writer.transport)
         with contextlib.closing(writer), contextlib.suppress(OSError):
             while piece := await reader.read(_PIECE_BYTES):
                 lines, newline, rest = (rest + piece).rpartition(b"\n")
@@ -76,12 +77,15 @@ class LogPump:
     async def _write(self, lines: bytes) -> None:
         async with self._writing:
             try:
+                if self._copier is not None and self._copier.returncode is not None:
+                    log.warning("the copier of the access log has ended with %d", self._copier.returncode)
+                    await self._end_copier()
                 if self._copier is None:
                     await asyncio.to_thread(self.folder.mkdir, mode=0o700, exist_ok=True)
                     command = (sys.executable, "-I", "-S", log_copier.__file__, self.folder)
                     self._copier = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE)
                 assert self._copier.stdin is not None  # noqa: S101 - it is a pipe
-                self._copier.stdin.write(lines)
+                send(self._copier.stdin, lines)
                 await self._copier.stdin.drain()
             except OSError as error:
                 log.warning("lines of the access log are lost: %r", error)

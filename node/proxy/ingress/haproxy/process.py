@@ -61,6 +61,17 @@ def require_free(ports: Iterable[int]) -> None:
                 raise RoutingError(f"HAProxy cannot listen on port {port}: {why}") from error
 
 
+def send(writer: asyncio.StreamWriter, data: bytes) -> None:
+    """Write to a socket or a pipe.
+
+    Raises:
+        ConnectionResetError: when it is closed. For that, uvloop would raise a RuntimeError.
+    """
+    if writer.is_closing():
+        raise ConnectionResetError(errno.ECONNRESET, "the other end has closed the connection")
+    writer.write(data)
+
+
 class Haproxy:
     """The HAProxy that serves `haproxy.cfg` of a folder, whichever agent started it."""
 
@@ -145,7 +156,7 @@ class Haproxy:
     async def _ask(self, line: str) -> str:
         reader, writer = await self.connect(self.socket)
         with contextlib.closing(writer):
-            writer.write(f"{line}\n".encode())
+            send(writer, f"{line}\n".encode())
             return (await reader.read()).decode(errors="replace")
 
     async def stop(self) -> None:

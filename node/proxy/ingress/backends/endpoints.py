@@ -8,7 +8,7 @@ process behind for as long as one of its WebSockets is open.
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -22,6 +22,8 @@ from node.proxy.model import Target
 MAX_SERVERS = 1024
 MAX_SERVERS_PER_NAMESPACE = 10_000
 _PLACEHOLDER = "#endpoints "
+# Backends whose names are equal up to this character are copies of one another, for different Ingresses.
+COPY = "_"
 
 Slices = Callable[[Key], Iterable[EndpointSlice]]
 
@@ -38,6 +40,14 @@ class Pool(NamedTuple):
     def placeholder(self) -> str:
         """The line that stands for the servers."""
         return _PLACEHOLDER + ",".join((self.client, *self.service, self.port, str(self.version), self.options))
+
+    @classmethod
+    def of(cls, line: str) -> Pool | None:
+        """The pool that a line of a backend stands for, if it is a placeholder."""
+        if not line.startswith(_PLACEHOLDER):
+            return None
+        client, namespace, service, port, version, options = line.removeprefix(_PLACEHOLDER).split(",", 5)
+        return cls(Key(namespace, service), port, int(version), options, client)
 
     def targets(self, slices: Slices, *, ready: bool) -> set[Target]:
         """Its endpoints; with `ready`, only those that are."""
@@ -57,6 +67,32 @@ def _is_ready(endpoint: Endpoint, endpoint_slice: EndpointSlice) -> bool:
     if endpoint_slice.metadata.labels.get(INGRESS_READY_ONLY) == "true":
         return conditions.serving is not False and not conditions.terminating
     return conditions.ready is not False
+
+
+def _wish(endpoints: int) -> int:
+    """The servers for so many endpoints, with the spare ones."""
+    return 2 * endpoints + 2
+
+
+class Copies:
+    """Bounds the further copies of a namespace's backends. They take nothing from its other limits."""
+
+    def __init__(self, slices: Slices) -> None:
+        self._slices = slices
+        self._servers: dict[Pool, int] = {}
+        self._used: Counter[str] = Counter()
+
+    def take(self, namespace: str, lines: Sequence[str]) -> bool:
+        """Whether there is room for one more backend with these lines. A KiB of them counts as a server."""
+        size = sum(map(len, lines)) // 1024
+        for pool in filter(None, map(Pool.of, lines)):
+            if pool not in self._servers:
+                self._servers[pool] = min(_wish(len(pool.targets(self._slices, ready=False))), MAX_SERVERS)
+            size += self._servers[pool]
+        if self._used[namespace] + size > MAX_SERVERS_PER_NAMESPACE:
+            return False
+        self._used[namespace] += size
+        return True
 
 
 @dataclass
@@ -95,20 +131,28 @@ class Pools:
         # Whether a backend has more endpoints than servers, so that it should be reloaded.
         self.outgrown = False
         used: Counter[str] = Counter()
+        copied: Counter[str] = Counter()
+        # The number of servers of each backend's first copy.
+        counts: dict[tuple[str, Pool], int] = {}
         known: dict[Pool, list[Target]] = {}
         name = ""
         for line in text.split("\n"):
             name = line.removeprefix("backend ") if line.startswith("backend ") else name
-            if not line.startswith(f"  {_PLACEHOLDER}"):
+            if (pool := Pool.of(line.removeprefix("  "))) is None:
                 self._parts.append(line)
                 continue
-            client, namespace, service, port, version, options = line.removeprefix(f"  {_PLACEHOLDER}").split(",", 5)
-            pool = Pool(Key(namespace, service), port, int(version), options, client)
             if pool not in known:
                 known[pool] = self._targets(pool, slices)
-            wish = 2 * len(known[pool]) + 2
-            count = min(wish, MAX_SERVERS, MAX_SERVERS_PER_NAMESPACE - used[client])
-            used[client] += count
+            wish, original = _wish(len(known[pool])), (name.partition(COPY)[0], pool)
+            if original not in counts:
+                count = counts[original] = min(wish, MAX_SERVERS, MAX_SERVERS_PER_NAMESPACE - used[pool.client])
+                used[pool.client] += count
+            else:
+                # There is room for what `Copies` admits, and for one copy of each backend that the others share.
+                count = min(counts[original], 2 * MAX_SERVERS_PER_NAMESPACE - copied[pool.client])
+                copied[pool.client] += count
+                # Otherwise endpoints have appeared since the configuration was compiled.
+                self.outgrown |= count < counts[original]
             numbers = {target: number for number, target in enumerate(known[pool][:count])}
             backend = _Backend(name, pool, numbers, deque(range(len(numbers), count)), may_grow=count == wish)
             self._parts.append(backend)

@@ -13,7 +13,7 @@ from kybern.api.types.network import ServicePort
 from kybern.config.models import Cluster
 from kybern.key import Key
 from node.network.ipam import Address, parse_any
-from node.proxy.ingress.backends.endpoints import Pool, Slices
+from node.proxy.ingress.backends.endpoints import Copies, Pool, Slices
 from node.proxy.ingress.backends.reach import Reach
 from node.proxy.model import Target
 
@@ -46,6 +46,10 @@ class Services:
         self._ports: set[int] = set()
         self._access: dict[Key, dict[Pool, Access]] = defaultdict(dict)
         self._listing: dict[Address, set[Key]] = defaultdict(set)
+
+    def copies(self) -> Copies:
+        """The room for copies of backends in one configuration."""
+        return Copies(self._slices)
 
     def service(self, key: Key) -> Service | None:
         """The Service, if it exists."""

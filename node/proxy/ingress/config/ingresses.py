@@ -22,6 +22,7 @@ from kybern.api.types.ingresses import (
 )
 from kybern.key import Key
 from kybern.sites import Site
+from node.proxy.ingress.backends.endpoints import COPY, Copies
 from node.proxy.ingress.backends.services import Access, Services
 from node.proxy.ingress.config import access_log, sites
 from node.proxy.ingress.config.annotations import regexes
@@ -42,8 +43,6 @@ NO_SERVICE = (
     "http-request return status 503 content-type text/plain string "
     '"this Ingress has no usable Service: see kybern why\\n"'
 )
-# KiB of a backend that cost nothing if another Ingress of the namespace has the same lines.
-_FREE_REPETITION = 4
 _PATH = re.compile(rf"/[!-~]{{0,{MAX_PATH_LENGTH - 1}}}")
 # `/*`, as cloud load balancers write a prefix.
 _GLOB = re.compile(r"(/[^*()|^$\[\]?\\]*)?/\*")
@@ -105,8 +104,8 @@ class Ingresses:
         self._targets: dict[Claim, _Target] = {}
         self._policies: dict[Source, Policy] = {}
         self._uids: dict[Source, str] = {}
-        # The digests of the backends' lines, with their namespaces.
-        self._bodies: set[str] = set()
+        # The backends that the budget has paid for, by the name that their copies have in common.
+        self._paid: set[str] = set()
         # Namespaces and hosts: where an Ingress uses expressions, and where one has an unsupported guard of the host.
         self._regex_hosts: set[tuple[str, str]] = set()
         self._closed_hosts: dict[tuple[str, str], str] = {}
@@ -223,7 +222,7 @@ class Ingresses:
 
         `tenants` are the namespaces that may answer for each host.
         """
-        maps = self._maps
+        maps, copies = self._maps, services.copies()
         names: dict[tuple[Source, IngressBackend, tuple[str, ...]], str] = {}
         holders: dict[tuple[Stage, bool, str, str], Claim] = {}
         served: dict[Claim, str] = {}
@@ -237,8 +236,8 @@ class Ingresses:
                 continue
             identity = (source, target.backend, self._policies[source].for_rule(target.path, claim.prefix))
             if identity not in names:
-                names[identity] = self._backend(*identity, services, auth)
-            name = self._closed_with_its_host(claim) or names[identity]
+                names[identity] = self._backend(*identity, services, auth, copies=copies)
+            name = self._closed_with_its_host(claim, copies) or names[identity]
             if self._is_guarded(claim, name) and claim.stage is Stage.INGRESS:
                 self._cover(claim, name, ties=holder is not claim)
             if holder is claim:
@@ -269,7 +268,7 @@ class Ingresses:
     def _is_guarded(self, claim: Claim, backend: str) -> bool:
         return backend.startswith(_GUARDED) or self._policies[claim.source].guarded
 
-    def _closed_with_its_host(self, claim: Claim) -> str:
+    def _closed_with_its_host(self, claim: Claim, copies: Copies) -> str:
         """The backend that answers 403, if another Ingress would guard the whole host; else empty."""
         namespace = claim.source.key.namespace
         closing = self._closed_hosts.get((namespace, claim.host))
@@ -277,7 +276,7 @@ class Ingresses:
             return ""
         text = f"an annotation of Ingress {closing} restricts all of {claim.host or 'its hosts'} and is not implemented"
         self._problems.add(claim.source, reasons.UNSUPPORTED_ANNOTATION, f"{text}, so the rules there answer 403")
-        return self._named(claim.source, [CLOSED], guarded=True)
+        return self._named(claim.source, [CLOSED], copies, guarded=True)
 
     def _rank(self, claim: Claim, backend: str) -> Rank:
         target, regex = self._targets[claim], (claim.source.key.namespace, claim.host) in self._regex_hosts
@@ -358,7 +357,14 @@ class Ingresses:
             )
 
     def _backend(
-        self, source: Source, backend: IngressBackend, shaping: Iterable[str], services: Services, auth: Authentication
+        self,
+        source: Source,
+        backend: IngressBackend,
+        shaping: Iterable[str],
+        services: Services,
+        auth: Authentication,
+        *,
+        copies: Copies,
     ) -> str:
         if source in self._rejected:
             return _UNAVAILABLE
@@ -387,21 +393,28 @@ class Ingresses:
                 text = f"endpoints of Service {service_ref.name} get no requests"
                 why = "a NetworkPolicy keeps the namespace's pods from them, or they are an Ingress proxy"
                 self._problems.add(source, reasons.UNSUPPORTED_BACKEND, f"{text}: {why}")
-        return self._named(source, lines if CLOSED in lines else [*lines, *shaping, *servers], guarded=guarded)
+        return self._named(source, lines if CLOSED in lines else [*lines, *shaping, *servers], copies, guarded=guarded)
 
-    def _named(self, source: Source, body: list[str], *, guarded: bool) -> str:
-        """Ingresses share no backend, because HAProxy counts requests by backend."""
-        namespace, body = source.key.namespace, body or [NO_SERVICE]
-        if source in self._maps.logged.get(namespace, ()):
+    def _named(self, source: Source, body: list[str], copies: Copies, *, guarded: bool) -> str:
+        """HAProxy counts requests by backend, so each Ingress gets its own copy.
+
+        Those for whose copies there is no room share a backend, and are served without being counted.
+        """
+        namespace, body, maps = source.key.namespace, body or [NO_SERVICE], self._maps
+        if source in maps.logged.get(namespace, ()):
             body = [*access_log.backend_lines(Site(source.kind, *source.key, self._uids[source])), *body]
-        lines = digest(repr((namespace, body)))
-        name = f"{_GUARDED if guarded else 'service-'}{digest(f'{lines} {source.key.name}')}"
-        # Annotations are repeated for each backend, and may be long.
-        cost = max(0, sum(map(len, body)) // 1024 - (_FREE_REPETITION if lines in self._bodies else 0))
-        if name not in self._maps.backends and not self._budget.spend(source, cost):
-            return _UNAVAILABLE
-        self._bodies.add(lines)
-        self._maps.backends[name], self._maps.owners[name] = [*sites.note(source, self._uids[source]), *body], namespace
+        shared = f"{_GUARDED if guarded else 'service-'}{digest(repr((namespace, body)))}"
+        name, note = f"{shared}{COPY}{digest(source.key.name)}", sites.note(source, self._uids[source])
+        if name in maps.backends:
+            return name
+        if shared not in self._paid:
+            # Annotations are repeated for each backend, and may be long.
+            if not self._budget.spend(source, sum(map(len, body)) // 1024):
+                return _UNAVAILABLE
+            self._paid.add(shared)
+        elif not copies.take(namespace, body):
+            name, note = shared, []
+        maps.backends[name], maps.owners[name] = [*note, *body], namespace
         return name
 
 

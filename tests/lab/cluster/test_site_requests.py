@@ -59,7 +59,9 @@ def test_requests_are_counted_logged_limited_and_their_failure_is_found(hello: C
 
         # The pods stay ready, and do not speak TLS.
         hello.kubectl("annotate", "ingress", "visited", f"{NGINX}/limit-rpm-", f"{NGINX}/backend-protocol=HTTPS")
-        hello.until(lambda: [visit() for _ in range(3)] and "got a server error (5xx)" in why(), "the failure is found", 360)
+        hello.until(
+            lambda: [visit() for _ in range(3)] and "got a server error (5xx)" in why(), "the failure is found", 360
+        )
         hello.until(lambda: [site["name"] for site in history()] == ["visited"], "the history has the site", 180)
         hello.kubectl("annotate", "ingress", "visited", f"{NGINX}/backend-protocol-")
         hello.until(lambda: visit() and "is healthy" in why(), "the finding ends", 180)

@@ -131,5 +131,5 @@ def test_machines_whose_certificates_have_expired_come_back(site: Site) -> None:
     n1("systemctl stop kybern-node; kybern certs renew --bundle n1.tar")
     m1("systemctl stop kybern-node kybern-master kybern-store")
     m1("faketime --exclude-monotonic -f -400d kybern certs renew")
-    assert shown(laptop, "kybern cluster up").count("renewing its expired") == 2
+    assert shown(laptop, "kybern cluster up").count("renewing its certificate") == 2
     laptop("kubectl wait --for=condition=Ready nodes --all")

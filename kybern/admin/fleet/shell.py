@@ -133,7 +133,9 @@ class Shell:
         mark = f"kybern-{secrets.token_hex(8)}"
         async with self._started(self._as_root(["echo", mark]), f"{self.password}\n".encode()) as output:
             said = (await output.read()).decode(errors="replace")
-        return "" if mark in said else (said.strip().splitlines() or ["no answer"])[-1]
+        # After a wrong password, sudo-rs asks again, and its last line says only that it got no second one.
+        lines = said.strip().splitlines() or ["no answer"]
+        return "" if mark in said else next((line for line in lines if "Authentication failed" in line), lines[-1])
 
     def _check(self, code: int, last: list[str]) -> None:
         """Raise BusyError or HostError for a script's non-zero exit code. `last` are its last lines of output."""

@@ -75,6 +75,8 @@ class Reader:
                         self._wait_until(line)
                     case Command() if (printed := self._type(step, patience or TIMEOUT)) is not None:
                         different[step] = printed
+                        # Tidying up after half a guide may fail, and that error would hide this one.
+                        print(f"$ {step.line}\n{printed}")
                         if patience is None:
                             break
         finally:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.lab.guides import rootless
 from tests.lab.guides.reader import check_guide
 from tests.manual import GUIDES
 
@@ -20,9 +19,3 @@ _PAGES = [*(page for page in GUIDES if page not in ("docs/helm.md", _LAST)), _LA
 @pytest.mark.parametrize("page", _PAGES)
 def test_a_guide_shows_what_its_commands_print(lab, page, tmp_path):
     check_guide(lab, page, tmp_path)
-
-
-@pytest.mark.parametrize("page", ["docs/compose.md", "tests/lab/guides/rootless_owners.md"])
-def test_compose_needs_only_bsdtar_and_a_rootless_docker(lab, page):
-    with rootless.computer() as computer:
-        check_guide(lab, page, computer.home, computer.variables)

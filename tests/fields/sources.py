@@ -28,12 +28,25 @@ def statements(module: str) -> dict[str, str]:
     return {match[1]: match[0] for match in _STATEMENT.finditer(code_of(module))}
 
 
+def _with_helpers(module: str) -> dict[str, str]:
+    """The statements of a test file, and of the modules beside it from which it imports."""
+    folder = module.rpartition("/")[0]
+    source = (ROOT / f"{module}.py").read_text(encoding="utf-8")
+    beside = re.findall(rf"^from {folder.replace('/', '[.]')}[.](\w+) import (\([^)]*|.*)", source, re.MULTILINE)
+    helpers = {name: code for file, _ in beside for name, code in statements(f"{folder}/{file}").items()}
+    # Two of those modules may define one name, and then the import tells which is meant.
+    for file, imported in beside:
+        defined = statements(f"{folder}/{file}")
+        helpers |= {name: defined[name] for name in re.findall(r"\w+", imported) if name in defined}
+    return helpers | statements(module)
+
+
 @cache
 def code_of_test(test: str) -> str:
-    """The test `folder/file:name`, with all that it uses from its own file."""
+    """The test `folder/file:name`, with all that it uses from its own file and from the helpers beside it."""
     path, _, name = test.partition(":")
     folder, _, file = path.rpartition("/")
-    defined = statements(f"tests/{folder}/test_{file}")
+    defined = _with_helpers(f"tests/{folder}/test_{file}")
     assert f"test_{name}" in defined, f"there is no test {test}"
     used = [f"test_{name}"]
     for one in used:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import Any
 
@@ -41,7 +42,7 @@ async def test_route_with_an_unsupported_filter_holds_its_paths() -> None:
     assert closed == {"a/login": ["/admin", "/private/"], "a/expression": []}
     texts = compile_ingresses([], lambda _: None, {}, folder="/f", ports=(80, 443), gateways=table).texts
     assert '"/admin/"' in texts["routes.lua"]
-    assert "-closed\n  http-request return status 500" in texts["haproxy.cfg"]
+    assert re.search(r"-closed\n  # site .*\n  http-request return status 500", texts["haproxy.cfg"])
 
 
 async def test_listener_with_tls_options_is_closed_and_a_bad_hostname_is_left_out() -> None:

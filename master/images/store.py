@@ -8,7 +8,7 @@ import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from kybern import reasons
+from kybern import backoff, reasons
 from kybern.api import errors
 from kybern.api.errors import StatusError
 from kybern.api.reporting import brief
@@ -32,6 +32,8 @@ log = logging.getLogger(__name__)
 
 # Seconds between two repairs while nothing seems to change. A file that was cut short shows in no version.
 _REPAIR_INTERVAL = 3600.0
+# The first and the longest wait before a repair that has left something undone is repeated, if nothing has changed.
+_FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
 _BATCH = 200
 # The catalog is reported at this share of its limit.
 _WARNING_SHARE = 0.9
@@ -43,6 +45,18 @@ class Removed:
 
     users: list[Ref] | None
     kept: Reference | None
+
+
+@dataclass(frozen=True, slots=True)
+class _Repaired:
+    """What a repair has seen and found, and the time until which that needs no other."""
+
+    seen: object
+    until: float
+    findings: list[Finding]
+    leftovers: list[str]
+    # How many repairs in a row have seen this, and left something undone.
+    failures: int
 
 
 class ImageStore:
@@ -64,8 +78,7 @@ class ImageStore:
         self._pinned = PinnedImages(catalog, find_uses, clock)
         self.retention = ImageRetention(catalog, find_uses, settings, clock, may_purge)
         self._clock = clock
-        # What the last repair has seen, and the time until which that needs no other.
-        self._settled: tuple[object, float] | None = None
+        self._repaired: _Repaired | None = None
         self._tags: list[Tag] = []
         self._empty: set[Agent] = set()
         self._reported: set[str] = set()
@@ -160,13 +173,8 @@ class ImageStore:
 
         While nothing changes, this costs the same however many images there are.
         """
-        versions = await self.replicas.versions(self._empty)
-        seen, now = (await self.catalog.version(), versions), self._clock.monotonic()
-        findings, leftovers = list[Finding](), list[str]()
-        if self._settled is None or self._settled[0] != seen or now >= self._settled[1]:
-            self._settled = None
-            rest = await self._repair(findings, leftovers)
-            self._settled = (seen, now + rest) if versions is not None else None
+        repaired = await self._repair_if_due()
+        findings, leftovers = list(repaired.findings), list(repaired.leftovers)
         try:
             # A closed gate is a finding, so it is asked only if something may have to go.
             if (kept := [tag.name for tag in self._tags if tag.name.digest]) and await self._may_purge():
@@ -182,8 +190,26 @@ class ImageStore:
             log.warning("%s", cause)
         self._reported = causes
 
-    async def _repair(self, findings: list[Finding], leftovers: list[str]) -> float:
-        """Compare the nodes' blobs with the catalog, and add to the lists. Returns the seconds until more is to do."""
+    async def _repair_if_due(self) -> _Repaired:
+        """The last repair, which is a new one if the catalog or a node's blobs have changed, or its time is over."""
+        versions = await self.replicas.versions(self._empty)
+        seen, now = (await self.catalog.version(), versions), self._clock.monotonic()
+        last = self._repaired if self._repaired and versions is not None and self._repaired.seen == seen else None
+        if last and now < last.until:
+            return last
+        self._repaired = None
+        findings, leftovers, failures = list[Finding](), list[str](), 0
+        if (rest := await self._repair(findings, leftovers)) is None:
+            failures = last.failures + 1 if last else 1
+            rest = backoff.delay(failures - 1, _FIRST_RETRY, _LAST_RETRY)
+        self._repaired = _Repaired(seen, now + rest, findings, leftovers, failures)
+        return self._repaired
+
+    async def _repair(self, findings: list[Finding], leftovers: list[str]) -> float | None:
+        """Compare the nodes' blobs with the catalog, and add to the lists.
+
+        Returns the seconds until more is to do, or None if something is left undone.
+        """
         # In this order: a push that the names do not show yet touches its blobs, and then nodes refuse to delete them.
         survey = await self.replicas.survey()
         images, unreadable = await self.catalog.all()
@@ -216,7 +242,7 @@ class ImageStore:
             except StatusError as error:
                 findings.append(_single(name, error))
         if findings or leftovers or survey.silent:
-            return 0.0
+            return None
         waiting = (stored for copies in placement.garbage(survey, used, idle_seconds=0.0).values() for stored in copies)
         return min((manifests.UNUSED_TIMEOUT - stored.idle_seconds for stored in waiting), default=_REPAIR_INTERVAL)
 

@@ -233,6 +233,21 @@ async def test_an_idle_round_reads_no_images_and_still_notices_a_lost_layer(buil
     assert builds.holders(b"layer 4") == ["n1", "n2"]
 
 
+async def test_a_fault_that_lasts_stays_reported_and_is_looked_at_less_and_less_often(builds, monkeypatch):
+    monkeypatch.setattr(blob_store, "_TIME_STEP", 0.0)
+    for node in ("n1", "n2"):
+        builds.path(node, b"layer 4").unlink()
+    catalog = builds.images.pushed.catalog
+    monkeypatch.setattr(catalog, "all", reads := AsyncMock(wraps=catalog.all))
+    for _ in range(40):
+        await builds.maintain(after=15)
+    assert 2 < reads.call_count < 10
+    assert set(await reported(builds)) == {reasons.IMAGE_LAYERS_MISSING}
+    builds.path("n1", b"layer 4").write_bytes(b"layer 4")
+    await builds.maintain(after=15)
+    assert (builds.holders(b"layer 4"), await reported(builds)) == (["n1", "n2"], {})
+
+
 async def test_an_idle_master_connects_only_to_nodes_that_have_layers(world, monkeypatch):
     monkeypatch.setattr(blob_store, "_TIME_STEP", 0.0)
     dialer = world.images._dialer

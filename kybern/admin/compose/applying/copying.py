@@ -127,6 +127,8 @@ def plan_copies(converted: ConvertedProject, state: State, *, with_data: bool) -
                 notes.append(_blocker(f"Docker does not say whether containers still write to the folders: {error}"))
             elif names := several(sorted({*volumes, *unnamed})):
                 notes.append(docker_is_silent(names, error, state))
+    else:
+        notes += _starting_empty(volumes, copies)
     for claim in sorted((new & state.claims.keys()) - {copy.claim for copy in copies}):
         problem = f"the volume {claim} waits for an import, and this apply copies nothing into it"
         notes.append(_blocker(f"{problem}. Fill it with `kybern volume import`, or delete the claim"))
@@ -149,9 +151,8 @@ def _starting_empty(volumes: Mapping[str, DockerVolume], copies: Sequence[Copy])
     if not (absent := sorted(volumes.keys() - {copy.claim for copy in copies})):
         return []
     names = ", ".join(f"{claim} ({volumes[claim].name})" for claim in absent)
-    return [
-        Note("", "volumes", f"these start empty, because {local_docker.engine_name()} lacks them: {names}", Weight.DATA)
-    ]
+    cause = f"{local_docker.engine_name()} lacks them" if has_docker() else "there is no `docker` command to ask"
+    return [Note("", "volumes", f"these start empty, because {cause}: {names}", Weight.DATA)]
 
 
 def _on_the_engines_machine(converted: ConvertedProject, new: Collection[str], copies: Sequence[Copy]) -> list[Note]:

@@ -320,7 +320,9 @@ def test_a_docker_that_cannot_be_asked_blocks_and_no_docker_does_not(
     notes = [*plan_copies(grown, as_released(), with_data=True)[1], *volumes_left_behind(grown, as_released())]
     assert [note.weight for note in notes] == [Weight.DATA, Weight.DATA]
     (tmp_path / "bin/docker").unlink()
-    assert plan_copies(result, NEW, with_data=True) == ([], [])
+    copies, (note,) = plan_copies(result, NEW, with_data=True)
+    assert (copies, note.weight) == ([], Weight.DATA)
+    assert "these start empty, because there is no `docker` command to ask: db" in str(note)
 
 
 def test_the_data_of_an_uninspected_volume_is_not_left_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,6 +39,18 @@ def spawn(work: Coroutine[Any, Any, T], *, name: str, expected: tuple[type[Excep
     return task
 
 
+async def stop(*tasks: asyncio.Task[Any], expected: tuple[type[Exception], ...] = ()) -> None:
+    """Cancel tasks and wait for their end. The first error that is not `expected` is raised.
+
+    Awaiting a task and suppressing CancelledError would also swallow a cancellation or timeout of the caller.
+    """
+    for task in tasks:
+        task.cancel()
+    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(outcome, Exception) and not isinstance(outcome, expected):
+            raise outcome
+
+
 def spawn_supervised(run: Callable[[], Awaitable[object]], *, name: str) -> asyncio.Task[None]:
     """Start a task that is restarted whenever it crashes. See `supervise`."""
     return spawn(supervise(name, run), name=name)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Sequence
 from random import Random
 
@@ -16,7 +15,7 @@ from kybern.clock import Clock, SystemClock
 from kybern.config.authentication import JwtAuthenticator
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
-from kybern.tasks import spawn
+from kybern.tasks import spawn, stop
 from master.admission import chain
 from master.apiserver.crd_handler import CrdHandler
 from master.apiserver.handlers import ApiHandlers
@@ -135,6 +134,4 @@ class ApiServer:
 
     async def __aexit__(self, *_: object) -> None:
         if self._task is not None:
-            self._task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._task
+            await stop(self._task)

@@ -20,7 +20,7 @@ from kybern.daemon import StartupError
 from kybern.pb.etcd import kv_pb2
 from kybern.rpc.connections import PATIENT_OPTIONS
 from kybern.rpc.credentials import FIXED_WINDOW_OPTIONS, channel_credentials, open_channel
-from kybern.tasks import spawn, spawn_supervised
+from kybern.tasks import spawn, spawn_supervised, stop
 from kybern.tls import Stamp, stamp
 
 log = logging.getLogger(__name__)
@@ -114,9 +114,7 @@ class Endpoint:
             finally:
                 waiter.cancel()
                 if not task.done():
-                    task.cancel()
-                    with contextlib.suppress(asyncio.CancelledError, Exception):
-                        await task
+                    await stop(task, expected=(Exception,))
                 elif not task.cancelled():
                     # Mark it retrieved, in case we were cancelled just as it failed.
                     task.exception()

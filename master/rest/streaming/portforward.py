@@ -27,7 +27,7 @@ from master.rest.http import upgrades, websocket
 from master.rest.http.connection import Sessions
 from master.rest.objects import ResourceRequest
 from master.rest.streaming.node_client import NodeAgents
-from master.rest.streaming.remotecommand import stop_task
+from master.rest.streaming.remotecommand import stop_tasks
 from master.rest.streaming.spdy_transports import UpgradedConnection, WebSocketTunnel
 
 log = logging.getLogger(__name__)
@@ -134,7 +134,7 @@ class Relay:
                     async for response in call:
                         await pipe.write(response.data)
                 finally:
-                    await stop_task(up)
+                    await stop_tasks(up)
             finally:
                 call.cancel()
 
@@ -195,9 +195,11 @@ async def _spdy(transport: Transport, relay: Relay) -> None:
             # They have yet to hand over what the client sent before it left.
             await asyncio.wait(connections)
     finally:
-        for task in (*connections, *halves):
-            await stop_task(task)
-        await stop_task(serving)
+        try:
+            # They still write to the session.
+            await stop_tasks(*connections, *halves)
+        finally:
+            await stop_tasks(serving)
 
 
 def _spawn_into(tasks: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]) -> None:
@@ -268,8 +270,7 @@ async def _numbered(socket: websocket.ChannelSocket, ports: list[int], relay: Re
     try:
         await asyncio.wait(running)
     finally:
-        for task in (reading, *running):
-            await stop_task(task)
+        await stop_tasks(reading, *running)
 
 
 async def _read_numbered(socket: websocket.ChannelSocket, pipes: list[_NumberedPipe]) -> None:

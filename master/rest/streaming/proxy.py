@@ -12,7 +12,7 @@ import re
 import socket
 import ssl
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,7 +32,7 @@ from master.rest.objects import ResourceRequest
 from master.rest.streaming.node_client import NodeAgents
 from master.rest.streaming.node_stats import agent_response
 from master.rest.streaming.portforward import Relay
-from master.rest.streaming.remotecommand import stop_task
+from master.rest.streaming.remotecommand import stop_tasks
 from master.rest.streaming.spdy_transports import UpgradedConnection
 
 # OPTIONS has no verb: as in Kubernetes, only a rule for all verbs allows it.
@@ -113,8 +113,8 @@ class ProxyHandler:
             except (aiohttp.ClientError, OSError, EOFError) as error:
                 raise _unreachable(pipe.problem or _describe_error(error)) from None
             finally:
-                await stop_task(relay)
-                pipe.close()
+                with closing(pipe):
+                    await stop_tasks(relay)
         except (aiohttp.ClientError, OSError, EOFError) as error:
             raise _unreachable(_describe_error(error)) from None
 
@@ -295,7 +295,7 @@ class ProxiedRequest:
                 while data := await reader.read(_CHUNK_BYTES):
                     await connection.write(data)
             finally:
-                await stop_task(up)
+                await stop_tasks(up)
             return response
         finally:
             writer.close()

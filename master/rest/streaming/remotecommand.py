@@ -18,6 +18,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.streams import send
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
+from kybern.tasks import stop
 from master.interface import Handlers, PodLocation
 from master.rest.http import options, upgrades, websocket
 from master.rest.http.connection import Sessions
@@ -151,7 +152,7 @@ class RemoteCommandHandler:
                     finally:
                         client.stop()
             finally:
-                await stop_task(serving)
+                await stop_tasks(serving)
         return response
 
     async def _relay(
@@ -191,8 +192,7 @@ class RemoteCommandHandler:
                             return None
                     return await down
                 finally:
-                    await stop_task(up)
-                    await stop_task(down)
+                    await stop_tasks(up, down)
             finally:
                 call.cancel()
 
@@ -252,11 +252,9 @@ async def _streams(session: Session, names: set[str]) -> dict[str, Stream] | Non
     return None
 
 
-async def stop_task(task: asyncio.Task[Any]) -> None:
-    """Cancel a task and wait for its end; what it failed with has been dealt with, or means a lost client."""
-    task.cancel()
-    with contextlib.suppress(asyncio.CancelledError, ConnectionError, SpdyError, StatusError):
-        await task
+async def stop_tasks(*running: asyncio.Task[Any]) -> None:
+    """Cancel tasks and wait for their end; what they failed with has been dealt with, or means a lost client."""
+    await stop(*running, expected=(ConnectionError, SpdyError, StatusError))
 
 
 def exec_options(query: MultiMapping[str]) -> ExecOptions:

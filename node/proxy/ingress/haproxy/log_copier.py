@@ -19,6 +19,8 @@ MAX_FILE_BYTES = 2 * 2**20
 KEY_LENGTH = 24
 STAMP_LENGTH = len("2026-01-01T00:00:00.000000000Z")
 GAP = b"(lines may be missing here: the node could not keep up, or its disk was full)"
+# What HAProxy says in the place of lines that are lost. Whoever else loses some says the same.
+DROPPED = b"some events dropped\n"
 _MICRO = 1_000_000
 _LONGEST_LINE = 16 * 1024
 _PRINTABLE = bytes(range(0x20, 0x7F))
@@ -48,11 +50,11 @@ def _printable(text: bytes) -> bytes:
 
 
 class _Log:
-    def __init__(self, folder: Path, key: str) -> None:
+    def __init__(self, folder: Path, key: str, *, has_gap: bool) -> None:
         self._earlier, self._path = files_of(folder, key)
         # A new agent reads HAProxy's ring from its start, so lines up to this time are in the file already.
         self._copied = self._last = self._last_time()
-        self.has_gap = False
+        self.has_gap = has_gap
 
     def _last_time(self) -> int:
         with contextlib.suppress(OSError, ValueError, IndexError), self._path.open("rb") as file:
@@ -93,6 +95,7 @@ class Copier:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._logs: dict[bytes, _Log] = {}
+        self._has_lost = False
 
     def copy(self, lines: list[bytes]) -> None:
         """Append lines from HAProxy's ring. Those of no site, such as failed handshakes, are left out."""
@@ -103,12 +106,13 @@ class Copier:
                     by_key[key].append((int(seconds) * _MICRO + int(fraction), _printable(text) + b"ms"))
                 case [_, b"event" | b"events", b"dropped"]:
                     # HAProxy does not say whose they were.
+                    self._has_lost = True
                     for log in self._logs.values():
                         log.has_gap = True
         for key, entries in by_key.items():
             if key.isalnum():
                 if key not in self._logs:
-                    self._logs[key] = _Log(self._folder, key.decode())
+                    self._logs[key] = _Log(self._folder, key.decode(), has_gap=self._has_lost)
                 self._logs[key].append(entries)
 
 

@@ -34,15 +34,20 @@ class LogPump:
         self._connections: set[asyncio.StreamWriter] = set()
         self._copier: asyncio.subprocess.Process | None = None
         self._writing = asyncio.Lock()
+        # Whether lines may have been lost that the copier has not been told of.
+        self._has_lost = False
 
     async def attach(self, socket: str, *, with_past: bool) -> asyncio.StreamWriter:
         """Copy the lines of the worker at a socket. `write_eof` on the returned connection ends that.
+
+        Its past is left out only if an earlier connection broke, so lines may be missing then.
 
         Raises:
             OSError: when the worker is not there.
         """
         reader, writer = await self._haproxy.connect(socket, limit=_PIECE_BYTES)
         send(writer, f"set timeout cli {_IDLE_TIMEOUT}; show events {RING} {'-w' if with_past else '-nw'}\n".encode())
+        self._has_lost |= not with_past
         self._connections.add(writer)
         self._new.put_nowait((reader, writer))
         return writer
@@ -85,10 +90,12 @@ class LogPump:
                     command = (sys.executable, "-I", "-S", log_copier.__file__, self.folder)
                     self._copier = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE)
                 assert self._copier.stdin is not None  # noqa: S101 - it is a pipe
-                send(self._copier.stdin, lines)
+                send(self._copier.stdin, log_copier.DROPPED + lines if self._has_lost else lines)
+                self._has_lost = False
                 await self._copier.stdin.drain()
             except OSError as error:
                 log.warning("lines of the access log are lost: %r", error)
+                self._has_lost = True
                 await self._end_copier()
                 await asyncio.sleep(_EXIT_TIMEOUT)
 
@@ -103,4 +110,5 @@ class LogPump:
             with contextlib.suppress(ProcessLookupError):
                 copier.kill()
             await copier.wait()
+        self._has_lost |= copier.returncode != 0
         self._copier = None

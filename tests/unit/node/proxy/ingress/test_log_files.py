@@ -58,6 +58,12 @@ async def test_lines_that_are_lost_leave_a_remark(tmp_path: Path) -> None:
     assert await read(tmp_path, LogOptions()) == [GAP, b"2ms", b"3ms", GAP, b"4ms"]
 
 
+async def test_a_loss_also_leaves_a_remark_in_a_log_that_the_copier_has_not_written_yet(tmp_path: Path) -> None:
+    (folder := tmp_path / log_files.FOLDER).mkdir()
+    Copier(folder).copy([b"1 event dropped", line(1)])
+    assert await read(tmp_path, LogOptions()) == [GAP, b"1ms"]
+
+
 async def test_a_visitors_bytes_mean_nothing_to_a_terminal(tmp_path: Path) -> None:
     (folder := tmp_path / log_files.FOLDER).mkdir()
     Copier(folder).copy([line(1) + "\x1b[2J\r\u202e 1".encode()])

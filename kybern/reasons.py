@@ -505,6 +505,8 @@ UNSUPPORTED_ANNOTATION = _reason("UnsupportedAnnotation")
 INVALID_ANNOTATION = _reason("InvalidAnnotation")
 IGNORED_ANNOTATION = _reason("IgnoredAnnotation")
 AUTHENTICATION_UNUSABLE = _reason("AuthenticationUnusable")
+# The proxy serves an Ingress, but does not count its requests, so its failure would send no alert.
+REQUESTS_NOT_COUNTED = _reason("RequestsNotCounted")
 # The proxy has no certificate for one of its hosts.
 CERTIFICATE_CONFLICT = _reason("CertificateConflict", ABOUT_CERTIFICATE)
 CERTIFICATE_NOT_ISSUED = _reason("CertificateNotIssued", ABOUT_CERTIFICATE)

@@ -243,6 +243,8 @@ class Origin(View):
     uid: str = ""
     created: float = _UNKNOWN_AGE
     claimed_at: str = ""
+    # The beginning of the annotation that asks for an access log.
+    access_log: str = ""
 
 
 class RoutingTable(View):

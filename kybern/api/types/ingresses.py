@@ -123,6 +123,8 @@ NO_PROXY = reasons.NO_PROXY
 RESERVED_HOSTS = "kybern.io/reserved-hosts"
 # The reasons of the proxies' events, the gravest first, and the reason of the event that ends them.
 IGNORED = reasons.IGNORED_ANNOTATION
+# With these, visitors are served all the same.
+WARNING_REASONS = (IGNORED, reasons.REQUESTS_NOT_COUNTED)
 PROBLEM_REASONS = (
     reasons.PROXY_REFUSED,
     reasons.TOO_MANY_RULES,
@@ -137,7 +139,7 @@ PROBLEM_REASONS = (
     reasons.CERTIFICATE_UNUSABLE,
     reasons.CERTIFICATE_NOT_ISSUED,
     reasons.INVALID_ANNOTATION,
-    IGNORED,
+    *WARNING_REASONS,
 )
 SERVED = "Served"
 # Seconds after which a proxy repeats an event that still holds.

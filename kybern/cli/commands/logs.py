@@ -66,7 +66,7 @@ def logs(
 ) -> None:
     """Show the logs of all pods of a workload, including new, restarted and deleted ones.
 
-    For an Ingress with the annotation kybern.io/access-log=true, it shows the requests that all nodes have served.
+    For an Ingress or an HTTPRoute with the annotation kybern.io/access-log=true, it shows the requests on all nodes.
     It exits with 1 if lines are missing, and names the node that has them.
 
     kybern logs deploy/web · kybern logs cronjob/nightly --since 12h · kybern logs pod/web-1 -n shop

@@ -30,6 +30,8 @@ def proxy_finding(world: ClusterState, about: Object, kind: str) -> Finding | No
     if last.reason == reasons.CERTIFICATE_NOT_ISSUED:
         # The cause is mostly in DNS, a firewall or the settings, and a CA's answer may be too long to quote in full.
         advice, verb = "Remove that cause. The events have the whole message", "describe"
+    elif last.reason == reasons.REQUESTS_NOT_COUNTED:
+        advice = "Move its rules into an Ingress that names the same Service, and is counted"
     step = Next(advice, kubectl(about.namespace, verb, str(ref(about, kind))))
     return Finding(FindingReason(last.reason), f"The proxy reports: {sentence(last.message)}.", step)
 

@@ -14,7 +14,7 @@ from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.networking import INGRESS_CLASSES
 from kybern.api.resources import ENDPOINT_SLICES, NODES, PODS, SERVICES, Resource
 from kybern.api.types import EndpointSlice, Node, Pod, Service, ServicePort
-from kybern.api.types.ingresses import CLASS_ANNOTATION, IGNORED, Ingress, IngressBackend, IngressClass, is_ours
+from kybern.api.types.ingresses import CLASS_ANNOTATION, WARNING_REASONS, Ingress, IngressBackend, IngressClass, is_ours
 from kybern.api.types.network import PORTS_ERROR
 from kybern.api.types.pods import ContainerPort
 from kybern.explain.cluster_state import AnyObject, ClusterState
@@ -259,7 +259,7 @@ def _explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
         return broken(about, "has no ingress controller", _classless(ingress, name or "", sorted(classes)))
     wrong = [finding for backend in backends_of(ingress) if (finding := _backend(world, ingress, backend)) is not None]
     reported = proxy_finding(world, ingress, "Ingress")
-    if reported is not None and reported.reason != IGNORED:
+    if reported is not None and reported.reason not in WARNING_REASONS:
         return broken(about, "is not served as it is written", reported, *wrong)
     if wrong:
         return broken(about, "has a backend that is not working", *wrong)

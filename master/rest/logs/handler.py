@@ -28,7 +28,7 @@ from master.rest.http.connection import Sessions
 from master.rest.http.deferred_response import deferred_response_for
 from master.rest.logs.cursor import Cursor
 from master.rest.logs.session import Choice, Session
-from master.rest.logs.site_session import SiteSession
+from master.rest.logs.site_session import SiteSession, is_site
 from master.rest.logs.sources import Workload
 from master.rest.streaming.logs import log_request
 from master.rest.streaming.node_client import NodeAgents
@@ -69,7 +69,7 @@ class WorkloadLogHandler:
         client = LocalClient(self._handlers, APISERVER)
         async with self._sessions.hold(request, _MAX_SECONDS if choice.follow else None):
             try:
-                session = SiteSession if workload.resource == resources.INGRESSES else Session
+                session = SiteSession if is_site(workload.resource) else Session
                 await session(workload, choice, client, self._nodes, self._clock, send, authorize).run()
             except StatusError:
                 # Later, the client misses the last record, asks again and gets the status.
@@ -82,8 +82,8 @@ class WorkloadLogHandler:
         if unknown := sorted(set(query) - set(_PARAMETERS)):
             raise bad_request(f"unknown parameter {unknown[0][:100]!r}: expected one of {', '.join(_PARAMETERS)}")
         resource = find_kind(query.get("kind", ""), self._handlers.registry)
-        if resource not in (resources.PODS, REPLICATION_CONTROLLERS, resources.INGRESSES) and not (
-            resource.namespaced and (resource.defined_by or resource.group in ("apps", "batch"))
+        if resource not in (resources.PODS, REPLICATION_CONTROLLERS) and not (
+            resource.namespaced and (resource.defined_by or resource.group in ("apps", "batch") or is_site(resource))
         ):
             raise bad_request(f"a {resource.kind} controls no pods: name a pod or a workload, such as deploy/web")
         namespace, name = query.get("namespace") or "default", query.get("name", "")

@@ -1,4 +1,4 @@
-"""One answer with the access log of an Ingress: the lines of all nodes that run the proxy, in the order of time."""
+"""One answer with the access log of a site: the lines of all nodes that run the proxy, in the order of time."""
 
 from __future__ import annotations
 
@@ -14,10 +14,15 @@ from kybern.api.types.ingresses import SERVING
 from kybern.backoff import Backoff
 from kybern.clock import rfc3339
 from kybern.formatting import argument, kubectl
-from kybern.sites import Site
+from kybern.sites import API_VERSIONS, Site
 from master.rest.logs.cursor import Cursor
 from master.rest.logs.session import MAX_CONTAINERS, Session
 from master.rest.logs.sources import Source
+
+
+def is_site(resource: resources.Resource) -> bool:
+    """Whether its objects have an access log in the place of pods."""
+    return resource.kind in API_VERSIONS and API_VERSIONS[resource.kind].startswith(f"{resource.group}/")
 
 
 class SiteSession(Session):
@@ -29,7 +34,7 @@ class SiteSession(Session):
         """Send everything, to the last record.
 
         Raises:
-            StatusError: 404 when there is no such Ingress, and 400 when it has not asked for a log.
+            StatusError: 404 when there is no such site, and 400 when it has not asked for a log.
         """
         site, choice = await self._site(), self._choice
         nodes = await self._proxies()
@@ -59,7 +64,7 @@ class SiteSession(Session):
                 workload.namespace,
                 "annotate",
                 "--overwrite",
-                f"ingress/{argument(workload.name)}",
+                f"{argument(workload.resource.kind.lower())}/{argument(workload.name)}",
                 f"{ACCESS_LOG}=true",
             )
             raise bad_request(f"{workload} has no access log; turn it on with `{command}`")
@@ -74,7 +79,7 @@ class SiteSession(Session):
         return Cursor(site.namespace, source, self._choice.since, self._choice.tail)
 
     async def _follow_nodes(self, site: Site, cursors: dict[str, Cursor]) -> None:
-        """Follow the nodes that run the proxy at any time, until the Ingress is replaced."""
+        """Follow the nodes that run the proxy at any time, until the site is replaced."""
         followers: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
             while await self._site() == site:

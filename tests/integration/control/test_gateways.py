@@ -10,6 +10,7 @@ import pytest
 from kybern import pki
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.ingress_annotations import ACCESS_LOG
 from kybern.api.types.gateways import GROUP, TABLE
 from kybern.clock import run_virtual
 from master.apiserver.local_client import LocalClient
@@ -49,7 +50,9 @@ def test_route_is_attached_or_reports_the_reason() -> None:
             for number, (namespace, spec, expected) in enumerate(cases):
                 [parent] = (await make(world, ROUTES, f"r{number}", namespace, **parents | spec))["parents"]
                 assert problems(parent) == expected
+            await world.client.patch(ROUTES, "r0", {"metadata": {"annotations": {ACCESS_LOG: "true"}}}, "default")
             served = await table(world)
+            assert {key: o.access_log for key, o in served.origins.items() if o.access_log} == {"default/r0": "true"}
             assert [rules[0].backend_refs[0].name for rules in served.routes.values()] == ["web", "", "", ""]
             assert served.listeners[0].routes["default/r0"] == ("a.b.example",)
 

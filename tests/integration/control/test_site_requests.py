@@ -2,17 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
+from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.client.encrypted import Keyring
+from kybern.client.memory_store import MemoryStore
+from kybern.clock import rfc3339
+from kybern.config.models import Alerts
 from kybern.explain.kinds.traffic import is_failing
-from kybern.sites import Counts, Sample
+from kybern.findings import Severity
+from kybern.sites import RECENT, Counts, Sample
+from master.alerts.alerter import Alerter, Surroundings
+from master.alerts.local_copy import LocalCopy
+from master.alerts.messages import Message
+from master.alerts.setup import Setup
+from master.alerts.transport import Outcome
 from master.interface import UsageQuery
-from tests.integration.control.findings import TENANT, checked
+from tests.integration.control.findings import TENANT, Checked, checked
 from tests.integration.control.visitors import Visitors
 from tests.unit.master.cluster import NAMESPACE
 from tests.virtual_time import virtual
@@ -52,12 +67,12 @@ GOOD, BAD = Counts(successes=30), Counts(redirects=15, server_errors=15)
 
 
 @virtual
-async def test_a_failing_site_is_a_finding_with_its_log_until_it_recovers():
-    async with checked() as cluster:
+async def test_a_failing_site_is_a_finding_with_its_log_and_an_alert_until_it_recovers(tmp_path: Path):
+    async with checked() as cluster, alerting(cluster, tmp_path) as inbox:
         visitors = Visitors(cluster)
         await visitors.open_site()
-        assert await visitors.come(300, GOOD) == set()
-        # With the alerts' delay, that is within four minutes.
+        # The finding comes latest after good requests have filled the whole time that is judged.
+        assert await visitors.come(RECENT, GOOD) == set()
         assert await visitors.come(180, Counts(server_errors=30)) == {"SiteFailing ingress/web"}
         (finding,) = await cluster.monitor.findings()
         assert finding.lines == (), "whoever sees findings may not be allowed to read logs"
@@ -66,8 +81,48 @@ async def test_a_failing_site_is_a_finding_with_its_log_until_it_recovers():
         assert explained is not None
         assert explained.cause.endswith("got a server error (5xx), although its pods are ready.")
         assert (explained.lines, explained.next.command.split()[-2]) == (("a secret",), "logs")
+        await visitors.come(60, Counts(server_errors=30))
+        assert inbox == ["Critical: SiteFailing ingress/web in default"], "four minutes after the first error"
         await visitors.come(45, GOOD)
         assert await cluster.found() == []
+        await visitors.come(60, GOOD)
+        assert inbox[1:] == ["Resolved: SiteFailing ingress/web in default"]
+
+
+@contextlib.asynccontextmanager
+async def alerting(cluster: Checked, folder: Path) -> AsyncIterator[list[str]]:
+    """Run a master's alerter with the default settings. Yields the titles that its receiver has got."""
+    titles: list[str] = []
+
+    async def send(_: str, message: Message | None) -> Outcome:
+        titles.extend([message.title.partition("] ")[2]] if message else ())
+        return Outcome()
+
+    setup = Setup("c", Alerts("alerts"), {"hook": "json://receiver.example/"})
+    world = Surroundings(
+        "m1", MemoryStore(), cluster.world.clock, LocalCopy(folder / "alerts", Keyring(())), lambda: setup,
+        cluster.monitor.findings, cluster.monitor.output, node=lambda _: None, others=AsyncMock(return_value=[]),
+        send=send, ping=AsyncMock(return_value=""), absence=AsyncMock(return_value=0.0),
+    )  # fmt: skip
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(Alerter(world).run())
+        yield titles
+        task.cancel()
+
+
+@virtual
+async def test_an_ingress_that_is_not_counted_has_a_warning_and_still_answers():
+    async with checked() as cluster:
+        await Visitors(cluster).open_site()
+        ingress = json.loads(await cluster.client.get(resources.INGRESSES, "web", NAMESPACE))
+        about = {"kind": "Ingress", **{name: ingress["metadata"][name] for name in ("namespace", "name", "uid")}}
+        event = {"metadata": {"name": "e"}, "involvedObject": about, "type": "Warning", "message": "no room"}
+        event |= {"reason": "RequestsNotCounted", "lastTimestamp": rfc3339(cluster.world.clock.now())}
+        await cluster.client.create(resources.EVENTS, event, NAMESPACE)
+        explained = await cluster.why(resources.INGRESSES, "web")
+        assert "answers at 192.0.2.1" in explained.summary
+        assert explained.finding is not None
+        assert (explained.finding.reason, explained.finding.severity) == ("RequestsNotCounted", Severity.WARNING)
 
 
 @virtual

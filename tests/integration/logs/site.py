@@ -67,9 +67,9 @@ class LogNode:
         self._server.service.access_log = partial(log_files.read, self._proxy_folder)
         await self._server.start()
 
-    def serve(self, ingress: Document, second: int, text: str) -> None:
+    def serve(self, site: Document, second: int, text: str) -> None:
         """The proxy has served a request."""
-        key = key_of(Site("Ingress", *(ingress["metadata"][name] for name in ("namespace", "name", "uid"))))
+        key = key_of(Site(site["kind"], *(site["metadata"][name] for name in ("namespace", "name", "uid"))))
         (folder := self._proxy_folder / log_files.FOLDER).mkdir(parents=True, exist_ok=True)
         Copier(folder).copy([f"{key} {second} 0 {text}".encode()])
 

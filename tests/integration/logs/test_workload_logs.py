@@ -30,6 +30,7 @@ from kybern.problems import problems
 from master.rest.logs.cursor import MAX_LINE_BYTES
 from node.agent import log_keeper
 from node.runtime.logs import archive
+from tests.integration.control.gateways import ROUTES, definition
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.logs.site import LogNode, log_node, make, register
 from tests.integration.rest.agent import FakeAgent, start_agent
@@ -314,7 +315,7 @@ async def test_access_log_of_an_ingress_is_merged_over_the_nodes(site: Site) -> 
     with pytest.raises(StatusError, match=r"annotate --overwrite ingress/web kybern\.io/access-log=true"):
         await site.logs(query)
     await world.client.patch(resources.INGRESSES, "web", {"metadata": {"annotations": {ACCESS_LOG: "true"}}}, "shop")
-    site.n1.serve({"metadata": ingress["metadata"] | {"uid": "of-an-earlier-tenant"}}, 1, "GET /theirs 1")
+    site.n1.serve(ingress | {"metadata": ingress["metadata"] | {"uid": "of-an-earlier-tenant"}}, 1, "GET /theirs 1")
     for second, node in enumerate((site.n1, site.n2, site.n1), 1):
         node.serve(ingress, second, f"GET /{second} 1")
     past = [f"{site.n1.name}: GET /1 1ms", f"{site.n2.name}: GET /2 1ms", f"{site.n1.name}: GET /3 1ms"]
@@ -331,3 +332,21 @@ async def test_access_log_of_an_ingress_is_merged_over_the_nodes(site: Site) -> 
     await site.n2.start_agent()
     assert incomplete.lines == past[::2]
     assert f"node {site.n2.name} does not answer, so its requests are missing" in incomplete.notices[0]
+
+
+async def test_a_route_has_an_access_log_too(site: Site) -> None:
+    world, query = site.world, {"kind": "httproute", "name": "web", "namespace": "shop"}
+    await world.client.patch(resources.NODES, site.n1.name, {"metadata": {"labels": {SERVING: "true"}}})
+    await world.client.create(resources.CUSTOM_RESOURCE_DEFINITIONS, defined := definition(ROUTES))
+    conditions = [{"type": name, "status": "True"} for name in ("NamesAccepted", "Established")]
+    status = {"status": {"conditions": conditions, "acceptedNames": defined["spec"]["names"]}}
+    await world.client.patch(resources.CUSTOM_RESOURCE_DEFINITIONS, ROUTES.qualified, status, subresource="status")
+    document = {"metadata": {"name": "web"}, "spec": {}}
+    route = await make(world, ROUTES, document, "shop")
+    with pytest.raises(StatusError, match=r"annotate --overwrite httproute/web kybern\.io/access-log=true"):
+        await site.logs(query)
+    await world.client.patch(ROUTES, "web", {"metadata": {"annotations": {ACCESS_LOG: "true"}}}, "shop")
+    site.n1.serve(route, 1, "GET /1 1")
+    assert (await site.logs(query)).lines == [f"{site.n1.name}: GET /1 1ms"]
+    with pytest.raises(StatusError, match="forbidden"):
+        await site.logs(query, await token(world, "neighbour", "admin", "default"))

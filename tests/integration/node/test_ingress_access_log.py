@@ -7,16 +7,23 @@ import contextlib
 import os
 import signal
 from pathlib import Path
+from typing import Any
+
+import pytest
 
 from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import ACCESS_LOG, NGINX
+from kybern.command import run
 from kybern.sites import Site
-from node.proxy.ingress.haproxy import log_files
+from node.proxy.ingress.haproxy import log_copier, log_files
 from node.runtime.interface import LogOptions
 from tests.integration.node.ingress_proxy import Proxy, on_the_agents_loop
+from tests.integration.node.ingress_scene import add_route
 from tests.waiting import eventually_async
 
 ON = {ACCESS_LOG: "true"}
+MOVED = {f"{NGINX}permanent-redirect": "http://new.test/"}
+GAP = " ".join(log_copier.GAP.decode().split()[:4])
 
 
 async def logged(proxy: Proxy, key: str, count: int) -> list[str]:
@@ -24,7 +31,11 @@ async def logged(proxy: Proxy, key: str, count: int) -> list[str]:
     namespace, name = key.split("/")
     stored = proxy.client.read(resources.INGRESSES, name, namespace)
     assert stored is not None
-    site, lines = Site("Ingress", namespace, name, stored["metadata"]["uid"]), list[bytes]()
+    return await lines_of(proxy, Site("Ingress", namespace, name, stored["metadata"]["uid"]), count)
+
+
+async def lines_of(proxy: Proxy, site: Site, count: int) -> list[str]:
+    lines: list[bytes] = []
 
     async def has_all() -> bool:
         lines[:] = b"".join([data async for data in log_files.read(proxy.folder, site, LogOptions())]).splitlines()
@@ -92,7 +103,7 @@ def copier_of(proxy: Proxy) -> int:
 
 
 @on_the_agents_loop
-async def test_a_copier_that_stalls_delays_no_request_and_one_that_has_crashed_is_replaced(proxy: Proxy) -> None:
+async def test_a_copier_that_has_crashed_is_replaced_and_leaves_a_remark(proxy: Proxy) -> None:
     proxy.ingress("a/shop", "shop.test/", annotations=ON)
     async with proxy.agent():
         await proxy.settle()
@@ -101,17 +112,73 @@ async def test_a_copier_that_stalls_delays_no_request_and_one_that_has_crashed_i
         os.kill(pid := copier_of(proxy), signal.SIGKILL)
         await eventually_async(lambda: not Path(f"/proc/{pid}").exists(), "the copier has ended")
         await proxy.get("shop.test/second")
-        assert (await logged(proxy, "a/shop", 2))[-1] == "127.0.0.1 GET shop.test/second 200"
+        # Nobody knows what the copier had read and not written.
+        assert (await logged(proxy, "a/shop", 2))[1:] == [GAP, "127.0.0.1 GET shop.test/second 200"]
 
+
+async def overflow(proxy: Proxy) -> None:
+    """Make more lines than HAProxy's ring and the buffers behind it hold. A request that waits for them never ends."""
+    request = f"GET /{'x' * 1000} HTTP/1.1\r\nHost: shop.test\r\n\r\n".encode()
+    reader, writer = await asyncio.open_connection("127.0.0.1", proxy.ports[0])
+    with contextlib.closing(writer):
+        async with asyncio.timeout(90):
+            writer.write(request * 7000)
+            for _ in range(7000):
+                assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 301")
+
+
+async def until_logged(proxy: Proxy, path: str) -> list[str]:
+    """The lines, once a request for this path is among them."""
+
+    async def lines() -> list[str]:
+        await proxy.get(f"shop.test{path}")
+        found = await logged(proxy, "a/shop", 0)
+        return found if any(f"shop.test{path} " in line for line in found) else []
+
+    return await eventually_async(lines, "the log goes on")
+
+
+@on_the_agents_loop
+async def test_a_copier_that_stalls_delays_no_request(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/", annotations=ON | MOVED)
+    async with proxy.agent():
+        await proxy.settle()
+        await until_logged(proxy, "/first")
         os.kill(pid := copier_of(proxy), signal.SIGSTOP)
         try:
-            # These are more lines than the copier's input holds.
-            assert set(await proxy.answers(*[f"shop.test/{'x' * 1000}"] * 400)) == {"a"}
+            await overflow(proxy)
         finally:
-            os.kill(pid, signal.SIGKILL)
+            os.kill(pid, signal.SIGCONT)
+        assert GAP in await until_logged(proxy, "/last")
 
-        async def goes_on() -> bool:
-            await proxy.get("shop.test/last")
-            return "127.0.0.1 GET shop.test/last 200" in await logged(proxy, "a/shop", 2)
 
-        await eventually_async(goes_on, "another copier writes")
+@pytest.mark.needs("root")
+@on_the_agents_loop
+async def test_a_full_disk_delays_no_request(proxy: Proxy) -> None:
+    proxy.ingress("a/shop", "shop.test/", annotations=ON | MOVED)
+    (disk := proxy.folder / log_files.FOLDER).mkdir()
+    run(["mount", "-t", "tmpfs", "-o", "size=64k", "tmpfs", disk])
+    try:
+        async with proxy.agent():
+            await proxy.settle()
+            await overflow(proxy)
+            run(["mount", "-o", "remount,size=8m", disk])
+            assert GAP in await until_logged(proxy, "/last")
+    finally:
+        run(["umount", "--lazy", disk])
+
+
+@on_the_agents_loop
+async def test_a_route_has_a_log_if_it_asks_for_one(proxy: Proxy) -> None:
+    table: dict[str, Any] = {}
+    for name, value in (("logged", "true"), ("silent", ""), ("wrong", "yes")):
+        add_route(proxy, table, f"a/{name}", f"{name}.test", f"{name}.test/")
+        table["origins"][f"a/{name}"]["accessLog"] = value
+    proxy.table(table)
+    async with proxy.agent():
+        await proxy.settle()
+        assert await proxy.answers("silent.test/", "wrong.test/", "logged.test/page?secret") == ["a"] * 3
+        lines = await lines_of(proxy, Site("HTTPRoute", "a", "logged", "a/logged"), 1)
+        assert lines == ["127.0.0.1 GET logged.test/page 200"]
+        assert len(list((proxy.folder / log_files.FOLDER).iterdir())) == 1
+        await proxy.event("wrong", "InvalidAnnotation")

@@ -87,8 +87,11 @@ def compile_ingresses(
     ingresses = sorted(ingresses, key=lambda i: (created_at(i), i.key))
     forwarding, redirect = Forwarding(cluster.ingress, services.reach, folder), cluster.ingress.redirect_to_https
     tables = LimitTables(folder, services.reach.pod_ranges[0].network_address)
-    own = Ingresses(ingresses, folder, budget, rejected, problems, tables, classes=classes or {}, redirect=redirect)
-    routes = Gateways(table, budget, rejected, problems)
+    logs = access_log.AccessLogs(problems)
+    own = Ingresses(
+        ingresses, folder, budget, rejected, problems, tables, logs=logs, classes=classes or {}, redirect=redirect
+    )
+    routes = Gateways(table, budget, rejected, problems, logs)
     ownership = Ownership([*own.claims, *routes.claims], reservations or {}, problems)
     dns, domain = f"{cluster.dns_address}:53", cluster.domain.strip(".")
     where = Surroundings(folder, ports, JAIL if user else "", dns, domain, balanced=bool(forwarding.files))
@@ -104,7 +107,7 @@ def compile_ingresses(
     challenges, challenged = acme.challenge_rules(automatic, ownership.admitted, folder)
     rules = [
         *forwarding.of_connection(),
-        *(access_log.FRONTEND_LINES if maps.logged else ()),
+        *(access_log.FRONTEND_LINES if logs.in_use else ()),
         *auth.frontend_lines(services.reach),
         *requests.checks(forwarding, keep_odd_headers=lines.odd_headers),
         *challenges,
@@ -115,7 +118,7 @@ def compile_ingresses(
         *(section(name, body) for name, body in sorted(maps.backends.items())),
         *tables.sections(),
     ]
-    backends += [access_log.SECTION] if maps.logged else []
+    backends += [access_log.SECTION] if logs.in_use else []
     deep = sorted(ownership.deep_wildcards(), key=lambda host: (-len(host), host))
     loads = [f"global\n  lua-load {folder}/{name}" for name in lines.scripts]
     texts = {

@@ -32,6 +32,7 @@ from kybern.api.types.gateways import (
 from kybern.key import Key
 from node.proxy.ingress.backends.services import Services, section
 from node.proxy.ingress.config import sites
+from node.proxy.ingress.config.access_log import AccessLogs
 from node.proxy.ingress.config.annotations.directives import REDIRECTABLE, TO_HTTPS
 from node.proxy.ingress.config.annotations.text import FRAMING, literal
 from node.proxy.ingress.config.certificates import CertificateClaim
@@ -76,7 +77,10 @@ class GatewayLines:
 class Gateways:
     """Collects the claims of a routing table, and compiles those that were admitted."""
 
-    def __init__(self, table: RoutingTable, budget: Budget, rejected: Collection[Source], problems: Problems) -> None:
+    def __init__(
+        self, table: RoutingTable, budget: Budget, rejected: Collection[Source], problems: Problems, logs: AccessLogs
+    ) -> None:
+        self._logs = logs
         self._targets: dict[Claim, _Target] = {}
         self._listeners: set[str] = set()
         self._uids = {route_source(route): origin.uid for route, origin in table.origins.items()}
@@ -102,7 +106,9 @@ class Gateways:
                     text = "a filter must not change Content-Length or Transfer-Encoding, so the route answers 500"
                     problems.add(source, reasons.PROXY_REFUSED, text)
                 served = tuple(map(_closed, rules)) if framing or source in rejected else rules
-                self._claim(f"route-{number}", route, served, attached[route], table.origins.get(route, Origin()))
+                origin = table.origins.get(route, Origin())
+                logs.ask(source, origin.uid, origin.access_log or "false")
+                self._claim(f"route-{number}", route, served, attached[route], origin)
 
     def _claim(
         self,
@@ -147,8 +153,8 @@ class Gateways:
         for name, (rule, source) in {target.name: (target.rule, claim.source) for claim, target in served}.items():
             fragments = [backend for backend in rule.backend_refs if backend.weight] or [Backend()]
             weighted = dict(zip([name, *(f"{name}-{n}" for n in range(1, len(fragments)))], fragments, strict=True))
-            note = sites.note(source, self._uids.get(source, ""))
-            backends += [section(n, [*note, *_backend(rule, backend, services)]) for n, backend in weighted.items()]
+            head = [*sites.note(source, self._uids.get(source, "")), *self._logs.backend_lines(source)]
+            backends += [section(n, [*head, *_backend(rule, backend, services)]) for n, backend in weighted.items()]
             owners |= dict.fromkeys(weighted, source.key.namespace)
             closed = not rule.backend_refs and not rule.filters
             rules[name] = {

@@ -21,10 +21,10 @@ from kybern.api.types.ingresses import (
     own_class,
 )
 from kybern.key import Key
-from kybern.sites import Site
 from node.proxy.ingress.backends.endpoints import COPY, Copies
 from node.proxy.ingress.backends.services import Access, Services
-from node.proxy.ingress.config import access_log, sites
+from node.proxy.ingress.config import sites
+from node.proxy.ingress.config.access_log import AccessLogs
 from node.proxy.ingress.config.annotations import regexes
 from node.proxy.ingress.config.annotations.auth import Authentication
 from node.proxy.ingress.config.annotations.limits import LimitTables
@@ -73,8 +73,6 @@ class IngressMaps:
     owners: dict[str, str] = field(default_factory=dict)
     # The files that backends and expressions name.
     lists: dict[str, str] = field(default_factory=dict)
-    # The Ingresses with an access log, by namespace.
-    logged: dict[str, set[Source]] = field(default_factory=dict)
 
 
 class Ingresses:
@@ -89,11 +87,13 @@ class Ingresses:
         problems: Problems,
         tables: LimitTables,
         *,
+        logs: AccessLogs,
         classes: Mapping[str, IngressClass],
         redirect: bool = False,
     ) -> None:
         """`redirect` is the setting `ingress.redirect_to_https`."""
         self._tables = tables
+        self._logs = logs
         self._classes = classes
         self._redirect = redirect
         self._folder = folder
@@ -131,7 +131,7 @@ class Ingresses:
         )
         if policy.nginx.canary:
             return
-        self._note_access_log(source, ingress.metadata.annotations.get(ingress_annotations.ACCESS_LOG, "false"))
+        self._logs.ask(source, ingress.uid, ingress.metadata.annotations.get(ingress_annotations.ACCESS_LOG, "false"))
         hosts = {} if spec.rules else {"": ""}
         for rule in spec.rules:
             host = hosts[rule.host] = rule.host.lower().rstrip(".")
@@ -162,21 +162,6 @@ class Ingresses:
                 CertificateClaim(times.since(("tls", host)), source, secret, host.lower().rstrip("."))
                 for host in tls.hosts or ("",)
             ]
-
-    def _note_access_log(self, source: Source, value: str) -> None:
-        if value == "false":
-            return
-        if value != "true":
-            why = "it must be true or false"
-        elif (
-            len(logged := self._maps.logged.setdefault(source.key.namespace, set())) < access_log.MAX_LOGS_PER_NAMESPACE
-        ):
-            logged.add(source)
-            return
-        else:
-            why = f"{len(logged)} older Ingresses of the namespace have an access log"
-        text = f"the annotation {ingress_annotations.ACCESS_LOG} is ignored, as {why}"
-        self._problems.add(source, reasons.INVALID_ANNOTATION, text)
 
     def _places(self, source: Source, path: IngressPath) -> list[tuple[str, bool, str]]:
         """The paths to claim, whether exactly, and an expression that must match too; none if the rule is left out."""
@@ -400,9 +385,8 @@ class Ingresses:
 
         Those for whose copies there is no room share a backend, and are served without being counted.
         """
-        namespace, body, maps = source.key.namespace, body or [NO_SERVICE], self._maps
-        if source in maps.logged.get(namespace, ()):
-            body = [*access_log.backend_lines(Site(source.kind, *source.key, self._uids[source])), *body]
+        namespace, maps = source.key.namespace, self._maps
+        body = [*self._logs.backend_lines(source), *(body or [NO_SERVICE])]
         shared = f"{_GUARDED if guarded else 'service-'}{digest(repr((namespace, body)))}"
         name, note = f"{shared}{COPY}{digest(source.key.name)}", sites.note(source, self._uids[source])
         if name in maps.backends:
@@ -414,6 +398,9 @@ class Ingresses:
             self._paid.add(shared)
         elif not copies.take(namespace, body):
             name, note = shared, []
+            text = "its requests are not counted, so its failure sends no alert"
+            why = "too many older Ingresses of the namespace name the same Services"
+            self._problems.add(source, reasons.REQUESTS_NOT_COUNTED, f"{text}: {why}")
         maps.backends[name], maps.owners[name] = [*note, *body], namespace
         return name
 

@@ -17,6 +17,7 @@ from kybern.key import Key
 from master.controllers.network.acme.claims import Claims
 from master.controllers.network.acme.hosts import needed_hosts
 from node.proxy.ingress.config import acme
+from node.proxy.ingress.config.access_log import AccessLogs
 from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.compiler import compile_ingresses
 from node.proxy.ingress.config.gateways import Gateways
@@ -87,8 +88,17 @@ def test_masters_and_proxies_find_the_same_tenants() -> None:
         ]
         table = gateway(random.choice("abc"), random.randrange(8), "", random.choice(hosts), random.choice(["/", "/a"]))
         problems = Problems()
-        own = Ingresses(ingresses, "/f", Budget(problems), (), problems, LimitTables("/f", IPv4Address(0)), classes={})
-        of_proxy = [*own.claims, *Gateways(table, Budget(problems), (), problems).claims]
+        own = Ingresses(
+            ingresses,
+            "/f",
+            Budget(problems),
+            (),
+            problems,
+            LimitTables("/f", IPv4Address(0)),
+            logs=AccessLogs(problems),
+            classes={},
+        )
+        of_proxy = [*own.claims, *Gateways(table, Budget(problems), (), problems, AccessLogs(problems)).claims]
         of_master = Claims(ingresses, table, cert_manager=False).rules
         assert Ownership(of_master, RESERVED, problems).tenants == Ownership(of_proxy, RESERVED, problems).tenants
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from kybern import reasons
 from kybern.api.helpers import host_ownership
 from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.api.types.ingresses import Ingress
@@ -47,7 +48,9 @@ def test_every_ingress_reaches_all_pods_however_many_name_the_service() -> None:
     sections = {section.partition("\n")[0]: section for section in text.split("\nbackend ")}
     backends = [line.split()[1] for line in files.texts["prefix.map"].splitlines()]
     assert [sections[name].count(" 10.244.0.") for name in backends] == [4] * 32
-    assert not files.problems
+    assert {source.key.name: list(said) for source, said in files.problems.items()} == {
+        f"i{n:02}": [reasons.REQUESTS_NOT_COUNTED] for n in range(5, 30)
+    }
     assert text.count("\n  server s") < 3 * LIMIT
     # The Ingresses that have to share a backend count for nobody.
     counted = sites_in(text)
@@ -69,4 +72,4 @@ def test_long_annotations_that_ingresses_have_in_common_are_paid_for_once(monkey
     annotations |= {f"{NGINX}cors-expose-headers": headers, f"{NGINX}auth-signin": f"http://in.test/{'a' * 900}"}
     files = compiled(["web"] * 20, pods(1), annotations)
     assert max(map(len, files.texts[CONFIG].split("\nbackend ")[1:])) > 5 * 1024
-    assert not files.problems
+    assert {reason for said in files.problems.values() for reason in said} == {reasons.REQUESTS_NOT_COUNTED}

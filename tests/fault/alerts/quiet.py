@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 from lab.cluster import daemons, faults
 from tests.fault.alerts.site import Site, deployment, shell
+from tests.fault.alerts.visitors import ERROR, PAGE, application, open_sites, visiting
 from tests.fault.cluster.trial import say
 
 SYSTEMCTL = """#!/bin/sh
@@ -25,6 +26,8 @@ _NAMESPACE = "quiet"
 # Longer than any alert waits.
 _SECONDS_OFF, _AFTERMATH = 100.0, 120.0
 _MAX_HEARTBEAT_GAP = 150.0
+# Longer than a site that fails from its first request on takes to be alerted.
+_SECONDS_VISITED = 240.0
 
 
 def _rollout(site: Site, turn: int) -> None:
@@ -47,6 +50,25 @@ def _jobs(site: Site, turn: int) -> None:
         job = {"metadata": {"name": f"{name}-{turn}"}, "spec": {"template": {"spec": pod}}}
         site.apply(_NAMESPACE, {"apiVersion": "batch/v1", "kind": "Job", **job})
     site.sh(f"kubectl -n {_NAMESPACE} wait --for=condition=Complete jobs --all --timeout=200s")
+
+
+def _visitors(site: Site, turn: int) -> None:
+    """A scanner, a quiet site whose few requests all fail, and a busy site through two rollouts with a gap."""
+    namespace = f"visited-{turn}"
+    open_sites(site, namespace, "scanned", "quiet", "busy")
+    end = time.monotonic() + _SECONDS_VISITED
+    with (
+        visiting(site, "scanned", "/wp-login.php", 0.2) as scanned,
+        visiting(site, "quiet", ERROR, 30) as quiet,
+        visiting(site, "busy", PAGE, 0.5) as busy,
+    ):
+        for delay in (15, 16):
+            site.apply(namespace, application(delay))
+            site.rolled_out(namespace)
+        time.sleep(max(0, end - time.monotonic()))
+    say(f"statuses: scanned {dict(scanned)}, quiet {dict(quiet)}, busy {dict(busy)}")
+    assert all((scanned[404], quiet[500], busy[200], busy[503])), "the visitors have not seen what they came for"
+    site.sh(f"kubectl delete namespace {namespace}")
 
 
 def _drain(site: Site, turn: int) -> None:
@@ -103,7 +125,7 @@ def run_quietly(site: Site, seconds: float) -> list[str]:
     """Repeat all kinds of work for so long, and each at least once; returns what is wrong."""
     began = time.monotonic()
     for turn in itertools.count():
-        for work in (_rollout, _jobs, _drain, _reboot_node, _reboot_master, _upgrade):
+        for work in (_rollout, _jobs, _visitors, _drain, _reboot_node, _reboot_master, _upgrade):
             if turn and time.monotonic() - began > seconds:
                 time.sleep(_AFTERMATH)
                 return _problems(site, began)

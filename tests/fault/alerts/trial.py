@@ -15,9 +15,8 @@ from tests.fault.alerts.catalogue.fault import EVERYTHING, SPARE, Fault
 from tests.fault.alerts.site import Received, Site
 from tests.fault.cluster.trial import say
 
-ALERT_DEADLINE = 120.0
 # A late alert is still followed to its end.
-_ALERT_TIMEOUT, _RESOLVE_TIMEOUT = 150.0, 180.0
+_LATENESS, _RESOLVE_TIMEOUT = 30.0, 180.0
 # More would time the machine, which carries all hosts.
 _MAX_AT_ONCE = 8
 _STARTS = re.compile(r"systemctl (start|restart)((?: kybern-\w+)+)")
@@ -103,11 +102,11 @@ def _run(site: Site, fault: Fault) -> Result:
 def _follow(site: Site, fault: Fault, result: Result) -> None:
     with fault.happening(site, fault.host or fault.name) as values:
         injected = time.monotonic()
-        if (alert := _await(site, result, _ALERT_TIMEOUT, resolved=False)) is None:
+        if (alert := _await(site, result, fault.deadline + _LATENESS, resolved=False)) is None:
             result.problems.append(f"no alert {fault.reason}")
             return
         result.seconds, result.command = round(alert.at - injected, 1), alert.command
-        if result.seconds > ALERT_DEADLINE:
+        if result.seconds > fault.deadline:
             result.problems.append("the alert is late")
         if fault.says not in alert.body.splitlines()[0]:
             result.problems.append(f"the cause lacks {fault.says!r}")

@@ -18,6 +18,7 @@ Happening = Callable[[Site, str], Steps]
 MASTERS, NODES = ("m1", "m2", "m3"), ("n1", "n2", "n3", "n4")
 # What a fault may hold besides hosts: the one member that the store can spare, and the cluster as a whole.
 SPARE, EVERYTHING = "spare", "everything"
+ALERT_DEADLINE = 120.0
 
 
 @dataclass(frozen=True)
@@ -36,13 +37,21 @@ class Fault:
     # The public report of an incident that it is modelled on, if any.
     source: str
     happening: Callable[[Site, str], AbstractContextManager[Mapping[str, str] | None]]
+    # Seconds within which its alert must arrive.
+    deadline: float = ALERT_DEADLINE
 
 
 FAULTS: list[Fault] = []
 
 
 def fault(
-    reason: str, *holds: str, about: str = "", says: str = "", cured: bool = False, source: str = ""
+    reason: str,
+    *holds: str,
+    about: str = "",
+    says: str = "",
+    cured: bool = False,
+    source: str = "",
+    deadline: float = ALERT_DEADLINE,
 ) -> Callable[[Happening], None]:
     """Register a fault. It is given the first host that it holds, or else its name, which is its namespace."""
 
@@ -51,6 +60,8 @@ def fault(
         host = next((held for held in holds if held in (*MASTERS, *NODES)), "")
         title = about or (f"/{host}" if host else f" in {name}")
         happening = contextlib.contextmanager(steps)
-        FAULTS.append(Fault(name, area, reason, title, says, frozenset(holds), host, cured, source, happening))
+        FAULTS.append(
+            Fault(name, area, reason, title, says, frozenset(holds), host, cured, source, happening, deadline)
+        )
 
     return register

@@ -1,44 +1,65 @@
-"""Ingress throughput: the configuration that a node compiles against one written by hand, in the same HAProxy.
+"""Ingress throughput: what a node compiles against a configuration written by hand, and what counts and logs cost.
 
-Both route the same hosts to the same two endpoints, and set the same headers. wrk sends the requests, and another
-HAProxy answers them. Rounds alternate, and the medians are compared. Runs in a network namespace of its own (root),
-and needs Debian's `wrk`.
+All route the same hosts to the same two endpoints, and set the same headers. wrk sends the requests, and another
+HAProxy answers them. Each round loads every variant for a second, in another order, and a figure is the median of the
+rounds' ratios. Runs in a network namespace of its own (root), and needs Debian's `wrk`.
 
-    python -m bench.ingress [--hosts 50] [--seconds 5] [--rounds 5]
+    python -m bench.ingress [--hosts 50] [--seconds 1] [--rounds 18] [--scheme http]
 """
 
 from __future__ import annotations
 
 import argparse
+import asyncio
 import contextlib
 import ctypes
 import json
-import os
+import random
 import re
 import shutil
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from kybern import pki
+from kybern.api.helpers.ingress_annotations import ACCESS_LOG
 from kybern.api.types import EndpointSlice, Service
 from kybern.api.types.ingresses import Ingress
 from kybern.key import Key
+from kybern.process.event_loop import EventLoop
+from kybern.sites import total
 from node.proxy.ingress.backends.endpoints import Pools
 from node.proxy.ingress.config.compiler import compile_ingresses
+from node.proxy.ingress.config.sites import sites_in
+from node.proxy.ingress.haproxy.counters import RequestCounters
 from node.proxy.ingress.haproxy.files import ConfigDirectory
+from node.proxy.ingress.haproxy.log_copier import GAP
+from node.proxy.ingress.haproxy.log_pump import LogPump
+from node.proxy.ingress.haproxy.process import Haproxy
 
 ENDPOINTS = ("127.0.0.2", "127.0.0.3")
 BACKEND_PORT = 8080
-# For HTTP and HTTPS.
-PORTS = {"kybern": (8000, 8001), "by_hand": (9000, 9001)}
+SCHEMES = ("http", "https")
+# The variants, with a port for each scheme. HAProxy always counts, so counts cost only their reading: nobody reads
+# those of `plain` and `twin`, those of `counts` are read in every round, and `log` has an access log as well.
+PORTS = {
+    "by_hand": (9000, 9001),
+    "plain": (8000, 8001),
+    "twin": (8010, 8011),
+    "counts": (8020, 8021),
+    "log": (8030, 8031),
+}
+# What is compared with what. `twin` is the same as `plain`, so its ratio shows how much is noise.
+COMPARISONS = {"plain": "by_hand", "twin": "plain", "counts": "plain", "log": "plain"}
+# Seconds for the last lines to reach the log.
+_AFTERMATH = 0.15
 _CLONE_NEWNET = 0x40000000
 _DEFAULTS = "defaults\n  mode http\n  timeout connect 5s\n  timeout client 60s\n  timeout server 60s\n"
 
@@ -65,14 +86,16 @@ frontend web
 """ + "".join(f"backend {host}\n{servers}" for host in hosts)
 
 
-def compiled(hosts: list[str], folder: ConfigDirectory) -> str:
+def compiled(hosts: list[str], folder: ConfigDirectory, variant: str) -> str:
     """What a node loads for an Ingress and a Service for each host."""
 
     def ingress(host: str) -> Ingress:
         name = host.partition(".")[0]
         path = {"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}}
         spec = {"rules": [{"host": host, "http": {"paths": [path]}}]}
-        return msgspec.convert({"metadata": {"namespace": "default", "name": name}, "spec": spec}, Ingress)
+        annotations = {ACCESS_LOG: "true"} if variant == "log" and host == hosts[-1] else {}
+        metadata = {"namespace": "default", "name": name, "annotations": annotations}
+        return msgspec.convert({"metadata": metadata, "spec": spec}, Ingress)
 
     def service(key: Key) -> Service:
         spec = {"clusterIP": "10.96.0.20", "ports": [{"port": 80}]}
@@ -80,81 +103,134 @@ def compiled(hosts: list[str], folder: ConfigDirectory) -> str:
 
     document = {"endpoints": [{"addresses": [address]} for address in ENDPOINTS], "ports": [{"port": BACKEND_PORT}]}
     slices = [msgspec.convert(document, EndpointSlice)]
-    files = compile_ingresses(map(ingress, hosts), service, {}, folder=str(folder.path), ports=PORTS["kybern"])
+    files = compile_ingresses(map(ingress, hosts), service, {}, folder=str(folder.path), ports=PORTS[variant])
     return Pools(folder.stage(files).text, lambda _: slices, lambda _: True).text()
 
 
-@contextlib.contextmanager
-def haproxy(text: str, path: Path, port: int) -> Iterator[int]:
-    """Run a configuration; yields the pid once the port is open."""
-    path.write_text(text)
-    with subprocess.Popen(["haproxy", "-db", "-f", str(path)]) as process:
+class Sample(NamedTuple):
+    """One variant in one round. The CPU time is that of HAProxy, of the agent's code and of the log's copier."""
+
+    requests_per_second: float
+    cpu_microseconds: float
+
+
+class Variant:
+    """An HAProxy with the parts of the agent that read it."""
+
+    def __init__(self, name: str, folder: Path) -> None:
+        self.name, self.folder = name, ConfigDirectory(folder / name)
+        self._haproxy = Haproxy(self.folder.path)
+        self._pump = LogPump(self._haproxy, self.folder.path)
+        self._counters = RequestCounters(self._haproxy, self._pump)
+        self._is_read = name in ("counts", "log")
+        self._sent = 0
+        self.folder.prepare(pki.utc_now())
+
+    @contextlib.asynccontextmanager
+    async def running(self, text: str) -> AsyncIterator[None]:
+        """Serve a configuration."""
+        self.folder.commit(text)
         try:
-            while True:
-                with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
-                    break
-                if process.poll() is not None:
-                    sys.exit(f"bench.ingress: HAProxy refuses {path.name}")
-                time.sleep(0.05)
-            yield process.pid
+            await self._haproxy.load()
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(part.run()) for part in (self._pump, self._counters)]
+                if self._is_read:
+                    await self._counters.follow(sites_in(text), has_log=self.name == "log")
+                yield
+                for task in tasks:
+                    task.cancel()
         finally:
-            process.terminate()
+            await self._haproxy.stop()
+
+    def _cpu_seconds(self) -> float:
+        master = (self.folder.path / "haproxy.pid").read_text().strip()
+        pids = [int(pid) for parent in (master, "self") for pid in _children(parent)]
+        # This is how Linux numbers the clock of a process's CPU time, which is finer than the ticks in /proc.
+        return time.process_time() + sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+
+    async def load(self, scheme: str, host: str, seconds: int) -> Sample:
+        """Send as many requests as it takes."""
+        url = f"{scheme}://127.0.0.1:{PORTS[self.name][SCHEMES.index(scheme)]}/some/page"
+        options = ("--threads=1", "--connections=32", f"--duration={seconds}s", f"--header=Host: {host}")
+        before = self._cpu_seconds()
+        wrk = await asyncio.create_subprocess_exec("wrk", *options, url, stdout=subprocess.PIPE)
+        if self._is_read:
+            await asyncio.sleep(seconds / 2)
+            await self._counters.refresh()
+        output = (await wrk.communicate())[0].decode()
+        await asyncio.sleep(_AFTERMATH if self.name == "log" else 0)
+        count, rate = re.search(r"(\d+) requests in", output), re.search(r"Requests/sec: +([\d.]+)", output)
+        if count is None or rate is None or "Non-2xx" in output or count[1] == "0":
+            raise RuntimeError(f"requests to {url} have failed:\n{output}")
+        self._sent += int(count[1])
+        return Sample(float(rate[1]), (self._cpu_seconds() - before) / int(count[1]) * 1e6)
+
+    async def check(self) -> None:
+        """A reader that does not do its work would look cheap."""
+        if self._is_read:
+            await self._counters.refresh()
+            if (counted := total(self._counters.totals.values()).requests) < self._sent:
+                raise RuntimeError(f"{self.name} has counted {counted} of {self._sent} requests")
+        if self.name == "log":
+            kept = b"".join(path.read_bytes() for path in self._pump.folder.glob("*"))
+            if not kept or GAP in kept:
+                raise RuntimeError("the access log lacks lines")
 
 
-def _cpu_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+def _children(pid: str) -> list[str]:
+    return [child for path in Path(f"/proc/{pid}/task").glob("*/children") for child in path.read_text().split()]
 
 
-def load(url: str, host: str, seconds: int, pid: int) -> tuple[float, float]:
-    """Requests in a second, and microseconds of the proxy's CPU time for each."""
-    before = _cpu_seconds(pid)
-    command = ["wrk", "--threads=1", "--connections=32", f"--duration={seconds}s", f"--header=Host: {host}", url]
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    count, rate = re.search(r"(\d+) requests in", output), re.search(r"Requests/sec: +([\d.]+)", output)
-    if count is None or rate is None or "Non-2xx" in output or count[1] == "0":
-        sys.exit(f"bench.ingress: requests to {url} have failed:\n{output}")
-    return float(rate[1]), (_cpu_seconds(pid) - before) / int(count[1]) * 1e6
+def _compared(own: Sequence[Sample], peer: Sequence[Sample]) -> dict[str, object]:
+    result: dict[str, object] = {}
+    for part, field in enumerate(Sample._fields):
+        ratios = [mine[part] / theirs[part] for mine, theirs in zip(own, peer, strict=True)]
+        low, ratio, high = (round(value, 3) for value in statistics.quantiles(ratios))
+        medians = [round(statistics.median(sample[part] for sample in samples), 1) for samples in (own, peer)]
+        result[field] = {"ratio": ratio, "quartiles": [low, high], "own": medians[0], "peer": medians[1]}
+    return result
 
 
-def run(folder: ConfigDirectory, hosts: list[str], seconds: int, rounds: int) -> None:
-    """Print a line of JSON for HTTP and one for HTTPS."""
-    folder.prepare(pki.utc_now())
-    texts = {"kybern": compiled(hosts, folder), "by_hand": by_hand(hosts, folder.path)}
-    with contextlib.ExitStack() as stack:
-        stack.enter_context(haproxy(backend(), folder.path / "backend.cfg", BACKEND_PORT))
-        pids = {n: stack.enter_context(haproxy(texts[n], folder.path / f"{n}.cfg", PORTS[n][0])) for n in PORTS}
-        for index, scheme in enumerate(("http", "https")):
-            samples: dict[str, list[tuple[float, float]]] = {name: [] for name in PORTS}
-            for number in range(rounds):
-                for name in sorted(PORTS, reverse=bool(number % 2)):
-                    url = f"{scheme}://127.0.0.1:{PORTS[name][index]}/some/page"
-                    samples[name].append(load(url, hosts[-1], seconds, pids[name]))
-            rates, costs = ({n: statistics.median(s[part] for s in samples[n]) for n in PORTS} for part in (0, 1))
-            result = {
-                "name": f"ingress.{scheme}",
-                "ratio": round(rates["kybern"] / rates["by_hand"], 3),
-                "requests_per_second": {name: round(rate) for name, rate in rates.items()},
-                "cpu_microseconds": {name: round(cost, 1) for name, cost in costs.items()},
-            }
-            print(json.dumps(result), flush=True)
+async def run(folder: Path, hosts: list[str], schemes: Sequence[str], seconds: int, rounds: int) -> None:
+    """Print a line of JSON for each scheme and comparison."""
+    variants = [Variant(name, folder) for name in PORTS]
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(Variant("pods", folder).running(backend()))
+        for each in variants:
+            own = each.folder
+            text = by_hand(hosts, own.path) if each.name == "by_hand" else compiled(hosts, own, each.name)
+            await stack.enter_async_context(each.running(text))
+        for scheme in schemes:
+            samples: dict[str, list[Sample]] = {name: [] for name in PORTS}
+            for _ in range(rounds):
+                for each in random.sample(variants, len(variants)):
+                    samples[each.name].append(await each.load(scheme, hosts[-1], seconds))
+            for name, peer in COMPARISONS.items():
+                result = {"name": f"ingress.{scheme}.{name}", "peer": peer, **_compared(samples[name], samples[peer])}
+                print(json.dumps(result), flush=True)
+            for each in variants:
+                await each.check()
 
 
 def main() -> None:
     """Arguments: how many hosts, and how long."""
     parser = argparse.ArgumentParser(description="Measure the Ingress proxy.")
     parser.add_argument("--hosts", type=int, default=50)
-    parser.add_argument("--seconds", type=int, default=5, help="of each round")
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=int, default=1, help="for each variant in each round")
+    parser.add_argument("--rounds", type=int, default=18)
+    parser.add_argument("--scheme", choices=SCHEMES, help="default: both")
     arguments = parser.parse_args()
+    if arguments.rounds < 2:
+        parser.error("--rounds must be at least 2")
     if missing := [program for program in ("haproxy", "wrk") if shutil.which(program) is None]:
         sys.exit(f"bench.ingress: install {' and '.join(missing)}")
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
         sys.exit("bench.ingress: cannot make a network namespace, which needs root")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, asyncio.Runner(loop_factory=EventLoop) as runner:
         hosts = [f"app{number}.example" for number in range(arguments.hosts)]
-        run(ConfigDirectory(Path(folder)), hosts, arguments.seconds, arguments.rounds)
+        schemes = [arguments.scheme] if arguments.scheme else SCHEMES
+        runner.run(run(Path(folder), hosts, schemes, arguments.seconds, arguments.rounds))
 
 
 if __name__ == "__main__":

@@ -43,6 +43,7 @@ jobs:
           - endurance
           - kubectl
           - helm
+          - login
           - alerts
           - quiet-alerts
           - churn
@@ -77,12 +78,13 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/tools/micromamba
-      - run: '"$RUNNER_TEMP/tools/micromamba" create --yes --prefix "$RUNNER_TEMP/conda" -c conda-forge kubernetes-helm minio-server'
+      - run: '"$RUNNER_TEMP/tools/micromamba" create --yes --prefix "$RUNNER_TEMP/conda" -c conda-forge kubernetes-helm minio-server oauth2-proxy'
       # The suites install Debian's packages and need root over the kernel's namespaces.
       - run: >
           docker run --privileged --cgroupns=host --volume "$PWD:/src" --volume /tmp --volume /var/lib --workdir /src
           --volume "$RUNNER_TEMP/tools/micromamba:/usr/local/bin/micromamba:ro"
           --volume "$RUNNER_TEMP/conda/bin/minio:/usr/local/bin/minio:ro"
+          --volume "$RUNNER_TEMP/conda/bin/oauth2-proxy:/usr/local/bin/oauth2-proxy:ro"
           --volume "$RUNNER_TEMP/conda/bin/helm:/usr/local/bin/helm:ro" debian:12
           sh -c 'apt-get update && apt-get install --yes bubblewrap git make python3 python3-venv && chown -R root /src
           && make test-long SUITES=${{ matrix.suite }}'

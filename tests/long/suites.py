@@ -42,6 +42,7 @@ PROGRAMS = {
     "micromamba": "conda-forge's micromamba",
     "minio": "conda-forge's minio-server",
     "node": "conda-forge's nodejs",
+    "oauth2-proxy": "conda-forge's oauth2-proxy",
 }
 
 # The environment variables that name outside inputs, and what each names.
@@ -168,6 +169,13 @@ SUITES = (
         full="python -m tests.clients tests/clients/helm.sh && pytest tests/lab/guides/helm.py",
         purposes=_LAB,
         programs=("helm",),
+    ),
+    Suite(
+        "login",
+        "the guide on logins, with the real oauth2-proxy behind an Ingress and behind Traefik's labels",
+        full="pytest tests/lab/guides/login.py",
+        purposes=_LAB,
+        programs=("oauth2-proxy",),
     ),
     Suite(
         "ansible",

@@ -50,7 +50,7 @@ def test_names_are_unique_and_needs_are_known():
 
 def test_the_scheduled_workflow_has_every_suite_that_it_can_run():
     workflow = yaml.safe_load((ROOT / ".github/workflows/long.yaml").read_text())
-    installed = {"bwrap", "helm", "micromamba", "minio"}
+    installed = {"bwrap", "helm", "micromamba", "minio", "oauth2-proxy"}
     possible = [suite.name for suite in SUITES if not suite.inputs(smallest=False) and set(suite.programs) <= installed]
     assert workflow["jobs"]["suite"]["strategy"]["matrix"]["suite"] == possible
 

@@ -10,10 +10,10 @@ from tests.manual import GUIDES
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 
-# Debian has no package of Helm, so the long suite `helm` types that guide. The guide on CI comes last, because it
-# leaves a layer behind that the guide on images expects to be new.
+# Debian has no packages of Helm and oauth2-proxy, so the long suites `helm` and `login` type those guides. The guide on
+# CI comes last, because it leaves a layer behind that the guide on images expects to be new.
 _LAST = "docs/ci.md"
-_PAGES = [*(page for page in GUIDES if page not in ("docs/helm.md", _LAST)), _LAST]
+_PAGES = [*(page for page in GUIDES if page not in ("docs/helm.md", "docs/login.md", _LAST)), _LAST]
 
 
 @pytest.mark.parametrize("page", _PAGES)

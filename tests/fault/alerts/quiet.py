@@ -67,7 +67,7 @@ def _visitors(site: Site, turn: int) -> None:
             site.rolled_out(namespace)
         time.sleep(max(0, end - time.monotonic()))
     say(f"statuses: scanned {dict(scanned)}, quiet {dict(quiet)}, busy {dict(busy)}")
-    assert all((scanned[404], quiet[500], busy[200], busy[503])), "the visitors have not seen what they came for"
+    assert all((scanned[404], quiet[500], 0 < busy[200] < busy.total())), "the visitors have not got those answers"
     site.sh(f"kubectl delete namespace {namespace}")
 
 

@@ -259,6 +259,10 @@ PERIMETER_RULES_STALE = _reason("PerimeterRulesStale")
 ROUTES_STALE = _reason("RoutesStale")
 # Pods can forge their source address.
 SOURCES_UNCHECKED = _reason("SourcesUnchecked")
+# Load balancers do not answer at the nodes' public addresses, because `public_addresses` is not set.
+PUBLIC_PORTS_CLOSED = _reason("PublicPortsClosed")
+# An entry of `public_address_of` names no node, or another machine's address.
+PUBLIC_ADDRESS_IGNORED = _reason("PublicAddressIgnored")
 # No route leads to another node's pods.
 ROUTE_MISSING = _reason("RouteMissing")
 # A tunnel that the node needs cannot be made.

@@ -53,6 +53,9 @@ def for_drill(base: Cluster, stored: Document, destination: str, networks: Seque
             notes.append(f"the setting {name}={shown} comes back when the drill ends")
         else:
             notes.append(f"the setting {name}={shown} is left out, because this machine is on another network")
+    if original.public_address_of:
+        base, stored = replace(base, public_address_of={}), paths.without(stored, ["public_address_of"])
+        notes.append("the setting public_address_of is left out, because it is about the original's machines")
     stored = paths.with_value(stored, ["volume_backup", "destination"], destination) | {"drill": True}
     settings.overlay(base, settings.known(stored))
     return DrillSettings(base, stored, withheld, notes)

@@ -288,6 +288,7 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
         "max_token_ttl": 365 * 86_400.0,
         "image_keep_last": NEW_IMAGE_KEEP_LAST,
         "leftover_days": NEW_LEFTOVER_DAYS,
+        "public_addresses": "auto",
     }
     values: dict[str, Any] = new if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}

@@ -25,6 +25,8 @@ _Count = Annotated[int, msgspec.Meta(gt=0, le=_MAX_INT32)]
 _Weight = Annotated[float, msgspec.Meta(ge=0, le=1e9)]
 # In `load_balancer_addresses`.
 NODES_OWN = "nodes"
+# In `public_address_of`.
+NO_ADDRESS = "none"
 # The most pushed images that a cluster holds, and how many of each repository a new cluster keeps.
 MAX_IMAGES = 5000
 NEW_IMAGE_KEEP_LAST = 10
@@ -229,6 +231,12 @@ class Cluster(_Config):
     # (`192.168.1.240-192.168.1.250` or `192.168.1.240/28`), which nodes announce by ARP. `nodes`: the nodes' own
     # addresses. Empty: another program assigns them.
     load_balancer_addresses: list[str] = msgspec.field(default_factory=lambda: [NODES_OWN])
+    # With `auto`, a public IPv4 address on a node's interface is its ExternalIP, and load balancers answer there. With
+    # `never` they do not. `undecided` is `never` with a warning. `kybern init` gives a new cluster `auto`.
+    public_addresses: Annotated[Literal["auto", "never", "undecided"], OMIT_DEFAULT] = "undecided"
+    # Public IPv4 addresses by node, instead of those on its interfaces: `{n1: 203.0.113.7}`. `none` gives a node none.
+    # They apply whatever `public_addresses` says.
+    public_address_of: Annotated[dict[str, str], OMIT_DEFAULT] = msgspec.field(default_factory=dict)
     # The socket of the cloud provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`.
     # Empty for bare machines.
     cloud_provider: str = ""

@@ -48,6 +48,8 @@ MASTERS_ONLY = (
     "max_token_ttl",
     "image_keep_last",
     "leftover_days",
+    "public_addresses",
+    "public_address_of",
 )
 
 

@@ -16,7 +16,7 @@ from kybern.api import quantity
 from kybern.api.helpers import sysctls
 from kybern.api.syntax import ip, names
 from kybern.config.addresses import split
-from kybern.config.models import NODES_OWN, Cluster, DockerRuntime, MasterConfig, NodeConfig, StoreConfig
+from kybern.config.models import NO_ADDRESS, NODES_OWN, Cluster, DockerRuntime, MasterConfig, NodeConfig, StoreConfig
 from kybern.config.rules import thresholds
 from kybern.config.rules.alerts import check_alerts
 from kybern.config.rules.dns import check_dns
@@ -101,18 +101,29 @@ def check_cluster(cluster: Cluster, named: FieldNamer = _in_cluster) -> Ranges:
     check_volume_backup(cluster, named)
     check_alerts(cluster.alerts, named)
     check_reboots(cluster.reboots, named)
-    _check_virtual_address(cluster, cluster_ranges, named)
+    if cluster.virtual_address:
+        _check_reachable(named("virtual_address"), cluster.virtual_address, cluster, cluster_ranges, named)
+    _check_public_addresses(cluster, cluster_ranges, named)
     trusted_networks(cluster, named)
     if 0 < cluster.max_token_ttl < _MIN_TOKEN_TTL:
         raise ValueError(f"{named('max_token_ttl')} must be at least {_MIN_TOKEN_TTL} seconds, or 0 for no maximum")
     return cluster_ranges
 
 
-def _check_virtual_address(cluster: Cluster, cluster_ranges: Ranges, named: FieldNamer) -> None:
-    if not cluster.virtual_address:
-        return
-    field = named("virtual_address")
-    address = check_host(field, cluster.virtual_address, cluster_ranges)
+def _check_public_addresses(cluster: Cluster, cluster_ranges: Ranges, named: FieldNamer) -> None:
+    field = named("public_address_of")
+    for node, text in cluster.public_address_of.items():
+        if problems := names.subdomain(node):
+            raise ValueError(f"{field}: {node[:64]!r} is not the name of a node: {problems[0]}")
+        if text == NO_ADDRESS:
+            continue
+        _check_reachable(f"{field}.{node}", text, cluster, cluster_ranges, named)
+        if text == cluster.virtual_address:
+            raise ValueError(f"{field}.{node}: {text} is the {named('virtual_address')}")
+
+
+def _check_reachable(field: str, text: str, cluster: Cluster, cluster_ranges: Ranges, named: FieldNamer) -> None:
+    address = check_host(field, text, cluster_ranges)
     if address.is_loopback or address.is_link_local or address.is_multicast or address.is_reserved:
         raise ValueError(f"{field}: {address} is not an address that other hosts can reach")
     if any(address in network for network in balancer_ranges(cluster, named)):

@@ -37,6 +37,7 @@ from master.controllers.autoscaling.metrics_client import ApiGetter, no_metrics_
 from master.controllers.backups.controller import VolumeBackupController
 from master.controllers.backups.recovery import RecoveryController
 from master.controllers.cloud.nodes import CloudNodeController
+from master.controllers.cloud.public_addresses import PublicAddressController
 from master.controllers.garbage_collector.collector import GarbageCollector
 from master.controllers.network.acme.controller import AcmeController
 from master.controllers.network.endpoints.mirroring import EndpointSliceMirroringController
@@ -129,6 +130,7 @@ TABLE: Mapping[str, ControllerFactory] = {
         GatewayController,
         AcmeController,
         NodeRoleController,
+        PublicAddressController,
         TaintEvictionController,
         LegacyTolerationController,
         PodGarbageCollector,

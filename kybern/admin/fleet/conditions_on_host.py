@@ -142,6 +142,29 @@ def _is_public(node: Any) -> bool:
     return any(ipaddress.ip_address(each["address"]).is_global for each in addresses)
 
 
+def _private_ports(listed: Lister) -> Iterator[str]:
+    """The ports that load balancers serve on nodes which have a public address besides their internal one."""
+    internal = {
+        each["address"]
+        for node in listed(_NODES)
+        if json.loads(_annotations(node).get("kybern.io/network") or "{}").get("endpoints")
+        for each in node.get("status", {}).get("addresses") or ()
+        if each["type"] == "InternalIP"
+    }
+    for service in listed("/api/v1/services") if internal else ():
+        entries = service.get("status", {}).get("loadBalancer", {}).get("ingress") or ()
+        if entry := next((entry for entry in entries if entry.get("ip") in internal), None):
+            for port in entry.get("ports") or service["spec"]["ports"]:
+                if not port.get("error"):
+                    yield f"{port['port']}/{port.get('protocol', 'TCP')} of {_names([service])[0]}"
+
+
+def _as_one(texts: Sequence[str]) -> list[str]:
+    """Join texts, because a note names only three of the things that meet its condition."""
+    more = f" and {len(texts) - _MAX_EXAMPLES} more" if len(texts) > _MAX_EXAMPLES else ""
+    return [", ".join(texts[:_MAX_EXAMPLES]) + more] if texts else []
+
+
 OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "claims": lambda listed: _names(listed(_CLAIMS)),
     "replicated": lambda listed: _names(
@@ -181,6 +204,7 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "tainted-nodes": lambda listed: _names(node for node in listed(_NODES) if node.get("spec", {}).get("taints")),
     "several-nodes": lambda listed: [""] if len(listed(_NODES)) > 1 else [],
     "thousand-nodes": lambda listed: [""] if len(listed(_NODES)) >= 1000 else [],
+    "private-ports": lambda listed: _as_one(list(_private_ports(listed))),
     "public-nodes": lambda listed: _names(filter(_is_public, listed(_NODES))),
 }
 

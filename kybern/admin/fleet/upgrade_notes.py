@@ -111,6 +111,7 @@ def met_by_settings(settings: Mapping[str, Any]) -> Met:
             "backup-pause": settings.get("volume_backup_pause") == "auto",
             "max-token-ttl": settings.get("max_token_ttl"),
             "strict-placement": settings.get("tenant_placement") == "strict",
+            "public-addresses": settings.get("public_addresses", "undecided") != "undecided",
             "image-retention": "image_keep_last" in settings,
             "reboot-window": settings.get("reboots", {}).get("hours"),
             "alerts": settings.get("alerts", {}).get("secret"),

@@ -21,6 +21,8 @@ class Taint(View):
 
 # Keeps pods off a node until the cloud provider has initialized it.
 CLOUD_UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
+# On a Node: the public addresses that the masters have granted it, with commas between them.
+PUBLIC_ADDRESSES = "kybern.io/public-addresses"
 
 
 class NodeSpec(View):
@@ -101,6 +103,21 @@ class Node(Object):
     def internal_ip(self) -> str:
         """The address at which other hosts reach the node; empty until it is reported."""
         return next((a.address for a in self.status.addresses if a.type == "InternalIP"), "")
+
+    @property
+    def public_ips(self) -> tuple[str, ...]:
+        """The addresses at which the internet reaches the node. Unlike its ExternalIP, a node cannot choose them."""
+        return tuple(filter(None, self.metadata.annotations.get(PUBLIC_ADDRESSES, "").split(",")))
+
+    @property
+    def visitor_ips(self) -> tuple[str, ...]:
+        """The addresses to send visitors to: the public ones, or else the internal one."""
+        return self.public_ips or (self.internal_ip,)
+
+    @property
+    def serving_ips(self) -> tuple[str, ...]:
+        """The addresses at which load balancers answer: the public ones and the internal one."""
+        return (*self.public_ips, self.internal_ip)
 
     @property
     def ready(self) -> bool:

@@ -57,14 +57,15 @@ def behind_firewalls(
         return verdict
     protocol = "HTTPS" if https else "HTTP"
     reports = [
-        (finding, proxy_ports(node)[protocol])
+        (finding, proxy_ports(node)[protocol], node)
         for node in world.find(NODES, Node, labels=SERVING)
-        if node.internal_ip in addresses
+        if not set(node.serving_ips).isdisjoint(addresses)
         for finding in node_findings.findings_of(node.name, node.metadata.annotations)
         if finding.reason == reasons.INGRESS_PORT_CLOSED
     ]
-    of_nodes = [finding for finding, _ in reports]
-    if sum(finding.has_detail(str(port)) for finding, port in reports) < len(addresses):
+    of_nodes = [finding for finding, _, _ in reports]
+    closed = {text for finding, port, node in reports if finding.has_detail(str(port)) for text in node.serving_ips}
+    if not closed.issuperset(addresses):
         return also(verdict, of_nodes)
     # The health checks pass this finding on to tenants, who may not read nodes.
     cause = f"Visitors cannot reach it, because the firewalls of all its nodes close the port for {protocol}."

@@ -12,6 +12,7 @@ from kybern.api.helpers import replication
 from kybern.api.kinds.certificates import CERTIFICATE_REQUESTS
 from kybern.api.kinds.core.volumes import LOCAL_FINALIZER, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
 from kybern.api.kinds.storage import CSI_NODES
+from kybern.api.types.cluster import PUBLIC_ADDRESSES
 from kybern.api.types.pods import MIRROR
 from kybern.api.validation.auth.certificates import parse_csr
 from kybern.pki import identity_of
@@ -95,11 +96,13 @@ class NodeRestriction:
         # With an owner that does not exist the Node is collected, and registers again without its taints.
         # A pod range of its choice would draw other machines' traffic.
         fixed = [("metadata", "ownerReferences"), ("spec", "configSource"), ("spec", "podCIDR"), ("spec", "podCIDRs")]
+        # So would public addresses of its choice.
+        fixed.append(("metadata", "annotations", PUBLIC_ADDRESSES))
         if request.verb is Operation.UPDATE:
             fixed.append(("spec", "taints"))
         for path in fixed:
             if _nested(request.document, *path) != _nested(request.old, *path):
-                raise _forbidden(request, f'node "{node}" is not allowed to modify {path[1]}')
+                raise _forbidden(request, f'node "{node}" is not allowed to modify {path[-1]}')
         added = node_addresses.addresses_of(request.document) - node_addresses.addresses_of(request.old)
         self._check_addresses(request, node, added)
 

@@ -132,10 +132,11 @@ class BareMetalBalancer:
             slices = self._slices.indexed(BY_SERVICE, str(service.key))
             here = {e.node_name for s in slices for e in s.endpoints if e.conditions.ready is not False}
         chosen = [node for node in nodes if is_load_balancer_node(node) and (here is None or node.name in here)]
-        addresses = (ip.parse_address(node.internal_ip) for node in chosen)
-        return Assignment(
-            sorted({a for a in addresses if isinstance(a, IPv4Address) and not ip.special_purpose(a)}), refused
-        )
+        parsed = (ip.parse_address(text) for node in chosen for text in node.serving_ips)
+        addresses = {a for a in parsed if isinstance(a, IPv4Address) and not ip.special_purpose(a)}
+        # Programs that want one address take the first.
+        public = {text for node in chosen for text in node.public_ips}
+        return Assignment(sorted(addresses, key=lambda a: (str(a) not in public, a)), refused)
 
     def _why_not(self, port: ServicePort, proxied: set[int], taken: Mapping[tuple[str, int], Key]) -> str:
         """Why a port of the nodes cannot be the Service's; empty when it can."""
@@ -148,7 +149,7 @@ class BareMetalBalancer:
 
     def _taken(self, service: Service, nodes: Sequence[Node]) -> dict[tuple[str, int], Key]:
         """The ports of the nodes that other Services have: as node ports, load balancers or by externalIPs."""
-        addresses = {node.internal_ip for node in nodes}
+        addresses = {text for node in nodes for text in node.serving_ips}
         # What it serves stays its own, whatever another Service has written into its externalIPs since.
         served = _served(service)
         taken: dict[tuple[str, int], Key] = {}

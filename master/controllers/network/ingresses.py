@@ -94,11 +94,11 @@ class IngressController(Controller):
         if ingress is None or ingress.deleting or not self._needing([ingress]):
             return None
         serving = [node for node in self._nodes.all() if SERVING in node.metadata.labels]
-        addresses = sorted(node.internal_ip for node in serving if proxy_listens(node))
+        addresses = sorted({text for node in serving if proxy_listens(node) for text in node.visitor_ips})
         ours = is_ours(ingress, {c.name: c for c in self._classes.all()})
         present = [entry.ip for entry in ingress.status.load_balancer.ingress]
         if ours and addresses != present:
-            foreign = set(present) - {node.internal_ip for node in self._nodes.all()}
+            foreign = set(present) - {text for node in self._nodes.all() for text in node.serving_ips}
             if foreign and (left := foreign_since + _FOREIGN_STATUS_PAUSE - self.clock.monotonic()) > 0:
                 self._foreign_since[key] = foreign_since
                 return left
@@ -195,4 +195,4 @@ class IngressController(Controller):
 
 def _facts(node: Node) -> object:
     serving = node.metadata.labels.get(SERVING)
-    return serving, proxy_listens(node), proxy_problem(node), node.internal_ip, node.status.declared_features
+    return serving, proxy_listens(node), proxy_problem(node), node.serving_ips, node.status.declared_features

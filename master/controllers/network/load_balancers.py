@@ -172,7 +172,7 @@ class LoadBalancerController(Controller):
 def _facts(node: Node) -> object:
     return (
         is_load_balancer_node(node),
-        node.internal_ip,
+        node.serving_ips,
         node.spec.provider_id,
         node.status.declared_features,
         proxy_ports(node),

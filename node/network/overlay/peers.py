@@ -90,7 +90,7 @@ def _peer(node: Node, pods: IPv4Network, address: IPv4Address, key: str, cluster
         return Peer(node.name, pods, address, key, ready=node.ready)
     # A cloud provider or an administrator knows addresses that the host does not.
     external = (entry.address for entry in node.status.addresses if entry.type == "ExternalIP")
-    endpoints = tuple(filter(None, map(usable, (*network.endpoints, *external))))[:MAX_ENDPOINTS]
+    endpoints = tuple(dict.fromkeys(filter(None, map(usable, (*network.endpoints, *external)))))[:MAX_ENDPOINTS]
     wireguard = network.wireguard and bool(key)
     return Peer(node.name, pods, address, key, bool(key), wireguard, usable(network.nat), endpoints, node.ready)
 

@@ -103,9 +103,9 @@ class Sites(Hosts):
         ip(host, f"link set {interface} gso_max_segs 1 up", "link set lo up", f"address add {address} dev {interface}")
         return port
 
-    def node(self, name: str, address: str) -> Node:
+    def node(self, name: str, address: str, routing: str = "iptables") -> Node:
         """A node without interfaces, which filters by the reverse path as strictly as some distributions do."""
-        node = Node(self.namespace(name), name, self._folder, address, "iptables", self._cluster)
+        node = Node(self.namespace(name), name, self._folder, address, routing, self._cluster)
         node.ns.sysctl("net/ipv4/conf/all/rp_filter", "1")
         node.ns.sysctl("net/ipv4/icmp_ratelimit", "0")
         self.nodes.append(node)

@@ -40,7 +40,7 @@ class _Others:
 
     def holder(self, port: ServicePort) -> Service | None:
         """The Service that has a port on the nodes' addresses."""
-        addresses = {node.internal_ip for node in self.nodes}
+        addresses = {text for node in self.nodes for text in node.serving_ips}
         for service in (service for service in self.services if _lists(service, port)):
             if any(entry.ip in addresses and entry.serves(port) for entry in service.status.load_balancer.ingress):
                 return service
@@ -124,7 +124,7 @@ def _is_the_proxys(port: ServicePort, others: _Others) -> bool:
         return False
     # Address pools from `kybern init` are not among the stored settings, and show only in the Services that use them.
     assigned = {entry.ip for service in others.services for entry in service.status.load_balancer.ingress}
-    if assigned - {node.internal_ip for node in others.nodes}:
+    if assigned - {text for node in others.nodes for text in node.serving_ips}:
         return False
     # A proxy that has started by itself ends with the last Ingress.
     stays = bool(others.ingresses) or all(node.metadata.labels.get(SERVING) != AUTOSTARTED for node in others.nodes)

@@ -64,7 +64,7 @@ class GatewayController(Controller):
         self._nodes = self.watch(
             kinds.NODES,
             self._if_installed,
-            facts=lambda n: (n.metadata.labels, proxy_listens(n), n.internal_ip, n.status.declared_features),
+            facts=lambda n: (n.metadata.labels, proxy_listens(n), n.visitor_ips, n.status.declared_features),
             delay=_BATCH,
         )
         self._services = self.watch(kinds.SERVICES, self._if_installed, facts=lambda s: s.spec, delay=_BATCH)
@@ -130,7 +130,7 @@ class GatewayController(Controller):
         # Agents that report no ports predate Gateway support.
         for node in (n for n in self._nodes.all() if PORT_LABELS["HTTP"] in n.metadata.labels):
             for door in proxy_ports(node).items():
-                addresses[door] += [node.internal_ip] if proxy_listens(node) else []
+                addresses[door] += node.visitor_ips if proxy_listens(node) else ()
         return dict(addresses)
 
     async def _certificates(self, gateways: Iterable[Gateway]) -> dict[Key, str]:

@@ -167,3 +167,11 @@ def test_a_drill_announces_no_address_of_the_original(network, comes_back):
     assert (now.event_ttl, now.volume_backup.destination) == (7200, "/mnt/other")
     assert drill.withheld == (pool | {"virtual_address": "192.168.1.10"} if comes_back else {})
     assert len(drill.notes) == 2
+
+
+def test_a_restored_cluster_has_no_public_address_of_the_originals_machines():
+    base = Cluster(public_addresses="auto", public_address_of={"n1": "203.0.113.1"})
+    drill = drill_settings.for_drill(base, {"public_address_of": {"n2": "203.0.113.2"}}, "/mnt/other", [])
+    now = settings.overlay(drill.base, drill.stored)
+    assert (now.public_addresses, now.public_address_of, drill.withheld) == ("auto", {}, {})
+    assert "public_address_of is left out" in drill.notes[0]

@@ -62,6 +62,7 @@ WRITES: dict[str, list[Write]] = {
         ({"spec": {"configSource": {"configMap": {}}}}, None, "modify configSource"),
         ({"spec": {"podCIDR": "10.0.0.0/8"}}, None, "modify podCIDR"),
         ({"spec": {"podCIDRs": ["10.0.0.0/8"]}}, {}, "modify podCIDRs"),
+        (meta(annotations={"kybern.io/public-addresses": "192.0.2.9"}), {}, "modify kybern.io/public-addresses"),
         (at("192.0.2.1"), None, ""),
         (at("192.0.2.2"), {}, 'belongs to node "n2"'),
         (at("192.0.2.2"), at("192.0.2.2"), ""),

@@ -1,0 +1,211 @@
+"""Gives nodes their public addresses. Writes an annotation of Nodes, and the ExternalIP entries of their status.
+
+A node only reports what its interfaces have. Load balancers, Ingresses and Gateways use what is granted here
+(`Node.public_ips`), which a node cannot write.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+
+from kybern import reasons
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import machines
+from kybern.api.helpers.node_network import MAX_ENDPOINTS, network_of
+from kybern.api.syntax import ip
+from kybern.api.types import EndpointSlice, Node, Service
+from kybern.api.types.cluster import PUBLIC_ADDRESSES
+from kybern.client import kinds
+from kybern.client.controller import Controller, ControllerContext
+from kybern.config import changes
+from kybern.config.models import NO_ADDRESS, NODES_OWN, Cluster
+from kybern.findings import CLUSTER, Finding, Next, Severity
+from kybern.formatting import several
+from kybern.key import Key
+from kybern.problems import FindingSet
+from kybern.struct import replace
+from master.controllers.cloud.bare_metal import is_ours
+
+Granted = Mapping[str, Sequence[str]]
+
+_ALL = Key("", "nodes")
+_OF_API = "public-addresses-api"
+_BALANCED = "public-addresses-balanced"
+_EXTERNAL = "ExternalIP"
+_MAX_NAMED_PORTS = 30
+# Seconds for which a node that is named in the settings may take to join.
+_JOINING = 600.0
+# No visitor reaches these. The ranges for documentation count as public, because labs stand in for the internet so.
+_NOT_PUBLIC = tuple(
+    IPv4Network(text)
+    for text in (
+        "0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.0.0.0/24",
+        "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3",
+    )
+)  # fmt: skip
+
+
+def _reported(node: Node) -> list[str]:
+    """The public addresses that a node, or its cloud, says it has."""
+    network = network_of(node.metadata.annotations)
+    # What a NAT hides is not public, whatever range it is from.
+    texts = [] if network is not None and network.nat else [node.internal_ip]
+    texts += network.endpoints[:MAX_ENDPOINTS] if network is not None else ()
+    texts += _external(node)[:MAX_ENDPOINTS] if node.spec.provider_id else ()
+    addresses = (address for address in map(ip.parse_address, texts) if isinstance(address, IPv4Address))
+    return list(dict.fromkeys(str(a) for a in addresses if not any(a in network for network in _NOT_PUBLIC)))
+
+
+def _external(node: Node) -> list[str]:
+    return [entry.address for entry in node.status.addresses if entry.type == _EXTERNAL]
+
+
+def grant(nodes: Collection[Node], masters: Collection[ip.Address], cluster: Cluster) -> Granted:
+    """The public addresses of each node that has any. Pure.
+
+    No node gets the address of another machine, or one that the cluster gives out. An address that several nodes
+    report stays with the Ready node that has it, and otherwise goes to the oldest Ready one.
+    """
+    stated = cluster.public_address_of
+    internal = {node.internal_ip for node in nodes} | set(map(str, masters))
+    ranges = [net for nets in changes.given_out(cluster).values() for net in nets if isinstance(net, IPv4Network)]
+
+    def may_have(node: Node, text: str) -> bool:
+        is_foreign = text in internal and text != node.internal_ip
+        return not is_foreign and not any(IPv4Address(text) in network for network in ranges)
+
+    granted: dict[str, list[str]] = defaultdict(list)
+    claimants: dict[str, list[Node]] = defaultdict(list)
+    for node in nodes:
+        if (text := stated.get(node.name, NO_ADDRESS)) != NO_ADDRESS and may_have(node, text):
+            granted[node.name].append(text)
+        for text in _reported(node) if cluster.public_addresses == "auto" else ():
+            claimants[text] += [node] if may_have(node, text) else []
+    for text in sorted(claimants.keys() - set(stated.values())):
+        # A node with a stated address competes too, or another one could open ports at an address that it keeps closed.
+        ranked = ((_rank(node, text, is_stated=node.name in stated), node.name) for node in claimants[text])
+        if (best := min(ranked, default=None)) is not None and best[1] not in stated:
+            granted[best[1]].append(text)
+    return dict(granted)
+
+
+def _rank(node: Node, address: str, *, is_stated: bool) -> tuple[bool, bool, bool, float]:
+    created = node.metadata.creation_timestamp
+    holds = address in node.public_ips
+    return not (holds and node.ready), not is_stated, not node.ready, created.timestamp() if created else 0.0
+
+
+def closed_ports(nodes: Collection[Node], services: Collection[Service], possible: Granted) -> dict[str, set[str]]:
+    """The ports of load balancers that would answer at further addresses if nodes had `possible`, with these. Pure."""
+    further = {n.internal_ip: set(possible.get(n.name, ())) - {n.internal_ip, *n.public_ips} for n in nodes}
+    closed: dict[str, set[str]] = {}
+    for service in sorted(services, key=lambda service: service.key) if any(further.values()) else ():
+        for entry in service.status.load_balancer.ingress:
+            if addresses := further.get(entry.ip, set()) - set(service.spec.external_ips):
+                for port in filter(entry.serves, service.spec.ports):
+                    closed.setdefault(f"{port.port}/{port.protocol} of {service.key}", set()).update(addresses)
+    return closed
+
+
+def _offer(closed: Mapping[str, set[str]]) -> Finding:
+    ports = list(closed)[:_MAX_NAMED_PORTS]
+    more = f" and {len(closed) - len(ports)} more" if len(closed) > len(ports) else ""
+    addresses = several(sorted({address for each in closed.values() for address in each}))
+    cause = f"These published ports do not answer at the nodes' public addresses ({addresses}): {', '.join(ports)}"
+    step = Next(
+        "Open them to the internet, whatever ufw says; the value `never` keeps them closed and ends this warning",
+        "kybern config set public_addresses=auto",
+    )
+    return Finding(reasons.PUBLIC_PORTS_CLOSED, f"{cause}{more}.", step, CLUSTER, severity=Severity.WARNING)
+
+
+def _ignored(stated: Mapping[str, str], nodes: Collection[str], granted: Granted) -> Iterator[Finding]:
+    """One finding about the first entry of `public_address_of` that has no effect."""
+    for name, text in sorted(stated.items()):
+        if name not in nodes or (text != NO_ADDRESS and name not in granted):
+            why = f"{text} is another machine's address" if name in nodes else "there is no such node"
+            cause = f"The setting public_address_of.{name} has no effect, because {why}."
+            step = Next("Correct it, or remove it", f"kybern config unset public_address_of.{name}")
+            yield Finding(reasons.PUBLIC_ADDRESS_IGNORED, cause, step, CLUSTER, severity=Severity.WARNING)
+            return
+
+
+def _patch(node: Node, addresses: Sequence[str]) -> dict[str, Any] | None:
+    """The write that gives a node these public addresses; None if it has them.
+
+    The annotation stays when it is empty. It marks the ExternalIP entries as ours, so one that an agent writes back
+    from an outdated copy goes again. Those of a cloud's node are the cloud's.
+    """
+    if not addresses and PUBLIC_ADDRESSES not in node.metadata.annotations:
+        return None
+    is_listed = bool(node.spec.provider_id) or _external(node) == list(addresses)
+    if is_listed and node.public_ips == tuple(addresses):
+        return None
+    exactly = {"uid": node.uid, "resourceVersion": node.metadata.resource_version}
+    patch: dict[str, Any] = {"metadata": {**exactly, "annotations": {PUBLIC_ADDRESSES: ",".join(addresses)}}}
+    if not is_listed:
+        others = [{"type": a.type, "address": a.address} for a in node.status.addresses if a.type != _EXTERNAL]
+        patch["status"] = {"addresses": [*others, *({"type": _EXTERNAL, "address": a} for a in addresses)]}
+    return patch
+
+
+class PublicAddressController(Controller):
+    """Has one key, because an address that one node gives up may be another's."""
+
+    name = "public-address-controller"
+    workers = 1
+
+    def __init__(self, context: ControllerContext) -> None:
+        super().__init__(context)
+        self.settings_key = _ALL
+        self._nodes = self.watch(kinds.NODES, lambda _: [_ALL], facts=_facts, delay=0.5)
+        self._slices = self.watch(kinds.ENDPOINT_SLICES, lambda s: [_ALL] if _is_of_api(s) else [])
+        self._slices.index(_OF_API, lambda s: [""] if _is_of_api(s) else [])
+        self._services = self.watch(
+            kinds.SERVICES, lambda s: [_ALL] if self._is_undecided() and is_ours(s) else [], delay=2.0
+        )
+        self._services.index(_BALANCED, lambda s: [""] if is_ours(s) else [])
+        self._offers = FindingSet()
+        self._mistakes = FindingSet(after=_JOINING)
+
+    def _is_undecided(self) -> bool:
+        cluster = self.context.settings.current
+        return cluster.public_addresses == "undecided" and NODES_OWN in cluster.load_balancer_addresses
+
+    async def reconcile(self, key: Key) -> float | None:
+        """Write the addresses that have changed, and report what the settings keep closed."""
+        cluster, nodes = self.context.settings.current, list(self._nodes.all())
+        masters = machines.master_addresses(self._slices.indexed(_OF_API, ""))
+        granted = await self.decide(key, len(nodes), lambda: grant(nodes, masters, cluster))
+        self._mistakes.replace(_ignored(cluster.public_address_of, {node.name for node in nodes}, granted))
+        closed: Mapping[str, set[str]] = {}
+        if self._is_undecided() and (services := list(self._services.indexed(_BALANCED, ""))):
+            opened = replace(cluster, public_addresses="auto")
+            closed = await self.decide(
+                key, len(nodes), lambda: closed_ports(nodes, services, grant(nodes, masters, opened))
+            )
+        self._offers.replace([_offer(closed)] if closed else [])
+        failure = None
+        for node in nodes:
+            try:
+                if (patch := _patch(node, granted.get(node.name, ()))) is not None:
+                    await self.client.patch(resources.NODES, node.name, patch, subresource="status")
+            except StatusError as error:
+                # One Node that cannot be written must not keep the others from their addresses.
+                failure = failure if error.reason == Reason.NOT_FOUND else error
+        if failure is not None:
+            raise failure
+        return None
+
+
+def _is_of_api(endpoint_slice: EndpointSlice) -> bool:
+    return Key(endpoint_slice.namespace, endpoint_slice.service) == machines.API_SERVICE
+
+
+def _facts(node: Node) -> object:
+    network = network_of(node.metadata.annotations)
+    return node.uid, node.ready, node.status.addresses, node.spec.provider_id, node.public_ips, network

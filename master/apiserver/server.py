@@ -69,7 +69,10 @@ class ApiServer:
         lookup = self.lookup = Lookup(self.cacher, self.storage)
         issuer = f"https://kubernetes.default.svc.{self.cluster.domain}"
         self.scraper = Scraper(
-            lambda: resource_metrics.agents(lookup), self.clock, lambda name: resource_metrics.is_ready(lookup, name)
+            lambda: resource_metrics.agents(lookup),
+            self.clock,
+            lambda name: resource_metrics.is_ready(lookup, name),
+            lambda pod: resource_metrics.namespace_uid_of(lookup, pod),
         )
         signer = TokenSigner(signing_key or ec.generate_private_key(ec.SECP256R1()), issuer, self.clock)
         authorizer = self.authorizer = Authorizer(lookup)

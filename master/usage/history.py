@@ -66,6 +66,8 @@ class Subject(NamedTuple):
 
     namespace: str
     name: str
+    # A later namespace of the same name may be another tenant's.
+    namespace_uid: str = ""
 
 
 class SavedHistory(Frozen):

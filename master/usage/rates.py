@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
@@ -16,6 +16,8 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 # Younger containers have no metrics: their first seconds are not representative.
 MIN_CONTAINER_AGE = 10.0
 _NANO = 1e9
+
+K = TypeVar("K")
 
 
 class ResourceUsage(NamedTuple):
@@ -93,23 +95,21 @@ class Span:
             else:
                 yield pod, PodUsage(window, tuple(uses)) if uses else None
 
-    def means(
-        self, wanted: Callable[[str, str], bool] = lambda *_: True
-    ) -> Iterator[tuple[tuple[str, str], ResourceUsage]]:
-        """The average usage over the span of each wanted pod, by namespace and name."""
-        pods = [pod for pod in self._after.pods if wanted(pod.namespace, pod.pod)]
+    def means(self, key_of: Callable[[pb.PodStats], K | None]) -> Iterator[tuple[K, ResourceUsage]]:
+        """The average usage over the span of each pod that has a key."""
+        pods = [(key, pod) for pod in self._after.pods if (key := key_of(pod)) is not None]
         if not pods:
             return
         earlier = self._containers()
         traffic = {p.pod_uid: p.network for p in self._before.pods if p.HasField("network")}
-        for pod in pods:
+        for key, pod in pods:
             spent = [self._spent(c, earlier.get((pod.pod_uid, c.name))) or 0 for c in pod.containers]
             memory = sum(c.usage.memory_working_set_bytes for c in pod.containers)
             after = pod.network if pod.HasField("network") else None
             before = traffic.get(pod.pod_uid)
             # A pod's interface begins at zero with the pod.
             rates = self._traffic(before or (pb.Traffic() if self._is_new(pod) else None), after)
-            yield (pod.namespace, pod.pod), ResourceUsage(sum(spent) / _NANO / self.seconds, memory, *rates)
+            yield key, ResourceUsage(sum(spent) / _NANO / self.seconds, memory, *rates)
 
     def _is_new(self, pod: pb.PodStats) -> bool:
         return all(c.HasField("started") and _seconds(c.started) >= self._began for c in pod.containers)

@@ -58,16 +58,21 @@ class _Node:
 
 
 class Scraper:
-    """One API server's metrics. `nodes` lists the nodes and their agents' addresses."""
+    """One API server's metrics. `nodes` lists the nodes and their agents' addresses.
+
+    `namespace_uid` gives the UID of a pod's namespace, or None if the API does not have that pod.
+    """
 
     def __init__(
         self,
         nodes: Callable[[], Mapping[str, PodLocation]],
         clock: Clock,
         is_ready: Callable[[str], bool] = lambda _: False,
+        namespace_uid: Callable[[pb.PodStats], str | None] = lambda _: None,
     ) -> None:
         self._locations = nodes
         self._is_ready = is_ready
+        self._namespace_uid = namespace_uid
         self._findings = FindingSet(after=_SILENCE_TIMEOUT)
         self._clock = clock
         self._nodes: dict[str, _Node] = {}
@@ -168,7 +173,12 @@ class Scraper:
             return
         if node.recorded is not None and (whole := Span(node.recorded, reading)).good:
             self.history.record([(Subject("", name), whole.node())], now)
-            # Most pods of a large cluster find no room.
-            means = whole.means(lambda *pod: self.history.reserve(Subject(*pod), now))
-            self.history.record([(Subject(*pod), use) for pod, use in means], now)
+            self.history.record(list(whole.means(lambda pod: self._reserve(pod, now))), now)
         node.recorded, node.minute = reading, minute
+
+    def _reserve(self, pod: pb.PodStats, now: float) -> Subject | None:
+        """A pod's place in the history. Most pods of a large cluster find no room."""
+        if (uid := self._namespace_uid(pod)) is None:
+            return None
+        subject = Subject(pod.namespace, pod.pod, uid)
+        return subject if self.history.reserve(subject, now) else None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import cache, partial
 from typing import Any, TypedDict, TypeVar
 
 import msgspec
@@ -17,6 +18,7 @@ from kybern.api.quantity import canonical
 from kybern.api.types import Object, decode
 from kybern.clock import rfc3339
 from kybern.document import Document
+from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.sites import API_VERSIONS, Site
 from master.apiserver.registry.context import ServerContext
 from master.apiserver.registry.pod_location import agent_address
@@ -67,6 +69,23 @@ def is_ready(lookup: Lookup, node: str) -> bool:
     entry = lookup.cached(resources.NODES, "", node)
     conditions = ((entry.document().get("status") or {}).get("conditions") or ()) if entry is not None else ()
     return any((c.get("type"), c.get("status")) == ("Ready", "True") for c in conditions)
+
+
+def namespace_uid_of(lookup: Lookup, pod: pb.PodStats) -> str | None:
+    """The UID of the namespace of a pod that a node reports; None if the API does not have that pod.
+
+    A node that was cut off may still run a pod of a namespace that has since been deleted and created again.
+    """
+    entry = lookup.cached(resources.PODS, pod.namespace, pod.pod)
+    # This is far cheaper than decoding each pod, and also finds a static pod's UID in the annotation of its mirror.
+    if entry is None or msgspec.json.encode(pod.pod_uid) not in entry.raw:
+        return None
+    return _namespace_uid(lookup, pod.namespace)
+
+
+def _namespace_uid(lookup: Lookup, name: str) -> str | None:
+    entry = lookup.cached(resources.NAMESPACES, "", name)
+    return decode(entry.raw, Object).uid if entry is not None else None
 
 
 def usage_target(query: UsageQuery) -> Target:
@@ -172,7 +191,8 @@ class ResourceMetrics:
                 yield site
 
     def _subjects(self, query: UsageQuery) -> Iterator[Subject]:
-        """The recorded series that match. Labels are only known for objects that still exist."""
+        """The recorded series that match, in namespaces that still exist. Only existing objects have labels."""
+        uid_of = cache(partial(_namespace_uid, self._context.lookup))
         resource = _MEASURED[_KINDS[query.kind]]
         selection = select(resource, query.namespace, query.labels, "")
         for subject in self._scraper.history.subjects():
@@ -180,11 +200,17 @@ class ResourceMetrics:
                 continue
             if query.namespace not in ("", subject.namespace) or query.name not in ("", subject.name):
                 continue
+            if subject.namespace and subject.namespace_uid != uid_of(subject.namespace):
+                continue
             if not selection.labels.empty:
-                entry = self._context.lookup.cached(resource, *subject)
+                entry = self._context.lookup.cached(resource, subject.namespace, subject.name)
                 if entry is None or not selection.matches(entry):
                     continue
             yield subject
+
+
+def _identity(subject: Subject | Site) -> dict[str, object]:
+    return {field: value for field, value in subject._asdict().items() if value and field != "namespace_uid"}
 
 
 def _over_time(history: History[S], chosen: Sequence[S], tier: Tier) -> bytes:
@@ -195,7 +221,7 @@ def _over_time(history: History[S], chosen: Sequence[S], tier: Tier) -> bytes:
             "start": _timestamp(history.start(tier)),
             "stepSeconds": tier.minutes * 60,
             "omitted": len(chosen) - len(series),
-            "items": [{k: v for k, v in s.subject._asdict().items() if v} | dict(s.values) for s in series],
+            "items": [_identity(s.subject) | dict(s.values) for s in series],
         }
     )
 

@@ -17,7 +17,9 @@ def test_a_node_and_a_pod_between_two_readings() -> None:
     span = Span(reading(100, running("a", 50), cores=2), reading(115, running("a", 53, received=1500), cores=2))
     assert tuple(span.node()) == pytest.approx((2, 512 * MIB, 1000, 10), rel=1e-3)
     assert cpu(span, "a") == pytest.approx(0.2)
-    assert tuple(dict(span.means())["default", "a"]) == pytest.approx((0.2, 10 * MIB, 100, 100))
+    assert tuple(dict(span.means(lambda pod: (pod.namespace, pod.pod)))["default", "a"]) == pytest.approx(
+        (0.2, 10 * MIB, 100, 100)
+    )
 
 
 def test_a_container_that_began_since_counts_from_its_start_once_it_is_ten_seconds_old() -> None:
@@ -32,18 +34,20 @@ def test_a_container_that_began_since_counts_from_its_start_once_it_is_ten_secon
     assert cpu(span, "young") is None
     assert cpu(span, "again") == pytest.approx(0.5)
     # The mean of a minute has it all the same: it was used.
-    assert dict(span.means())["default", "young"].cpu == pytest.approx(0.2)
+    assert dict(span.means(lambda pod: (pod.namespace, pod.pod)))["default", "young"].cpu == pytest.approx(0.2)
 
 
 def test_first_sample_is_not_counted_as_a_burst() -> None:
     span = Span(reading(100), reading(115, running("missed", 1000, started=5, received=10**9)))
     assert cpu(span, "missed") is None
-    assert dict(span.means()) == {("default", "missed"): ResourceUsage(0, 10 * MIB, None, None)}
+    assert dict(span.means(lambda pod: (pod.namespace, pod.pod))) == {
+        ("default", "missed"): ResourceUsage(0, 10 * MIB, None, None)
+    }
 
 
 def test_pods_without_an_interface_of_their_own_have_no_traffic() -> None:
     span = Span(reading(100, running("host", 1, received=None)), reading(115, running("host", 1, received=None)))
-    assert dict(span.means())["default", "host"][2:] == (None, None)
+    assert dict(span.means(lambda pod: (pod.namespace, pod.pod)))["default", "host"][2:] == (None, None)
 
 
 def test_restarted_node_has_no_rates_yet() -> None:

@@ -28,7 +28,7 @@ class Nodes:
         self.there = {name: PodLocation(name, f"{name}:10250", "", "") for name in names}
         self.silent: set[str] = set()
         self.asked: list[tuple[float, str]] = []
-        self.meter = Scraper(lambda: self.there, self.clock)
+        self.meter = Scraper(lambda: self.there, self.clock, namespace_uid=lambda _: "u1")
 
     async def ask(self, location: PodLocation) -> pb.StatsResponse:
         now = self.clock.monotonic()
@@ -89,8 +89,8 @@ def test_the_history_has_a_point_per_minute() -> None:
         async with nodes.running():
             await asyncio.sleep(600)
         history = nodes.meter.history
-        assert set(history.subjects()) == {Subject("", "n1"), Subject("default", "on-n1")}
-        (node, pod) = history.series([Subject("", "n1"), Subject("default", "on-n1")], TIERS["1h"])
+        assert set(history.subjects()) == {Subject("", "n1"), Subject("default", "on-n1", "u1")}
+        (node, pod) = history.series([Subject("", "n1"), Subject("default", "on-n1", "u1")], TIERS["1h"])
         assert node.values["cpu"][-7:] == pytest.approx([2] * 7, rel=1e-2)
         assert node.values["received"][-7:] == pytest.approx([1000] * 7, rel=1e-2)
         assert pod.values["cpu"][-7:] == pytest.approx([0.5] * 7, rel=1e-2)

@@ -95,7 +95,12 @@ class NodeRestriction:
             raise _forbidden(request, f'node "{node}" is not allowed to modify labels: {", ".join(changed)}')
         # With an owner that does not exist the Node is collected, and registers again without its taints.
         # A pod range of its choice would draw other machines' traffic.
-        fixed = [("metadata", "ownerReferences"), ("spec", "configSource"), ("spec", "podCIDR"), ("spec", "podCIDRs")]
+        fixed: list[tuple[str, ...]] = [
+            ("metadata", "ownerReferences"),
+            ("spec", "configSource"),
+            ("spec", "podCIDR"),
+            ("spec", "podCIDRs"),
+        ]
         # So would public addresses of its choice.
         fixed.append(("metadata", "annotations", PUBLIC_ADDRESSES))
         if request.verb is Operation.UPDATE:

@@ -24,7 +24,7 @@ from kybern.client.controller import Controller, ControllerContext
 from kybern.config import changes
 from kybern.config.models import NO_ADDRESS, NODES_OWN, Cluster
 from kybern.findings import CLUSTER, Finding, Next, Severity
-from kybern.formatting import several
+from kybern.formatting import command_line, several
 from kybern.key import Key
 from kybern.problems import FindingSet
 from kybern.struct import replace
@@ -129,7 +129,9 @@ def _ignored(stated: Mapping[str, str], nodes: Collection[str], granted: Granted
         if name not in nodes or (text != NO_ADDRESS and name not in granted):
             why = f"{text} is another machine's address" if name in nodes else "there is no such node"
             cause = f"The setting public_address_of.{name} has no effect, because {why}."
-            step = Next("Correct it, or remove it", f"kybern config unset public_address_of.{name}")
+            step = Next(
+                "Correct it, or remove it", command_line("kybern", "config", "unset", f"public_address_of.{name}")
+            )
             yield Finding(reasons.PUBLIC_ADDRESS_IGNORED, cause, step, CLUSTER, severity=Severity.WARNING)
             return
 

@@ -33,7 +33,8 @@ log = logging.getLogger(__name__)
 # Seconds between two repairs while nothing seems to change. A file that was cut short shows in no version.
 _REPAIR_INTERVAL = 3600.0
 # The first and the longest wait before a repair that has left something undone is repeated, if nothing has changed.
-_FIRST_RETRY, _LAST_RETRY = 10.0, 600.0
+_FIRST_RETRY = 10.0
+_LAST_RETRY = 600.0
 _BATCH = 200
 # The catalog is reported at this share of its limit.
 _WARNING_SHARE = 0.9

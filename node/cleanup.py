@@ -24,6 +24,7 @@ from node.runtime import drop_ins, pod_cgroups
 from node.runtime.cri import convert, setup
 from node.runtime.cri.client import CriClient
 from node.runtime.interface import ContainerRuntimeError, Runtime
+from node.standby import handover
 from node.volumes import csi_drivers
 from node.volumes.fs.mounts import LinuxMounter, mount_points
 from node.volumes.interface import VolumeError
@@ -69,15 +70,26 @@ async def clear(config: NodeConfig, runtime: Runtime, report: Callable[[str], No
     csi_drivers.remove_folders(config.kubelet_dir)
     pod_resources.remove_folder(config.kubelet_dir)
     plugins.remove_folder(config.kubelet_dir)
-    try:
-        await Haproxy(config.data_dir / FOLDER).stop()
-    except RoutingError as error:
-        problems.append(f"ingress: {error}")
+    problems += await _end_servers(config.data_dir)
     if config.network:
         cni = cni_wiring(config)
         network_problems = (await cni.release_orphans() if cni is not None else []) + await clean_up()
         problems += [f"network: {problem}" for problem in network_problems]
         report("links, routes and rules of the pods' network: " + ("some are left" if network_problems else "removed"))
+    return problems
+
+
+async def _end_servers(data_dir: Path) -> list[str]:
+    """End the processes that outlive the agent; returns the failures."""
+    problems = []
+    try:
+        await Haproxy(data_dir / FOLDER).stop()
+    except RoutingError as error:
+        problems.append(f"ingress: {error}")
+    try:
+        await handover.dismiss(data_dir)
+    except OSError as error:
+        problems.append(f"the stand-in for cluster DNS: {error}")
     return problems
 
 

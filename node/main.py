@@ -60,6 +60,7 @@ from node.runtime.interface import Runtime
 from node.serving.server import serving
 from node.serving.service import FollowedChange
 from node.serving.stats import Page
+from node.standby import agent_lock, handover
 from node.volumes.fs.prober import measuring
 from node.volumes.interface import run_in_thread
 from node.volumes.trash_gate import volumes_of
@@ -133,8 +134,9 @@ def data_dir_lock(data_dir: Path) -> Iterator[None]:
     Raises:
         StartupError: when the directory cannot be used, or another agent holds it.
     """
-    descriptor = daemon.lock_data_dir(data_dir, "agent.lock")
+    descriptor = daemon.lock_data_dir(data_dir, agent_lock.FILE)
     try:
+        agent_lock.mark(descriptor)
         yield
     finally:
         os.close(descriptor)
@@ -310,6 +312,11 @@ class Network:
         await self._ready()
         self.gate.open()
 
+    async def hand_over(self) -> None:
+        """Let another process serve what pods and visitors need of this one."""
+        if self.stack is not None:
+            await self.stack.sockets.hand_over()
+
     async def run(self) -> None:
         """Run it until cancelled."""
         if self.stack is not None:
@@ -325,7 +332,7 @@ async def network_of(
         unwired = UnwiredPodNetwork(config.name, informers.of(kinds.NODES))
         yield Network(unwired, unwired.ready)
         return
-    stack = NetworkStack(config, client, clock, informers, settings)
+    stack = NetworkStack(config, client, clock, informers, settings, outlives=True)
     try:
         yield Network(stack.pod_network, stack.ready, stack)
     finally:
@@ -361,16 +368,19 @@ class _Node:
                 tasks.create_task(self._become_ready(process), name="readiness"),
             ]
             await process.run_until_stopped()
-            if await asyncio.to_thread(daemon.host_is_shutting_down):
+            if shutting_down := await asyncio.to_thread(daemon.host_is_shutting_down):
                 # systemd allows this unit less time than pods may need.
                 wait = int((self.config.shutdown_grace_seconds + 10) * 1e6)
                 daemon.notify(f"EXTEND_TIMEOUT_USEC={wait}")
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
             else:
                 restarting = await asyncio.to_thread(daemon.unit_is_restarting, "kybern-node.service")
-                await self.agent.extend_lease(restarting=restarting)
+                await asyncio.gather(self.agent.extend_lease(restarting=restarting), self.network.hand_over())
             for part in parts:
                 part.cancel()
+        if shutting_down:
+            # No pod is left to ask, and its socket would keep the data directory's disk from being unmounted.
+            await handover.dismiss(self.config.data_dir)
 
     async def _become_ready(self, process: daemon.Daemon) -> None:
         """Tell systemd when the node is ready, and why whenever this machine is not the node."""

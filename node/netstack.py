@@ -29,13 +29,8 @@ from kybern.formatting import sentence, several
 from kybern.key import Key
 from kybern.reasons import FindingReason
 from kybern.tasks import supervise
-from node.dns.docker_names import DockerNames
-from node.dns.overrides import OverridingResolver
-from node.dns.responder import Responder
-from node.dns.server import DnsServer
-from node.dns.services import InformerDirectory
-from node.dns.upstream import Forwarder, Upstreams
-from node.dns.zone import Zone
+from node.dns.stack import DnsStack
+from node.dns.upstream import Forwarder
 from node.findings import on_node, see_log, warning
 from node.network.informers import NetworkInformers
 from node.network.interface import PodNetwork
@@ -43,6 +38,7 @@ from node.network.ipam import parse_address, parse_any
 from node.network.l2_announcer import L2Announcer
 from node.network.linux import sysctl
 from node.network.linux.commands import RoutingError, run_tool
+from node.network.linux.fd_store import FdStore
 from node.network.linux.firewall_monitor import FirewallMonitor
 from node.network.linux.host_addresses import HostAddresses
 from node.network.linux.monitor import LinkMonitor
@@ -74,6 +70,9 @@ from node.proxy.nftables import SERVICE_TABLE, NftablesRouting, ipv6_routing
 from node.proxy.proxier import Proxier
 from node.proxy.reserved import Reserved, reserved_of
 from node.proxy.rules import PREFIX
+from node.standby.handover import Handover
+from node.standby.records import Recorder
+from node.standby.sockets import AgentSockets
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +85,8 @@ class NetworkStack:
     `pod_network` can be used from the start: it refuses (NetworkError) until the node has its range. `run` keeps
     everything going until it is cancelled, and leaves links and rules in force then. Informers are shared: pass the
     agent's own `Informers` and run them there (after this was made), or none to have them made and run here.
-    `pods` follows the agent's informer of this node's pods.
+    `pods` follows the agent's informer of this node's pods. With `outlives`, a stand-in serves the sockets of DNS and
+    of the relays after this process has ended.
     """
 
     def __init__(
@@ -96,6 +96,8 @@ class NetworkStack:
         clock: Clock,
         informers: Informers | None = None,
         live: LiveSettings | None = None,
+        *,
+        outlives: bool = False,
     ) -> None:
         """Nothing is touched before `run`.
 
@@ -129,9 +131,9 @@ class NetworkStack:
         self._problems = ObjectProblems(self._events, config.data_dir / "refused-rules.json")
         reserved = settings.reserved_ports | {("tcp", port) for port in settings.local_ports}
         namespaces = self._informers.of(kinds.NAMESPACES)
-        self._loopback = LoopbackPorts(PodRelays(self.pods, settings.ipv6), self._problems, reserved)
-        published = ServiceRelays(shared.services, namespaces, settings.address)
-        self._service_loopback = LoopbackPorts(published, self._problems, reserved)
+        relays = (PodRelays(self.pods, settings.ipv6), ServiceRelays(shared.services, namespaces, settings.address))
+        store = FdStore()
+        loopback = [LoopbackPorts(source, self._problems, reserved, store) for source in relays]
         # Called when `address_problem` or `proxy_problem` may have changed.
         self.on_change: Callable[[], None] = lambda: None
         listening = parse_any(config.agent_address.rpartition(":")[0].strip("[]"))
@@ -156,7 +158,14 @@ class NetworkStack:
         self._guarded = GuardedPodNetwork(
             self._cni or self._network, self.pods, enforcers, self._ports_changed, prepare
         )
-        self._dns = self._make_dns(config, clock)
+        try:
+            self._dns = DnsStack(settings, config.upstream_dns, self._live, shared, namespaces, self.pods, clock, store)
+        except ValueError as error:
+            raise StartupError(f"upstream_dns: {error}") from error
+        recorder = Recorder(store, settings, config.upstream_dns, self._live, self._informers, self.pods)
+        lists = (shared.synced, self.pods.synced)
+        handover = Handover(config.data_dir, store) if outlives else None
+        self.sockets = AgentSockets(store, self._dns.server, loopback, recorder, handover, lists, namespaces.synced)
 
     def _make_proxier(
         self, backend: RoutingBackend, flows: Conntrack, clock: Clock, ipv6: Ipv6Ranges | None
@@ -165,44 +174,25 @@ class NetworkStack:
 
         def reserved() -> Reserved:
             hosts = reserved_of(settings, shared.nodes.all(), shared.slices_of(API_SERVICE), self._addresses.current)
-            servers = ((parse_any(server.host), server.port) for server in self._upstreams.current())
+            servers = ((parse_any(server.host), server.port) for server in self._dns.upstreams.current())
             return replace(hosts, name_servers=frozenset((host, port) for host, port in servers if host is not None))
 
         return Proxier(
             settings.node, shared, backend, flows, clock, self.pods, ipv6, reserved=reserved, problems=self._problems
         )
 
-    def _make_dns(self, config: NodeConfig, clock: Clock) -> DnsServer:
-        settings = self.settings
-        try:
-            upstreams = self._upstreams = Upstreams(config.upstream_dns, settings.dns, clock)
-        except ValueError as error:
-            raise StartupError(f"upstream_dns: {error}") from error
-        directory = InformerDirectory(self.informers)
-        self._forwarder = Forwarder(upstreams, clock)
-        resolver = self._resolver = OverridingResolver(
-            self._live,
-            self._forwarder,
-            lambda servers: Forwarder(Upstreams(servers, settings.dns, clock), clock),
-        )
-        docker_names = DockerNames(settings, directory, self.pods, self._informers.of(kinds.NAMESPACES).get)
-        responder = Responder(Zone(settings, directory), directory, resolver, docker_names)
-        return DnsServer(responder, str(settings.dns), settings.dns_port)
-
     async def _run_pod_network(self) -> None:
         await self.perimeter.ready.wait()
         await self._reconciler.run()
 
-    async def _serve_dns(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._dns.run(), name="dns-server")
-            await self.proxier.ready.wait()
-            # Legacy (0.1.0): a client that keeps its socket would stay on the DNS port where its agent listened.
-            address, port = self.settings.dns, self.settings.dns_port
-            try:
-                await KernelConntrack().clear_stale(ExpectedFlows({Target(address, DNS_PORT): {Target(address, port)}}))
-            except OSError as error:
-                log.warning("old UDP flows to the cluster DNS cannot be cleared: %s", error)
+    async def _clear_dns_flows(self) -> None:
+        await self.proxier.ready.wait()
+        # Legacy (0.1.0): a client that keeps its socket would stay on the DNS port where its agent listened.
+        address, port = self.settings.dns, self.settings.dns_port
+        try:
+            await KernelConntrack().clear_stale(ExpectedFlows({Target(address, DNS_PORT): {Target(address, port)}}))
+        except OSError as error:
+            log.warning("old UDP flows to the cluster DNS cannot be cleared: %s", error)
 
     async def _follow_pools(self) -> None:
         current = self._live.current
@@ -274,7 +264,7 @@ class NetworkStack:
             (reasons.POLICY_RULES_STALE, self.policies.loop.problem, rules),
             (reasons.ROUTES_STALE, self._reconciler.problem, see_log()),
             (reasons.TUNNEL_FAILED, self._network.tunnel_problem, tunnels),
-            (reasons.CLUSTER_DNS_DOWN, self._dns.problem, listeners),
+            (reasons.CLUSTER_DNS_DOWN, self._dns.server.problem, listeners),
         ]
         if self._sources is not None:
             faults.append((reasons.SOURCES_UNCHECKED, self._sources.loop.problem or self._sources.unsupported, rules))
@@ -326,11 +316,11 @@ class NetworkStack:
     async def silent_name_servers(self) -> list[Finding]:
         """Findings for the upstream servers, and those of stub domains, if none of them answers."""
         found = []
-        if problem := await self._forwarder.problem(()):
+        if problem := await self._dns.forwarder.problem(()):
             cause = f"The node's pods cannot resolve names outside the cluster: {problem}."
             step = on_node("check its name servers, or set upstream_dns in node.yaml", "cat /etc/resolv.conf")
             found.append(warning(reasons.UPSTREAM_DNS_DOWN, cause, step))
-        stubs = {name: stub for name, stub in self._resolver.stubs.items() if isinstance(stub, Forwarder)}
+        stubs = {name: stub for name, stub in self._dns.resolver.stubs.items() if isinstance(stub, Forwarder)}
         answers = await asyncio.gather(*(stub.problem(name) for name, stub in stubs.items()))
         if silent := [f"{'.'.join(name)} ({problem})" for name, problem in zip(stubs, answers, strict=True) if problem]:
             step = Next("Check those servers, or correct dns.stub_domains", "kybern config get dns")
@@ -359,7 +349,7 @@ class NetworkStack:
 
         Needs the Node object with its range: do not wait for this before the node is registered.
         """
-        for part in (self._reconciler, self.proxier, self._dns, self._proxier6):
+        for part in (self._reconciler, self.proxier, self._dns.server, self._proxier6):
             if part is not None:
                 await part.ready.wait()
 
@@ -393,10 +383,9 @@ class NetworkStack:
             "service routing": self.proxier.run,
             "load balancers": self._announcer.run,
             "health checks": self._checks.run,
-            "host ports on loopback": self._loopback.run,
-            "Services on loopback": self._service_loopback.run,
+            "cluster DNS and relays": self.sockets.run,
             "network policies": self.policies.run,
-            "cluster DNS": self._serve_dns,
+            "old flows of DNS": self._clear_dns_flows,
             "address pools": self._follow_pools,
             "ingress": self._ingress.run,
         }
@@ -464,6 +453,7 @@ class NetworkStack:
 
     async def close(self) -> None:
         """Stop the pod network's thread; `pod_network` must not be used afterwards."""
+        self.sockets.close()
         await self._network.close()
 
 

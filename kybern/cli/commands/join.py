@@ -100,13 +100,19 @@ def join_master(
     # Joining the store empties the member, and takes a majority without it.
     is_member = same_cluster and asyncio.run(is_working_member(layout.folder))
     services = service_manager(layout)
+    # A node that becomes a master keeps its agent meanwhile: a join may take longer than its pods are left in place.
+    agent = [name for name in daemons if name == "kybern-node" and same_cluster and start]
+    others = [name for name in daemons if name not in agent]
     # A running member locks its data directory.
-    services.stop(daemons[::-1])
+    services.stop(others[::-1])
     if not is_member:
         join_store(layout.folder)
     if not start:
         typer.echo(f"Next: {start_command(daemons)}")
         return
+    if agent:
+        services.start(others)
+        services.stop(agent)
     services.start(daemons)
     typer.echo(
         f"The master {manifest.name} is running. For kubectl: export KUBECONFIG={layout.folder}/admin.kubeconfig"

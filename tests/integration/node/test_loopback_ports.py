@@ -16,6 +16,7 @@ from typing_extensions import override
 from kybern.api.types import Pod
 from kybern.api.types.base import Object
 from kybern.key import Key
+from node.network.linux.fd_store import FdStore
 from node.network.local_pods import LocalPods, PlacedPod
 from node.network.problems import ObjectProblems
 from node.proxy.loopback import LoopbackPorts
@@ -69,11 +70,14 @@ class Node(LocalPods, ObjectProblems):
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
     pods = Node()
-    task = asyncio.create_task(LoopbackPorts(PodRelays(pods, None), pods, {("tcp", RESERVED)}).run())
+    store = FdStore()
+    store.queue()
+    task = asyncio.create_task(LoopbackPorts(PodRelays(pods, None), pods, {("tcp", RESERVED)}, store).run())
     yield pods
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await task
+    store.close()
 
 
 def test_which_ports_are_relayed() -> None:
@@ -98,6 +102,20 @@ async def test_tcp_is_relayed_until_the_port_changes(node: Node) -> None:
     assert "the node uses that port itself" in await node.start(hostPort=RESERVED, containerPort=80)
     with pytest.raises(ConnectionRefusedError):
         await asyncio.open_connection("127.0.0.1", port)
+
+
+async def test_urgent_data_does_not_stall_a_connection(node: Node) -> None:
+    port = free_port()
+    with socket.create_server((POD, 0)) as listener:
+        listener.settimeout(60)
+        assert await node.start(hostPort=port, containerPort=listener.getsockname()[1]) == ""
+        with socket.create_connection(("127.0.0.1", port)) as client:
+            client.sendall(b"before!", socket.MSG_OOB)
+            client.sendall(b" after")
+        server, _ = await asyncio.to_thread(listener.accept)
+        with server, server.makefile("rb") as stream:
+            server.settimeout(60)
+            assert await asyncio.to_thread(stream.read) == b"before after"
 
 
 async def test_udp_is_relayed(node: Node) -> None:

@@ -7,9 +7,7 @@ It takes too long for CI:
 
 from __future__ import annotations
 
-import json
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +19,7 @@ from tests.lab.machines.asking import ADMIN, join_line, until_serving
 from tests.lab.machines.hosts import CHECKOUT, Host, Site, wait_for
 from tests.lab.machines.packages import WHEEL
 from tests.lab.machines.reboots import BALANCER, powered
+from tests.lab.visitors import PROGRAM, visited
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
 
@@ -63,12 +62,7 @@ def crowd(m1: Host) -> None:
 def test_no_request_fails(machines: Site, host: str, command: str) -> None:
     m1 = machines["m1"]
     crowd(m1)
-    visitor = m1.outside(sys.executable, str(Path(__file__).with_name("visiting.py")), BALANCER)
-    with subprocess.Popen(visitor, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as visiting:
-        assert visiting.stdout is not None
-        assert visiting.stdout.readline() == "answered\n"
+    with visited(command, m1.outside(sys.executable, str(PROGRAM), BALANCER)) as visits:
         print(machines[host](command, timeout=600))
-        visits = json.loads(visiting.communicate()[0])
-    print(visits)
     assert m1(_PLACES).split() == ["m1", "m1"]
-    assert visits["failures"] == []
+    assert visits.failures == []

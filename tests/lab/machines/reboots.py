@@ -8,7 +8,6 @@ It takes too long for CI:
 from __future__ import annotations
 
 import contextlib
-import json
 import shutil
 import subprocess
 import sys
@@ -23,6 +22,7 @@ import pytest
 from tests.lab.machines import packages
 from tests.lab.machines.asking import ADMIN, join_line, until_serving
 from tests.lab.machines.hosts import CHECKOUT, Host, Site, hosts
+from tests.lab.visitors import PROGRAM, visited
 from tests.manual import session, typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(2400)]
@@ -108,16 +108,11 @@ def test_a_rolling_reboot_of_all_machines_fails_no_request(machines: Site, tmp_p
     m1, before = machines["m1"], boot_ids(machines)
     (command,) = session("docs/reboots.md", "Reboot now")
     assert "outage" not in laptop(machines, tmp_path, typed("kybern cluster reboot --dry-run"))
-    visitor = m1.outside(sys.executable, str(Path(__file__).with_name("visiting.py")), BALANCER)
-    with subprocess.Popen(visitor, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as visiting:
-        assert visiting.stdout is not None
-        assert visiting.stdout.readline() == "answered\n"
+    with visited("the rolling reboot", m1.outside(sys.executable, str(PROGRAM), BALANCER)) as visits:
         output = laptop(machines, tmp_path, command)
-        visits = json.loads(visiting.communicate()[0])
-    print(visits)
     assert output.endswith("Rebooted 3 machines.\n")
     assert not set(before.values()) & set(boot_ids(machines).values())
-    assert visits["failures"] == []
+    assert visits.failures == []
     assert "SchedulingDisabled" not in m1(ADMIN + "kubectl get nodes")
 
 

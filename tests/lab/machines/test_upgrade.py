@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,10 +19,12 @@ from tests.lab.machines.asking import (
     WAIT,
     assert_installed,
     containers,
+    join_line,
     until_ready,
     until_serving,
 )
 from tests.lab.machines.hosts import CHECKOUT, Host, Site, wait_for
+from tests.lab.visitors import CLUSTER_DNS, PROGRAM, visited
 
 pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1200)]
 
@@ -75,6 +78,33 @@ def pod_states(master: Host) -> dict[str, object]:
     }
 
 
+def start_site(master: Host, node: Host) -> list[str]:
+    """Run a pod and its Service; returns the command of a visitor in that pod, which asks for the Service by name."""
+    kubectl = "kubectl --namespace visited"
+    master(f"""set -e; {ADMIN}kubectl create namespace visited
+        {kubectl} wait serviceaccount/default --for=create
+        {kubectl} run visited --image=kybern/hello:1 --overrides='{{"spec": {{"nodeName": "{node.name}"}}}}'
+        {kubectl} expose pod/visited --port=80 --target-port=8080
+        {kubectl} wait pod/visited --for=condition=Ready --timeout=4m""")
+    pid = node(f"docker inspect --format '{{{{.State.Pid}}}}' {containers(node, 'visited')[0]}").strip()
+    enter = ["nsenter", f"--net=/proc/{node.leader}/root/proc/{pid}/ns/net"]
+    return [*enter, sys.executable, str(PROGRAM), "visited.visited.svc.cluster.local", CLUSTER_DNS]
+
+
+def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, visitor: list[str]) -> None:
+    """Both restart the node's agent, which by then is one that hands its sockets over."""
+    (master.root / CHECKOUT / "node/agent/added_next.py").touch()
+    with visited("the next upgrade", visitor) as upgrade:
+        master.timed("kybern upgrade .", timeout=1000)
+        until_serving(master, 3)
+    assert "added_next.py" in installed_agent(node)
+    with visited("the promotion to master", visitor) as promotion:
+        node.timed(join_line(master("kybern token create --master"), "master"))
+        until_serving(master, 5)
+    assert_installed(node, "store", "master", "node")
+    assert (upgrade.failures, promotion.failures) == ([], [])
+
+
 @pytest.mark.parametrize(
     "release", [*(pytest.param(release, marks=pytest.mark.long) for release in earlier.RELEASES[1:-1]), earlier.LATEST]
 )
@@ -98,6 +128,7 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     m1(f"{WAIT} pod/archive-0 --for=delete")
     # Its sandbox may outlast the Pod.
     wait_for(lambda: len(containers(n1)) == 2 * (len(PODS) - 1))
+    visitor = start_site(m1, n1)
     running, states = containers(n1), pod_states(m1)
     # The agent may not have changed since the latest release.
     agent = m1.root / CHECKOUT / "node/agent"
@@ -105,9 +136,12 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     current = {path.name: path.read_bytes() for path in agent.glob("*.py")}
     assert installed_agent(n1) != current
 
-    m1.timed("kybern upgrade .", timeout=1000)
+    with visited(f"the upgrade from {release}", visitor) as visits:
+        m1.timed("kybern upgrade .", timeout=1000)
+        until_serving(m1, 3)
 
-    until_serving(m1, 3)
+    # The agents of these releases close the sockets of DNS when they stop.
+    assert [failure for failure in visits.failures if "look-up" not in failure] == []
     assert installed_agent(m1) == installed_agent(n1) == current
     assert_installed(m1, "store", "master")
     assert_installed(n1, "node")
@@ -141,3 +175,5 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
     for written_for in (earlier.LATEST, earlier.LATE_0_2):
         run_script(m1, written_for)
     sites.assert_holds_virtual_address(m1)
+    if release == earlier.LATEST:
+        assert_next_upgrade_and_promotion_fail_no_request(m1, n1, visitor)

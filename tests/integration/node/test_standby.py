@@ -17,6 +17,7 @@ import dnslib
 import pytest
 
 from kybern import daemon
+from node.network.linux.fd_store import FdStore
 from node.standby import agent_lock, handover
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -63,6 +64,20 @@ def machine(tmp_path: Path) -> Iterator[Machine]:
         yield Machine(tmp_path, stack)
 
 
+async def ask_during_a_start_that_fails(machine: Machine) -> None:
+    """The stand-in goes on while an agent waits for its lists, and when that agent ends."""
+
+    async def never_listed() -> None:
+        answers.append(await asyncio.to_thread(machine.resolve, "old.default.svc.cluster.local"))
+        taking.cancel()
+        await asyncio.Event().wait()
+
+    answers: list[list[str]] = []
+    taking = asyncio.create_task(handover.Handover(machine.folder, FdStore()).take(never_listed))
+    await asyncio.wait([taking])
+    assert answers == [["10.96.0.21"]]
+
+
 def test_names_and_connections_outlast_a_kill_and_a_stop(machine: Machine) -> None:
     first = machine.start_agent("old 10.96.0.21")
     client, server = machine.connect()
@@ -78,6 +93,7 @@ def test_names_and_connections_outlast_a_kill_and_a_stop(machine: Machine) -> No
         assert machine.resolve("git.example.org", tcp=True) == ["192.0.2.7"]
         received += stream.read(1 << 20)
         later_client, later_server = machine.connect()
+        asyncio.run(ask_during_a_start_that_fails(machine))
 
         second = machine.start_agent("new 10.96.0.22")
         received += stream.read(1 << 20)

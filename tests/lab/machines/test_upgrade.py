@@ -99,7 +99,7 @@ def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, 
         until_serving(master, 3)
     assert "added_next.py" in installed_agent(node)
     with visited("the promotion to master", visitor) as promotion:
-        node.timed(join_line(master("kybern token create --master"), "master"))
+        node.timed(join_line(master("kybern token create --master"), "master") + " --force")
         until_serving(master, 5)
     assert_installed(node, "store", "master", "node")
     assert (upgrade.failures, promotion.failures) == ([], [])

@@ -100,7 +100,8 @@ def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, 
     assert "added_next.py" in installed_agent(node)
     with visited("the promotion to master", visitor) as promotion:
         node.timed(join_line(master("kybern token create --master"), "master") + " --force")
-        until_serving(master, 5)
+        # Five daemons and the virtual address.
+        until_serving(master, 6)
     assert_installed(node, "store", "master", "node")
     assert (upgrade.failures, promotion.failures) == ([], [])
 

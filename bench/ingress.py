@@ -1,10 +1,10 @@
 """Ingress throughput: what a node compiles against a configuration written by hand, and what counts and logs cost.
 
 All route the same hosts to the same two endpoints, and set the same headers. wrk sends the requests, and another
-HAProxy answers them. Each round loads every variant for a second, in another order, and a figure is the median of the
+HAProxy answers them. Each round loads every variant briefly, in another order, and a figure is the median of the
 rounds' ratios. Runs in a network namespace of its own (root), and needs Debian's `wrk`.
 
-    python -m bench.ingress [--hosts 50] [--seconds 1] [--rounds 18] [--scheme http]
+    python -m bench.ingress [--hosts 50] [--seconds 2] [--rounds 9] [--scheme http]
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ PORTS = {
 # What is compared with what. `twin` is the same as `plain`, so its ratio shows how much is noise.
 COMPARISONS = {"plain": "by_hand", "twin": "plain", "counts": "plain", "log": "plain"}
 # Seconds for the last lines to reach the log.
-_AFTERMATH = 0.15
+_AFTERMATH = 0.6
 _CLONE_NEWNET = 0x40000000
 _DEFAULTS = "defaults\n  mode http\n  timeout connect 5s\n  timeout client 60s\n  timeout server 60s\n"
 
@@ -216,8 +216,8 @@ def main() -> None:
     """Arguments: how many hosts, and how long."""
     parser = argparse.ArgumentParser(description="Measure the Ingress proxy.")
     parser.add_argument("--hosts", type=int, default=50)
-    parser.add_argument("--seconds", type=int, default=1, help="for each variant in each round")
-    parser.add_argument("--rounds", type=int, default=18)
+    parser.add_argument("--seconds", type=int, default=2, help="for each variant in each round")
+    parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--scheme", choices=SCHEMES, help="default: both")
     arguments = parser.parse_args()
     if arguments.rounds < 2:

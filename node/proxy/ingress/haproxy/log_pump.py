@@ -16,9 +16,10 @@ from node.proxy.ingress.haproxy.process import Haproxy, send
 log = logging.getLogger(__name__)
 
 _PIECE_BYTES = 256 * 1024
-# After a smaller piece than this, lines are left to gather for some seconds.
+# After a smaller piece than this, lines are left to gather for some seconds. HAProxy sends each line by itself
+# until the socket is full, so a busy site costs it much less with a long pause.
 _SMALL_PIECE_BYTES = 16 * 1024
-_PAUSE = 0.1
+_PAUSE = 0.5
 # Seconds for which HAProxy keeps a silent connection; about the most that it takes.
 _IDLE_TIMEOUT = 2_000_000
 _EXIT_TIMEOUT = 1.0

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 
+from kybern.api.helpers.node_network import is_public
 from kybern.config import changes, paths, settings
 from kybern.config.loading import to_builtins
 from kybern.config.models import Cluster
@@ -56,6 +57,12 @@ def for_drill(base: Cluster, stored: Document, destination: str, networks: Seque
     if original.public_address_of:
         base, stored = replace(base, public_address_of={}), paths.without(stored, ["public_address_of"])
         notes.append("the setting public_address_of is left out, because it is about the original's machines")
+    if original.public_addresses == "auto" and not all(map(is_public, original.public_address_of.values())):
+        stored = paths.with_value(stored, ["public_addresses"], "undecided")
+        notes.append(
+            "published ports stay closed at public addresses, as on some of those machines; "
+            "`kybern config set public_addresses=auto` opens them"
+        )
     stored = paths.with_value(stored, ["volume_backup", "destination"], destination) | {"drill": True}
     settings.overlay(base, settings.known(stored))
     return DrillSettings(base, stored, withheld, notes)

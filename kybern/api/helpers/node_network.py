@@ -4,11 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
+from ipaddress import IPv4Address, IPv4Network
 
 import msgspec
 
+from kybern.api.syntax import ip
+
 ANNOTATION = "kybern.io/network"
 MAX_ENDPOINTS = 4
+# No visitor reaches these. The ranges for documentation count as public, because labs stand in for the internet so.
+_NOT_PUBLIC = tuple(
+    IPv4Network(text)
+    for text in (
+        "0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.0.0.0/24",
+        "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3",
+    )
+)  # fmt: skip
 
 
 class NodeNetwork(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
@@ -38,3 +49,9 @@ def _decode(text: str) -> NodeNetwork | None:
         return msgspec.json.decode(text, type=NodeNetwork)
     except msgspec.DecodeError:
         return None
+
+
+def is_public(text: str) -> bool:
+    """Whether the text is an IPv4 address that visitors from the internet can reach."""
+    address = ip.parse_address(text)
+    return isinstance(address, IPv4Address) and not any(address in network for network in _NOT_PUBLIC)

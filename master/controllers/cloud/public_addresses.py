@@ -15,7 +15,7 @@ from kybern import reasons
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import machines
-from kybern.api.helpers.node_network import MAX_ENDPOINTS, network_of
+from kybern.api.helpers.node_network import MAX_ENDPOINTS, is_public, network_of
 from kybern.api.syntax import ip
 from kybern.api.types import EndpointSlice, Node, Service
 from kybern.api.types.cluster import PUBLIC_ADDRESSES
@@ -39,14 +39,6 @@ _EXTERNAL = "ExternalIP"
 _MAX_NAMED_PORTS = 30
 # Seconds for which a node that is named in the settings may take to join.
 _JOINING = 600.0
-# No visitor reaches these. The ranges for documentation count as public, because labs stand in for the internet so.
-_NOT_PUBLIC = tuple(
-    IPv4Network(text)
-    for text in (
-        "0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.0.0.0/24",
-        "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3",
-    )
-)  # fmt: skip
 
 
 def _reported(node: Node) -> list[str]:
@@ -56,8 +48,7 @@ def _reported(node: Node) -> list[str]:
     texts = [] if network is not None and network.nat else [node.internal_ip]
     texts += network.endpoints[:MAX_ENDPOINTS] if network is not None else ()
     texts += _external(node)[:MAX_ENDPOINTS] if node.spec.provider_id else ()
-    addresses = (address for address in map(ip.parse_address, texts) if isinstance(address, IPv4Address))
-    return list(dict.fromkeys(str(a) for a in addresses if not any(a in network for network in _NOT_PUBLIC)))
+    return list(dict.fromkeys(str(ip.parse_address(text)) for text in texts if is_public(text)))
 
 
 def _external(node: Node) -> list[str]:

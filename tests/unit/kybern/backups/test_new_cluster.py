@@ -169,9 +169,21 @@ def test_a_drill_announces_no_address_of_the_original(network, comes_back):
     assert len(drill.notes) == 2
 
 
-def test_a_restored_cluster_has_no_public_address_of_the_originals_machines():
-    base = Cluster(public_addresses="auto", public_address_of={"n1": "203.0.113.1"})
-    drill = drill_settings.for_drill(base, {"public_address_of": {"n2": "203.0.113.2"}}, "/mnt/other", [])
+@pytest.mark.parametrize(
+    ("in_files", "stored", "expected"),
+    [
+        ("auto", {}, "auto"),
+        ("auto", {"public_address_of": {"n2": "203.0.113.2"}}, "auto"),
+        ("never", {"public_address_of": {"n2": "none"}}, "never"),
+        # These entries have kept the ports closed at the addresses of a node's interfaces.
+        ("auto", {"public_address_of": {"n2": "none"}}, "undecided"),
+        ("undecided", {"public_addresses": "auto", "public_address_of": {"n2": "10.7.0.2"}}, "undecided"),
+    ],
+)
+def test_a_restored_cluster_has_no_stated_address_and_opens_no_port_that_one_kept_closed(in_files, stored, expected):
+    base = Cluster(public_addresses=in_files, public_address_of={"n1": "203.0.113.1"})
+    drill = drill_settings.for_drill(base, stored, "/mnt/other", [])
     now = settings.overlay(drill.base, drill.stored)
-    assert (now.public_addresses, now.public_address_of, drill.withheld) == ("auto", {}, {})
+    assert (now.public_addresses, now.public_address_of, drill.withheld) == (expected, {}, {})
     assert "public_address_of is left out" in drill.notes[0]
+    assert ("public_addresses=auto" in drill.notes[-1]) == (expected == "undecided")

@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 # Seconds for which a master keeps a site's samples.
 RECENT = 300
+# The most sites that a node reports to the masters, and of which a master keeps a history.
+MAX_SITES = 4000
 # The kinds of sites.
 API_VERSIONS = {"Ingress": "networking.k8s.io/v1", "HTTPRoute": "gateway.networking.k8s.io/v1"}
 

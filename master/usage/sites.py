@@ -6,10 +6,9 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 
 from kybern.pb.v1 import node_agent_pb2 as pb
-from kybern.sites import RECENT, Counts, Sample, Site, total
+from kybern.sites import MAX_SITES, RECENT, Counts, Sample, Site, total
 from master.usage.history import History, Measures
 
-MAX_SITES = 4000
 # All are per second. Response times are kept as their sum, so that a mean over minutes weighs each request alike.
 MEASURES = Measures(
     ("requests", "clientErrors", "serverErrors", "responseSeconds"),

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
+from itertools import chain, islice, zip_longest
 
 from prometheus_client.metrics_core import CounterMetricFamily, Metric
 
 from kybern.pb.v1 import node_agent_pb2 as pb
-from kybern.sites import Counts, Site, total
+from kybern.sites import MAX_SITES, Counts, Site, total
 
 _LABELS = ("kind", "namespace", "name")
 # In the order of `Counts`.
@@ -30,6 +32,15 @@ def as_metrics(totals: Mapping[Site, Counts]) -> list[Metric]:
 
 
 def as_message(epoch: str, totals: Mapping[Site, Counts]) -> pb.ProxyStats:
-    """The part of a node's statistics. Sites without requests are left out."""
-    sites = (pb.SiteStats(**site._asdict(), **counts._asdict()) for site, counts in totals.items() if counts.requests)
+    """The part of a node's statistics. Sites without requests are left out.
+
+    So are those beyond `MAX_SITES`, from the namespaces with the most: a message that is too large would cost the node
+    its usage figures.
+    """
+    by_namespace: dict[str, list[Site]] = defaultdict(list)
+    for site, counts in totals.items():
+        if counts.requests:
+            by_namespace[site.namespace].append(site)
+    in_turns = filter(None, chain.from_iterable(zip_longest(*by_namespace.values())))
+    sites = (pb.SiteStats(**site._asdict(), **totals[site]._asdict()) for site in islice(in_turns, MAX_SITES))
     return pb.ProxyStats(epoch=epoch, sites=sites)

@@ -43,6 +43,15 @@ def test_counters_of_nodes_add_up_through_restarts_and_silences() -> None:
     assert requests("n1", stats(9001), 340) == 1
 
 
+def test_the_sites_of_one_tenant_neither_outgrow_a_message_nor_push_anothers_out() -> None:
+    big = 2**40
+    many = (Site("Ingress", namespace * 63, f"{n:0253}", "u" * 36) for namespace in "ab" for n in range(7000))
+    message = as_message("first", dict.fromkeys((*many, SHOP), Counts(big, big, big, big, big, 1.5)))
+    # gRPC refuses more than 4 MiB, and the usage of the node's pods is in the same message.
+    assert message.ByteSize() < 2 * 2**20
+    assert SHOP.name in {site.name for site in message.sites}
+
+
 def test_history_has_rates_and_a_gap_for_no_data() -> None:
     traffic = SiteTraffic()
     for step in range(13):

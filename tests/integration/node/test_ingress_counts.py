@@ -8,8 +8,11 @@ import os
 import signal
 from collections import Counter
 
+import pytest
+
 from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import NGINX
+from node.proxy.ingress.haproxy import counters
 from node.proxy.ingress.metrics import as_metrics
 from node.proxy.ingress.server import IngressServer
 from tests.integration.node.ingress_proxy import Proxy, on_the_agents_loop
@@ -76,6 +79,28 @@ async def test_counts_equal_the_clients_across_reloads(proxy: Proxy) -> None:
             assert (await reader.read()).startswith(b"HTTP/1.1 200")
         await expect(server, {"Ingress a/shop 2xx": answers["a"] + 1})
         await eventually_async(lambda: len(proxy.workers()) == 1, "the old workers end")
+
+
+@on_the_agents_loop
+async def test_an_old_worker_with_an_idle_connection_costs_no_readings_of_statistics(proxy: Proxy) -> None:
+    """Each has a row for every backend, and a tenant who keeps editing leaves up to 100 workers behind."""
+    asked: Counter[str] = Counter()
+    ask = counters._Worker.ask
+
+    async def counted(worker: counters._Worker, command: str) -> str:
+        asked[command[:9]] += 1
+        return await ask(worker, command)
+
+    async with proxy.agent():
+        await proxy.settle()
+        _, writer = await asyncio.open_connection("127.0.0.1", proxy.ports[0])
+        with contextlib.closing(writer), pytest.MonkeyPatch.context() as patch:
+            writer.write(b"GET / HTTP/1.1\r\n")
+            patch.setattr(counters, "_STOPPING_INTERVAL", 0.01)
+            await proxy.settle()
+            patch.setattr(counters._Worker, "ask", counted)
+            await eventually_async(lambda: asked["show info"] >= 40, "the workers are looked at")
+    assert asked["show stat"] < 10
 
 
 @on_the_agents_loop

@@ -19,7 +19,7 @@ from node.proxy.ingress.haproxy.process import Haproxy, send
 
 log = logging.getLogger(__name__)
 
-# Seconds between readings that nobody has asked for: usually, and while an old worker waits to end.
+# Seconds between looks at the workers that nobody has asked for: usually, and while an old worker waits to end.
 _INTERVAL = 60.0
 _STOPPING_INTERVAL = 1.0
 # Seconds after which a silent worker is given up, and for which a caller waits for new counts.
@@ -52,6 +52,8 @@ class _Worker:
     sites: Mapping[str, Site]
     counted: dict[str, Counts] = field(default_factory=dict)
     stopping: bool = False
+    # How many connections it had at the last reading since it began to stop.
+    connections: str = ""
     # The connection on which its access log comes, if it has one.
     log: asyncio.StreamWriter | None = None
 
@@ -120,7 +122,7 @@ class RequestCounters:
             while True:
                 self._wake.clear()
                 waiting, self._waiting = self._waiting, []
-                await self._read_all()
+                await self._read_all(asked=bool(waiting))
                 for done in waiting:
                     done.set()
                 with contextlib.suppress(TimeoutError):
@@ -130,9 +132,9 @@ class RequestCounters:
             while self._workers:
                 self._workers.popitem()[1].writer.close()
 
-    async def _read_all(self) -> None:
+    async def _read_all(self, *, asked: bool) -> None:
         for pid in list(self._workers):
-            await self._read(pid)
+            await self._read(pid, asked=asked)
         # A signal that was repeated, or somebody's own reload, has started a worker that `follow` has not seen.
         if all(worker.stopping for worker in self._workers.values()):
             await self._connect(inherited=False)
@@ -141,14 +143,17 @@ class RequestCounters:
         }
         self.totals = {site: counts for site, counts in self.totals.items() if site in served}
 
-    async def _read(self, pid: str) -> None:
+    async def _read(self, pid: str, *, asked: bool) -> None:
         worker = self._workers[pid]
         try:
             # In this order, the statistics of a worker without connections are its last.
             info = await worker.info()
-            for site, counts in await worker.added():
-                self.totals[site] = total([self.totals.get(site, Counts()), counts])
             worker.stopping = info["Stopping"] != "0"
+            # Statistics have a row for every backend, and an old worker may keep a WebSocket for an hour.
+            if asked or (worker.stopping and worker.connections != info["CurrConns"]):
+                for site, counts in await worker.added():
+                    self.totals[site] = total([self.totals.get(site, Counts()), counts])
+                worker.connections = info["CurrConns"] if worker.stopping else ""
             if not worker.stopping and worker.log is not None and worker.log.is_closing():
                 worker.log = await self._pump.attach(self._socket, with_past=False)
             if not worker.stopping or info["CurrConns"] != "0":

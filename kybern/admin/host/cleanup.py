@@ -26,6 +26,8 @@ _CONFIGURATION = r"(cluster|store|master|node)\.yaml|admin\.kubeconfig|(record|l
 _PKI = (
     r"(ca|store-ca|admin|master|master-client|store|store-client|node)\.(crt|key)|(service-account|encryption)\.key"
     r"|(alerts|revocations)\.copy|replacement\.json|encryption\.pending"
+    # Without systemd, a master has no cache folder.
+    r"|usage-history"
 )
 _RUN = r"kybern-(store|master|node)\.(pid|log|ready)"
 # Data directories and their locks. The manual has the store set aside as store.old, which holds Secrets too.

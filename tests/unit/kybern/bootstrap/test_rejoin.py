@@ -23,6 +23,7 @@ from kybern.config.models import CriRuntime, MasterConfig, NodeConfig, StoreConf
 from kybern.config.settings import for_nodes
 from kybern.pki import check_files, utc_now
 from kybern.struct import replace
+from master.usage import saving
 from tests.seeds import tiered
 from tests.unit.kybern.bootstrap.commands import contents, init
 
@@ -100,6 +101,12 @@ def test_join_force_replaces_only_a_nodes_certificate(node: Site, capsys: Captur
     assert stat.S_IMODE(copies.stat().st_mode) == 0o700
     assert f"The previous files are in {copies}" in capsys.readouterr().out
     assert copies in cleanup.config_paths(Layout(node.host, node.host))
+
+
+def test_a_reset_removes_the_usage_history_of_a_master_without_systemd(tmp_path: Path) -> None:
+    (history := tmp_path / "pki" / saving.FILE).parent.mkdir()
+    history.touch()
+    assert cleanup.config_paths(Layout(tmp_path, tmp_path)) == [history]
 
 
 def test_joining_makes_a_superseded_machine_eligible_again(node: Site) -> None:

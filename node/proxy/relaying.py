@@ -160,10 +160,12 @@ class Relaying:
         self._connections[name] = spawn(run(), name="loopback-connection")
 
     def _end(self, name: Name) -> None:
-        # Closing would tell the peers nothing while the store's queue has the sockets.
+        # Closing would tell the peers nothing while the store's queue has the sockets. After a kill, the next process
+        # may find them there: it reads the end of a stream, but a UDP socket that is shut down never comes to one.
         for descriptor in self._store.get(name)[:2]:
             with _borrowed(descriptor) as sock, contextlib.suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
+                if sock.type == socket.SOCK_STREAM:
+                    sock.shutdown(socket.SHUT_RDWR)
         self._store.drop(name)
 
 

@@ -26,8 +26,9 @@ _QUEUE_BYTES = 16 << 20
 # asm-generic/socket.h: like SO_SNDBUF, but root may exceed net.core.wmem_max.
 _SO_SNDBUFFORCE = 32
 _FLUSH_DELAY = 1.0
-# Of entries that were dropped, this many may still be queued.
-_MAX_DROPPED = 256
+# Of entries that were dropped, this many may still be queued, or a quarter of the present ones. Linux counts queued
+# descriptors for the user, and lets no unprivileged process of that user pass any once they exceed its RLIMIT_NOFILE.
+_MAX_DROPPED = 16
 
 
 def send(sock: socket.socket, data: bytes, descriptors: Sequence[int]) -> None:
@@ -149,7 +150,7 @@ class FdStore:
             self._queued += 1
 
     def _flush_soon(self) -> None:
-        if self._queued - len(self._entries) > _MAX_DROPPED:
+        if self._queued - len(self._entries) > max(_MAX_DROPPED, len(self._entries) // 4):
             self.flush()
         elif self._flushing is None and self._pair:
             self._flushing = asyncio.get_running_loop().call_later(_FLUSH_DELAY, self.flush)

@@ -57,7 +57,7 @@ def for_drill(base: Cluster, stored: Document, destination: str, networks: Seque
     if original.public_address_of:
         base, stored = replace(base, public_address_of={}), paths.without(stored, ["public_address_of"])
         notes.append("the setting public_address_of is left out, because it is about the original's machines")
-    if original.public_addresses == "auto" and not all(map(is_public, original.public_address_of.values())):
+    if original.public_addresses == "auto" and not all(map(is_public, original.stated_addresses.values())):
         stored = paths.with_value(stored, ["public_addresses"], "undecided")
         notes.append(
             "published ports stay closed at public addresses, as on some of those machines; "

@@ -235,7 +235,7 @@ class Cluster(_Config):
     # `never` they do not. `undecided` is `never` with a warning. `kybern init` gives a new cluster `auto`.
     public_addresses: Annotated[Literal["auto", "never", "undecided"], OMIT_DEFAULT] = "undecided"
     # Public IPv4 addresses by node, instead of those on its interfaces: `{n1: 203.0.113.7}`. `none` gives a node none.
-    # They apply whatever `public_addresses` says.
+    # They apply whatever `public_addresses` says. An empty value withdraws an entry of the masters' files.
     public_address_of: Annotated[dict[str, str], OMIT_DEFAULT] = msgspec.field(default_factory=dict)
     # The socket of the cloud provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`.
     # Empty for bare machines.
@@ -309,6 +309,11 @@ class Cluster(_Config):
     # Whether this cluster was restored from a backup and does not replace the original yet. `kybern backup restore`
     # sets it, and `kybern backup take-over` ends it.
     drill: Annotated[bool, OMIT_DEFAULT] = False
+
+    @property
+    def stated_addresses(self) -> dict[str, str]:
+        """The entries of `public_address_of` that are not withdrawn."""
+        return {node: text for node, text in self.public_address_of.items() if text}
 
 
 class StoreConfig(_Config):

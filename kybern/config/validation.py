@@ -115,7 +115,7 @@ def _check_public_addresses(cluster: Cluster, cluster_ranges: Ranges, named: Fie
     for node, text in cluster.public_address_of.items():
         if problems := names.subdomain(node):
             raise ValueError(f"{field}: {node[:64]!r} is not the name of a node: {problems[0]}")
-        if text == NO_ADDRESS:
+        if text in ("", NO_ADDRESS):
             continue
         _check_reachable(f"{field}.{node}", text, cluster, cluster_ranges, named)
         if text == cluster.virtual_address:

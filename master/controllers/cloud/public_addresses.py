@@ -61,7 +61,7 @@ def grant(nodes: Collection[Node], masters: Collection[ip.Address], cluster: Clu
     No node gets the address of another machine, or one that the cluster gives out. An address that several nodes
     report stays with the Ready node that has it, and otherwise goes to the oldest Ready one.
     """
-    stated = cluster.public_address_of
+    stated = cluster.stated_addresses
     internal = {node.internal_ip for node in nodes} | set(map(str, masters))
     ranges = [net for nets in changes.given_out(cluster).values() for net in nets if isinstance(net, IPv4Network)]
 
@@ -121,7 +121,7 @@ def _ignored(stated: Mapping[str, str], nodes: Collection[str], granted: Granted
             why = f"{text} is another machine's address" if name in nodes else "there is no such node"
             cause = f"The setting public_address_of.{name} has no effect, because {why}."
             step = Next(
-                "Correct it, or remove it", command_line("kybern", "config", "unset", f"public_address_of.{name}")
+                "Correct it, or remove it", command_line("kybern", "config", "set", f"public_address_of.{name}=")
             )
             yield Finding(reasons.PUBLIC_ADDRESS_IGNORED, cause, step, CLUSTER, severity=Severity.WARNING)
             return
@@ -174,7 +174,7 @@ class PublicAddressController(Controller):
         cluster, nodes = self.context.settings.current, list(self._nodes.all())
         masters = machines.master_addresses(self._slices.indexed(_OF_API, ""))
         granted = await self.decide(key, len(nodes), lambda: grant(nodes, masters, cluster))
-        self._mistakes.replace(_ignored(cluster.public_address_of, {node.name for node in nodes}, granted))
+        self._mistakes.replace(_ignored(cluster.stated_addresses, {node.name for node in nodes}, granted))
         closed: Mapping[str, set[str]] = {}
         if self._is_undecided() and (services := list(self._services.indexed(_BALANCED, ""))):
             opened = replace(cluster, public_addresses="auto")

@@ -155,3 +155,21 @@ def test_a_stated_address_of_no_node_is_reported(monkeypatch: pytest.MonkeyPatch
             assert causes() == ["The setting public_address_of.n9 has no effect, because there is no such node."]
 
     run_virtual(main())
+
+
+def test_an_empty_value_withdraws_an_address_that_the_masters_files_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`kybern config unset` brings the value of the files back, so the finding must not recommend it."""
+    monkeypatch.setattr("master.controllers.cloud.public_addresses._JOINING", 1.0)
+    in_files = Cluster(public_addresses="auto", public_address_of={"n1": B, "renamed": C})
+
+    async def main() -> None:
+        async with upgraded() as (world, live):
+            live.set(in_files)
+            await asyncio.sleep(5)
+            [step] = (finding.next for finding in problems().current() if finding.reason == "PublicAddressIgnored")
+            assert (external(world), step.command) == ([B], "kybern config set public_address_of.renamed=")
+            live.set(settings.overlay(in_files, {"public_address_of": {"n1": "", "renamed": ""}}))
+            await asyncio.sleep(5)
+            assert (external(world), causes()) == ([A], [])
+
+    run_virtual(main())

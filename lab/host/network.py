@@ -157,6 +157,9 @@ def create_host(names: Names, subnet: Subnet, host: str, *, nat: bool = False) -
     )
     if nat:
         _create_home(names, host)
+    # As after a boot. A namespace inherits the machine's value, and only a Docker that has to switch forwarding on
+    # makes the firewall drop what is forwarded.
+    _sysctl(names.namespace(host), "net/ipv4/ip_forward", "0")
 
 
 def _create_home(names: Names, host: str) -> None:

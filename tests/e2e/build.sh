@@ -37,7 +37,7 @@ export GO111MODULE=off GOPROXY=off GOFLAGS= CGO_ENABLED=0 GOGC=400 PATH=$home/to
 cd "$source"
 # Without optimization, which would take longer than it saves.
 quick=(-gcflags='all=-N -l -dwarf=false' -ldflags='-s -w')
-build() { [ -x "$home/bin/$1" ] || nice go build "${quick[@]}" -o "$home/bin/$1" "$2"; }
+build() { [ -x "$home/bin/$1" ] || go build "${quick[@]}" -o "$home/bin/$1" "$2"; }
 build go-bindata ./vendor/github.com/go-bindata/go-bindata/go-bindata
 [ -s test/e2e/generated/bindata.go ] ||
   go-bindata -nometadata -o test/e2e/generated/bindata.go -pkg generated -ignore .jpg -ignore .png -ignore .md \
@@ -47,5 +47,5 @@ build ginkgo ./vendor/github.com/onsi/ginkgo/ginkgo
 build nnp ./test/images/nonewprivs
 build regression-issue-74839 ./test/images/regression-issue-74839
 build sample-apiserver ./vendor/k8s.io/sample-apiserver
-[ -x "$home/bin/e2e.test" ] || nice go test -vet=off -c "${quick[@]}" -o "$home/bin/e2e.test" ./test/e2e
+[ -x "$home/bin/e2e.test" ] || go test -vet=off -c "${quick[@]}" -o "$home/bin/e2e.test" ./test/e2e
 [ -x "$home/bin/pause" ] || gcc -Os -static -o "$home/bin/pause" build/pause/linux/pause.c

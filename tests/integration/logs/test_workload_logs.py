@@ -8,7 +8,9 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
+import grpc
 import pytest
 from typing_extensions import override
 
@@ -332,6 +334,19 @@ async def test_access_log_of_an_ingress_is_merged_over_the_nodes(site: Site) -> 
     await site.n2.start_agent()
     assert incomplete.lines == past[::2]
     assert f"node {site.n2.name} does not answer, so its requests are missing" in incomplete.notices[0]
+
+    async def of_version_0_3(_: object, _request: object, context: Any) -> None:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+
+    await site.n2.stop_agent()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("node.serving.service.NodeAgentService.AccessLog", of_version_0_3)
+        await site.n2.start_agent()
+        older = await site.logs(query)
+    await site.n2.stop_agent()
+    await site.n2.start_agent()
+    assert older.lines == past[::2]
+    assert older.notices == [f"node {site.n2.name} runs a version that keeps no access log; upgrade it"]
 
 
 async def test_a_route_has_an_access_log_too(site: Site) -> None:

@@ -20,7 +20,7 @@ NGINX = "nginx.ingress.kubernetes.io/"
 RATE_LIMIT = "kybern.io/rate-limit"
 AUTH_REDIRECTS = "kybern.io/auth-redirects"
 MAX_RATE_WINDOW_MS = 86_400_000
-# With `true`, the nodes keep the Ingress's requests for `kybern logs`.
+# With `true`, the nodes keep a site's requests for `kybern logs`.
 ACCESS_LOG = "kybern.io/access-log"
 MAX_ADDRESSES = 5000
 # HAProxy's longest timeout, almost 25 days.
@@ -51,6 +51,7 @@ _ALLOW = frozenset(
     {"whitelist-source-range", "allowlist-source-range", "allow-list", "whitelist", "ip-whitelist", "ip-allowlist"}
 )
 _DENY = frozenset({"denylist-source-range", "deny-list", "blacklist"})
+_AUTH_HOST = re.compile(r"https?://(?:[^/?@]*@)?([a-z0-9][a-z0-9.-]{0,252})(?:[:/?]|$)")
 _TIMEOUT = re.compile(r"([0-9]{1,9})(ms|s|m|h|d)?")
 _MILLISECONDS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 # The unit of a bare number.
@@ -109,6 +110,18 @@ def auth_secret(annotations: Mapping[str, str], namespace: str) -> str:
     """The Secret with the passwords for an Ingress's basic authentication; empty unless it is of that namespace."""
     name = annotations.get(f"{NGINX}auth-secret", "").strip().removeprefix(f"{namespace}/")
     return "" if annotations.get(f"{NGINX}auth-type", "").strip() != "basic" or names.subdomain(name) else name
+
+
+def auth_host(annotations: Mapping[str, str]) -> str:
+    """The name or address of the server that an Ingress asks about each request; empty if it names none."""
+    match = _AUTH_HOST.match(annotations.get(f"{NGINX}auth-url", "").strip())
+    return match[1] if match else ""
+
+
+def auth_service(annotations: Mapping[str, str], namespace: str) -> str:
+    """The Service of `auth_host`; empty unless it is of that namespace."""
+    name, *rest = auth_host(annotations).split(".")
+    return name if rest[:2] == [namespace, "svc"] else ""
 
 
 def guards_of(annotations: Mapping[str, str]) -> tuple[str, ...]:

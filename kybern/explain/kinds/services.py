@@ -9,6 +9,7 @@ from typing import Any
 from kybern import reasons
 from kybern.api import selectors, wellknown
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
+from kybern.api.helpers.ingress_annotations import auth_service
 from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS, JOBS
 from kybern.api.kinds.networking import INGRESS_CLASSES
@@ -263,6 +264,9 @@ def _explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
         return broken(about, "is not served as it is written", reported, *wrong)
     if wrong:
         return broken(about, "has a backend that is not working", *wrong)
+    login = login_service(world, ingress)
+    if login is not None and (below := explain_backend(world, login)).state is not State.FINE:
+        return broken(about, "has a login server that is not working", below)
     addresses = [i.ip or i.hostname for i in ingress.status.load_balancer.ingress]
     if not addresses:
         return waiting(about, "its Services answer; no node reports serving it yet")
@@ -271,6 +275,12 @@ def _explain_ingress(world: ClusterState, ingress: Ingress) -> Diagnosis:
     if not is_ours(ingress, classes):
         return verdict
     return behind_firewalls(world, verdict, addresses, https=certificates.has_certificate(world, ingress))
+
+
+def login_service(world: ClusterState, ingress: Ingress) -> Service | None:
+    """The Service that `auth-url` names. Only one of its own namespace: a verdict must not name another's pods."""
+    name = auth_service(ingress.metadata.annotations, ingress.namespace)
+    return world.get(SERVICES, Service, name, ingress.namespace) if name else None
 
 
 def _classless(ingress: Ingress, name: str, class_names: Sequence[str]) -> Finding:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kybern import reasons
+from kybern.api.helpers.ingress_annotations import auth_host
 from kybern.api.resources import PODS, SERVICES
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.kinds.services import backends_of, explain_backend, selector_text
+from kybern.explain.kinds.services import backends_of, explain_backend, login_service, selector_text
 from kybern.explain.model import Diagnosis, State, also
 from kybern.findings import Finding, Next
 from kybern.formatting import ago, count, kubectl, ref, sentence
@@ -56,8 +57,7 @@ def _failure(world: ClusterState, about: Object, kind: str, samples: Sequence[Sa
     """There is none while a Service lacks ready pods: those are being replaced, or have a finding with the cause."""
     pods = []
     last_error = max(sample.at for sample in samples if sample.counts.server_errors)
-    for name in list(dict.fromkeys(_service_names(about)))[:_MAX_SERVICES]:
-        service = world.get(SERVICES, Service, name, about.namespace)
+    for service in _services(world, about):
         if service is None or explain_backend(world, service).state is not State.FINE:
             return
         selected = (
@@ -72,13 +72,28 @@ def _failure(world: ClusterState, about: Object, kind: str, samples: Sequence[Sa
     cause = f"{share} to {site} in {RECENT // 60} minutes got a server error (5xx)"
     if not pods:
         step = Next("See where its requests go", kubectl(about.namespace, "describe", str(ref(about, kind))))
-        yield Finding(reasons.SITE_FAILING, f"{cause}.", step)
+        yield Finding(reasons.SITE_FAILING, f"{cause}.{_login(about)}", step)
         return
     logs = [(pod, world.log(pod.namespace, pod.name, pod.spec.containers[0].name, previous=False)) for pod in pods]
     pod, lines = max(logs, key=lambda log: any(word in line.lower() for line in log[1] for word in _ERROR_WORDS))
     step = Next("Read what the pod writes", kubectl(pod.namespace, "logs", pod.name))
-    yield Finding(
-        reasons.SITE_FAILING, f"{cause}, although its pods are ready{_restart(world, pod)}.", step, lines=lines
+    cause += f", although its pods are ready{_restart(world, pod)}.{_login(about)}"
+    yield Finding(reasons.SITE_FAILING, cause, step, lines=lines)
+
+
+def _services(world: ClusterState, about: Object) -> Iterator[Service | None]:
+    """Those that its requests need. None stands for one that is missing."""
+    for name in list(dict.fromkeys(_service_names(about)))[:_MAX_SERVICES]:
+        yield world.get(SERVICES, Service, name, about.namespace)
+    if isinstance(about, Ingress) and (login := login_service(world, about)) is not None:
+        yield login
+
+
+def _login(about: Object) -> str:
+    """A sentence for a site whose requests may fail before they reach its pods."""
+    host = auth_host(about.metadata.annotations) if isinstance(about, Ingress) else ""
+    return (
+        host and f" They may not reach the application: the proxy answers 500 itself if the login server {host} fails."
     )
 
 

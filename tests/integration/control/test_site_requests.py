@@ -14,6 +14,7 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.ingress_annotations import NGINX
 from kybern.client.encrypted import Keyring
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import rfc3339
@@ -27,7 +28,7 @@ from master.alerts.messages import Message
 from master.alerts.setup import Setup
 from master.alerts.transport import Outcome
 from master.interface import UsageQuery
-from tests.integration.control.findings import TENANT, Checked, checked
+from tests.integration.control.findings import TENANT, Checked, checked, service
 from tests.integration.control.visitors import Visitors
 from tests.unit.master.cluster import NAMESPACE
 from tests.virtual_time import virtual
@@ -142,6 +143,40 @@ async def test_a_site_without_ready_pods_leaves_the_finding_to_them():
         await roll_out("v2")
         # Nobody comes to see that it works again, and the errors are still the latest requests.
         assert "SiteFailing ingress/web" not in await visitors.come(90)
+
+
+async def ask_first(cluster: Checked, url: str) -> None:
+    annotations = {f"{NGINX}auth-url": url}
+    await cluster.client.patch(resources.INGRESSES, "web", {"metadata": {"annotations": annotations}}, NAMESPACE)
+
+
+@virtual
+async def test_a_login_server_without_ready_pods_is_the_cause_and_not_the_application():
+    async with checked() as cluster:
+        visitors = Visitors(cluster)
+        await visitors.open_site()
+        await cluster.deploy("login", 1, "absent")
+        await cluster.client.create(resources.SERVICES, service("login", "login"), NAMESPACE)
+        await ask_first(cluster, f"http://login.{NAMESPACE}.svc.cluster.local:8080/oauth2/auth")
+        assert [text.split()[1] for text in await visitors.come(180, BAD)] == ["deployment/login"]
+        explained = await cluster.why(resources.INGRESSES, "web")
+        assert "login server" in explained.summary
+        assert explained.finding is not None
+        assert "absent" in explained.finding.cause
+
+
+@virtual
+async def test_a_failing_site_names_a_login_server_that_it_cannot_examine():
+    async with checked() as cluster:
+        visitors = Visitors(cluster)
+        await visitors.open_site()
+        # A Service of that name in its own namespace is another one.
+        await cluster.client.create(resources.SERVICES, service("login", "nothing"), NAMESPACE)
+        await ask_first(cluster, "http://user:secret@login.shared.svc:4180/auth?key=secret")
+        assert "SiteFailing ingress/web" in await visitors.come(180, BAD)
+        finding = (await cluster.why(resources.INGRESSES, "web")).finding
+        assert finding is not None
+        assert finding.cause.endswith("the proxy answers 500 itself if the login server login.shared.svc fails.")
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,7 @@ def ps(
         rows = [("NAME", "IMAGE", "SERVICE", "STATUS", "PORTS", "DATA")]
         for each in shown:
             about = statuses.get(naming.label(each.service))
-            ports = several(about.hosts + about.ports) if about and not each.one_off else ""
+            ports = about.ways_in if about and not each.one_off else ""
             image = each.image if no_trunc else each.image.partition("@")[0]
             rows.append((each.name, image, each.service, each.status, ports, several(about.data) if about else ""))
         typer.echo(render([[printable(cell) for cell in row] for row in rows]))

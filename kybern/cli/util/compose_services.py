@@ -58,9 +58,7 @@ def print_status(access: Access, project: str, namespace: str, services: Sequenc
         typer.echo(msgspec.json.encode(states).decode())
     else:
         rows = [("SERVICE", "STATE", "WORKLOAD", "PORTS", "DATA", "DETAIL")]
-        rows += [
-            (s.service, s.state, s.workload, several(s.hosts + s.ports), several(s.data), s.detail) for s in states
-        ]
+        rows += [(s.service, s.state, s.workload, s.ways_in, several(s.data), s.detail) for s in states]
         typer.echo(render([[printable(cell) for cell in row] for row in rows]))
         for state in states:
             if state.finding is not None:

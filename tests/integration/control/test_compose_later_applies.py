@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from kybern.admin.compose.apply import ApplyOptions
@@ -92,3 +93,5 @@ async def test_status_shows_every_way_in_and_the_services_that_an_apply_did_not_
     db, web = await project_status(shop.client, [])
     assert (db.ports, db.hosts) == (["127.0.0.1:81:80", "82:80"], ["a.example.org"])
     assert (web.service, web.state) == ("web", State.WAITING)
+    two_hosts = msgspec.structs.replace(db, hosts=["a.example.org", "b.example.org"])
+    assert two_hosts.ways_in == "a.example.org, b.example.org, 127.0.0.1:81:80 and 82:80"

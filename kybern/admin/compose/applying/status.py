@@ -20,6 +20,9 @@ from kybern.api.helpers import docker_network
 from kybern.errors import UserError
 from kybern.explain.model import State
 from kybern.findings import Finding
+from kybern.formatting import several
+
+_MAX_WAYS_IN = 20
 
 
 class ServiceStatus(msgspec.Struct, frozen=True):
@@ -36,6 +39,11 @@ class ServiceStatus(msgspec.Struct, frozen=True):
     finding: Finding | None
     # The host names that lead to it through an Ingress.
     hosts: list[str]
+
+    @property
+    def ways_in(self) -> str:
+        """The column PORTS. No other command lists them, so only a long range of ports is cut."""
+        return several(self.hosts + self.ports, _MAX_WAYS_IN)
 
 
 async def find_services(client: ProjectClient, names: Sequence[str]) -> dict[str, Document]:

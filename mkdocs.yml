@@ -64,6 +64,7 @@ nav:
       - Services and ports: networking.md
       - Ingress: ingress.md
       - HTTPS: https.md
+      - Requests, logs and limits: visitors.md
       - A login in front: login.md
       - Wildcard certificates: dns-01.md
       - Behind a load balancer: behind-a-load-balancer.md

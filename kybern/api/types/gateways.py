@@ -243,8 +243,9 @@ class Origin(View):
     uid: str = ""
     created: float = _UNKNOWN_AGE
     claimed_at: str = ""
-    # The beginning of the annotation that asks for an access log.
+    # The beginnings of the annotations that ask for an access log and for a rate limit.
     access_log: str = ""
+    rate_limit: str = ""
 
 
 class RoutingTable(View):

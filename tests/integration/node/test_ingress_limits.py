@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from aiohttp import web
@@ -13,7 +14,7 @@ from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT
 from kybern.api.types.ingresses import OWN_CONTROLLER, RATE_LIMITS
 from kybern.config.models import Cluster, ClusterIngress
-from tests.integration.node.ingress_scene import Scene, scene_in
+from tests.integration.node.ingress_scene import Scene, add_route, scene_in
 
 
 @pytest.fixture
@@ -98,3 +99,33 @@ async def test_an_authentication_servers_redirect_reaches_the_client_on_request(
         assert (status, headers["Location"], headers["Set-Cookie"]) == (302, "https://login.test/?rd=/cart", "state=1")
         assert (await scene.ask("traefik.test/cart", Cookie="session=1")).seen["uri"] == "/cart"
         assert (await scene.ask("nginx.test/cart")).status == 500
+
+
+async def test_a_refused_client_is_told_when_to_come_back(scene: Scene) -> None:
+    turn_on(scene)
+    scene.proxy.ingress("a/own", "own.test/", annotations={RATE_LIMIT: "1/90500ms"})
+    scene.ingress("a/both", "both.test/", limit_rps="100", limit_rpm="1", limit_burst_multiplier="1")
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        for url, seconds in (("own.test/", "91"), ("both.test/", "60")):
+            assert (await scene.ask(url)).status == 200
+            status, headers, _ = await scene.ask(url)
+            assert (status, headers.get("Retry-After")) == (429, seconds)
+
+
+async def test_a_route_has_a_limit_apart_from_the_ingress_of_its_name(scene: Scene) -> None:
+    table: dict[str, Any] = {}
+    web = [{"namespace": "a", "name": "web", "port": 1}]
+    for name, value in (("shop", "2/1h"), ("free", ""), ("wrong", "ten")):
+        add_route(scene.proxy, table, f"a/{name}", f"{name}.test", f"{name}.test/", backendRefs=web)
+        table["origins"][f"a/{name}"]["rateLimit"] = value
+    scene.proxy.table(table)
+    scene.proxy.ingress("a/shop", "ingress.test/", annotations={RATE_LIMIT: "1/m"})
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        answers = {
+            host: [(await scene.ask(f"{host}.test/")).status for _ in range(3)]
+            for host in ("ingress", "shop", "free", "wrong")
+        }
+        assert answers == {"ingress": [200, 429, 429], "shop": [200, 200, 429], "free": [200] * 3, "wrong": [200] * 3}
+        await scene.proxy.event("wrong", "InvalidAnnotation")

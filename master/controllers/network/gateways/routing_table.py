@@ -14,7 +14,7 @@ import msgspec
 
 from kybern.api import selectors
 from kybern.api.helpers import conditions
-from kybern.api.helpers.ingress_annotations import ACCESS_LOG, guards_of
+from kybern.api.helpers.ingress_annotations import ACCESS_LOG, RATE_LIMIT, guards_of
 from kybern.api.helpers.route_claims import CLAIMED_AT, ClaimTimes, created_at
 from kybern.api.types import Condition, Service
 from kybern.api.types.base import Object
@@ -183,10 +183,13 @@ def _table(
 
 def _origin(route: HttpRoute) -> Origin:
     annotations = route.metadata.annotations
-    # This much shows whether it is true or false.
-    access_log = annotations.get(ACCESS_LOG, "")[:6]
     return Origin(
-        uid=route.uid, created=created_at(route), claimed_at=annotations.get(CLAIMED_AT, ""), access_log=access_log
+        uid=route.uid,
+        created=created_at(route),
+        claimed_at=annotations.get(CLAIMED_AT, ""),
+        # Valid values are shorter, so a value that is cut stays invalid.
+        access_log=annotations.get(ACCESS_LOG, "")[:6],
+        rate_limit=annotations.get(RATE_LIMIT, "").strip()[:22],
     )
 
 

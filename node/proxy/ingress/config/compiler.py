@@ -97,7 +97,7 @@ def compile_ingresses(
     where = Surroundings(folder, ports, JAIL if user else "", dns, domain, balanced=bool(forwarding.files))
     auth, servers = Authentication(where, passwords or {}, budget, problems), ownership.servers()
     maps = own.compile(ownership.admitted, {**servers, "": ownership.tenants.get("", {})}, services, auth)
-    lines = routes.compile(set(ownership.admitted), services, ports, redirect=redirect)
+    lines = routes.compile(set(ownership.admitted), services, ports, tables, redirect=redirect)
     named = [*own.certificates, *routes.certificates]
     issued = {host: secret for host, secret in automatic.secrets().items() if secret in secrets}
     pems, listed, certified = compile_certificates(named, secrets, ownership, problems, issued)

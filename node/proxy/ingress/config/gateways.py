@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from importlib import resources
 
 from kybern import reasons
+from kybern.api.helpers.ingress_annotations import RATE_LIMIT
 from kybern.api.helpers.route_claims import ClaimTimes
 from kybern.api.types.gateways import (
     Backend,
@@ -33,7 +34,9 @@ from kybern.key import Key
 from node.proxy.ingress.backends.services import Services, section
 from node.proxy.ingress.config import sites
 from node.proxy.ingress.config.access_log import AccessLogs
+from node.proxy.ingress.config.annotations import nginx
 from node.proxy.ingress.config.annotations.directives import REDIRECTABLE, TO_HTTPS
+from node.proxy.ingress.config.annotations.limits import LimitTables
 from node.proxy.ingress.config.annotations.text import FRAMING, literal
 from node.proxy.ingress.config.certificates import CertificateClaim
 from node.proxy.ingress.config.forwarding import FORWARDED, SECURE
@@ -83,6 +86,7 @@ class Gateways:
         self._logs = logs
         self._targets: dict[Claim, _Target] = {}
         self._listeners: set[str] = set()
+        self._limits: dict[Source, nginx.Limits] = {}
         self._uids = {route_source(route): origin.uid for route, origin in table.origins.items()}
         self.certificates: list[CertificateClaim] = []
         attached: dict[str, list[tuple[ServedListener, str]]] = defaultdict(list)
@@ -108,6 +112,11 @@ class Gateways:
                 served = tuple(map(_closed, rules)) if framing or source in rejected else rules
                 origin = table.origins.get(route, Origin())
                 logs.ask(source, origin.uid, origin.access_log or "false")
+                options = nginx.parse({RATE_LIMIT: origin.rate_limit}, source.key.namespace)
+                if options.limits is not None and source not in rejected:
+                    self._limits[source] = options.limits
+                for key, why in options.invalid.items():
+                    problems.add(source, reasons.INVALID_ANNOTATION, f"the annotation {key} is ignored, as {why}")
                 self._claim(f"route-{number}", route, served, attached[route], origin)
 
     def _claim(
@@ -138,7 +147,13 @@ class Gateways:
         return self._targets.keys()
 
     def compile(
-        self, admitted: Collection[Claim], services: Services, ports: tuple[int, int], *, redirect: bool
+        self,
+        admitted: Collection[Claim],
+        services: Services,
+        ports: tuple[int, int],
+        tables: LimitTables,
+        *,
+        redirect: bool,
     ) -> GatewayLines:
         """The lines for the admitted claims. Call it once. `redirect` is the setting `ingress.redirect_to_https`."""
         # Among equals: the oldest claim, then the table's order of routes and rules.
@@ -154,6 +169,7 @@ class Gateways:
             fragments = [backend for backend in rule.backend_refs if backend.weight] or [Backend()]
             weighted = dict(zip([name, *(f"{name}-{n}" for n in range(1, len(fragments)))], fragments, strict=True))
             head = [*sites.note(source, self._uids.get(source, "")), *self._logs.backend_lines(source)]
+            head += tables.lines(source, self._limits[source]) if source in self._limits else ()
             backends += [section(n, [*head, *_backend(rule, backend, services)]) for n, backend in weighted.items()]
             owners |= dict.fromkeys(weighted, source.key.namespace)
             closed = not rule.backend_refs and not rule.filters

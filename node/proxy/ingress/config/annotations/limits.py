@@ -1,10 +1,11 @@
 """Limits on one client's requests, as HAProxy's stick tables. Pure.
 
-An Ingress has one table for all of its rules. Each node counts for itself, and a reload empties the tables.
+A site has one table for all of its rules. Each node counts for itself, and a reload empties the tables.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterator
 
@@ -46,9 +47,10 @@ class LimitTables:
             exempt.append(f"{{ {CLIENT} -f {self._folder}/{name} }}")
         yield f"http-request track-sc0 {_KEY} table {_name(source)} unless {' || '.join(exempt)}"
         if limits.connections:
-            yield f"http-request deny deny_status 429 if {{ sc0_conn_cur gt {limits.connections} }}"
+            yield f"{_refusal(1)} if {{ sc0_conn_cur gt {limits.connections} }}"
         for number, rate in enumerate(limits.rates):
-            yield f"http-request deny deny_status 429 if {{ sc0_gpc{number}_rate ge {rate.requests} }}"
+            # The proxy knows no exact time, but after a whole window the client is below the rate again.
+            yield f"{_refusal(math.ceil(rate.window_ms / 1000))} if {{ sc0_gpc{number}_rate ge {rate.requests} }}"
         for number in range(len(limits.rates)):
             yield f"http-request sc-inc-gpc{number}(0)"
 
@@ -66,4 +68,10 @@ class LimitTables:
 
 
 def _name(source: Source) -> str:
-    return f"limits-{digest(str(source.key))}"
+    return f"limits-{digest(f'{source.kind} {source.key}')}"
+
+
+def _refusal(seconds: int) -> str:
+    return (
+        f'http-request deny status 429 content-type text/plain string "too many requests\\n" hdr retry-after {seconds}'
+    )

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from kybern.api.helpers.ingress_annotations import ACCESS_LOG, RATE_LIMIT
 from kybern.api.types.gateways import Gateway, HttpRoute, RoutingTable
 from kybern.key import Key
 from master.controllers.network.gateways.routing_table import Facts, resolve
@@ -60,3 +61,21 @@ async def test_namespace_that_fills_the_table_does_not_keep_others_out() -> None
     table = await table_of([HTTP], {f"b/r{number:03}": large for number in range(200)} | {"c/newest": large})
     assert "c/newest" in table.routes
     assert "b/r199" not in table.routes
+
+
+async def test_a_routes_limit_and_log_reach_the_nodes_and_long_values_stay_invalid() -> None:
+    gateway = {"metadata": {"namespace": "a", "name": "door"}, "spec": {"listeners": [HTTP]}}
+    values = {"good": ("999999999/86400000ms", "true"), "long": ("1/1s" + "s" * 9000, "false" * 9000)}
+    documents = [
+        {
+            "metadata": {"namespace": "a", "name": name, "annotations": {RATE_LIMIT: limit, ACCESS_LOG: log}},
+            "spec": {"parentRefs": [{"name": "door"}], "rules": [{}]},
+        }
+        for name, (limit, log) in values.items()
+    ]
+    routes = msgspec.convert(documents, list[HttpRoute])
+    table, _ = await resolve([], [msgspec.convert(gateway, Gateway)], routes, FACTS)
+    assert len(msgspec.json.encode(table)) < 2000
+    text = compile_ingresses([], lambda _: None, {}, folder="/f", ports=(80, 443), gateways=table).texts["haproxy.cfg"]
+    assert re.findall(r"gpc0_rate\((\d+)\)", text) == ["86400000"]
+    assert text.count("set-log-level info") == 1

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import kybern
 from lab import system
 from lab.cluster.state import KNOWN_RUNTIMES, Lab
 from lab.errors import LabError
@@ -56,7 +57,8 @@ def machine_mounts() -> list[Mount]:
 
 def shared_folders() -> list[Path]:
     """The folders that are the same on the machine and on all hosts: temporary files, and what the daemons run from."""
-    folders = {Path("/tmp"), Path(tempfile.gettempdir()), Path(__file__).parents[1], kybern_home()}  # noqa: S108
+    packages = Path(kybern.__file__).parents[1]
+    folders = {Path("/tmp"), Path(tempfile.gettempdir()), packages, kybern_home()}  # noqa: S108
     if sys.prefix != sys.base_prefix:
         folders.add(Path(sys.prefix))
     return sorted({folder.resolve() for folder in folders if folder.is_dir()} - {Path("/")})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 from pathlib import Path
 
 import pytest
@@ -44,3 +45,10 @@ def test_a_missing_program_is_not_blamed_on_the_kernel(
     with pytest.raises(LabError) as refused:
         filesystem.create(Lab(Names("small"), tmp_path, LabFile("small", "10.0.0.0/24", ["m1"], [])), "m1")
     assert hint in refused.value.hint
+
+
+def test_hosts_share_the_code_of_every_daemon() -> None:
+    # Through an overlay, a daemon that starts again would still see a file that git or an editor has replaced.
+    for package in ("kybern", "master", "node", "store"):
+        folder = Path(importlib.import_module(package).__path__[0]).resolve()
+        assert folder.parent in filesystem.shared_folders()

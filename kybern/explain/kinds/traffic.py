@@ -85,7 +85,9 @@ def _services(world: ClusterState, about: Object) -> Iterator[Service | None]:
     """Those that its requests need. None stands for one that is missing."""
     for name in list(dict.fromkeys(_service_names(about)))[:_MAX_SERVICES]:
         yield world.get(SERVICES, Service, name, about.namespace)
-    if isinstance(about, Ingress) and (login := login_service(world, about)) is not None:
+    login = login_service(world, about) if isinstance(about, Ingress) else None
+    # A login without any pod has only a warning, which must not take the place of the site's finding.
+    if login and login.spec.selector and world.find(PODS, Pod, about.namespace, labels=selector_text(login)):
         yield login
 
 

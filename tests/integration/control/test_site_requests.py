@@ -177,6 +177,9 @@ async def test_a_failing_site_names_a_login_server_that_it_cannot_examine():
         finding = (await cluster.why(resources.INGRESSES, "web")).finding
         assert finding is not None
         assert finding.cause.endswith("the proxy answers 500 itself if the login server login.shared.svc fails.")
+        await ask_first(cluster, f"http://login.{NAMESPACE}.svc:8080/auth")
+        await visitors.come(60, BAD)
+        assert "SiteFailing ingress/web" in await cluster.found(), "no pod of the login has a finding"
 
 
 @pytest.mark.parametrize(

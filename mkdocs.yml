@@ -86,6 +86,7 @@ nav:
       - Backup: backup.md
       - Restore a volume: restore.md
       - Undelete a volume: undelete.md
+      - Export a volume: export.md
       - Disaster recovery: recovery.md
   - Troubleshooting:
       - Why is it failing?: troubleshooting.md
@@ -142,6 +143,7 @@ nav:
       - Backups:
           - reference/backups.md
           - reference/requests.md
+          - reference/moving.md
           - reference/snapshots.md
       - Kubernetes:
           - reference/clients.md

@@ -1,4 +1,4 @@
-"""The tar archives that an import takes, as the command and the nodes write them."""
+"""The tar archives that an import takes and an export gives, as the command and the nodes write them."""
 
 # Below the API's limit for the body of a request.
 PIECE_BYTES = 2 << 20
@@ -6,6 +6,16 @@ PIECE_BYTES = 2 << 20
 MAX_PIECES_IN_FLIGHT = 3
 # GNU tar, writing to its standard output.
 PACK = ("tar", "--create", "--format=pax", "--sparse", "--numeric-owner", "--acls", "--xattrs", "--file=-")
+# The extended attributes that a container can read and set itself. The others, such as a volume's identity, are the
+# host's.
+ATTRIBUTES = ("--xattrs-include=user.*", "--xattrs-include=security.capability")
+# GNU tar, reading its standard input. `--ignore-zeros` makes it read all of that.
+UNPACK = (
+    "tar", "--extract", "--file=-", "--ignore-zeros", "--preserve-permissions", "--numeric-owner", "--acls", "--xattrs",
+    *ATTRIBUTES, "--warning=no-timestamp", "--warning=no-unknown-keyword", "--record-size=256K", "--read-full-records",
+)  # fmt: skip
+# tar itself accepts an archive that is cut off between two files.
+END_OF_ARCHIVE = bytes(1024)
 
 
 def reuse_buffers() -> None:

@@ -18,6 +18,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.administration import SNAPSHOT_PATH
 from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH
 from kybern.api.helpers.backups.volume_backups import LIST_PATH
+from kybern.api.helpers.backups.volume_exports import EXPORT_PATH
 from kybern.api.helpers.backups.volume_files import FILES_PATH
 from kybern.api.helpers.backups.volume_transfers import IMPORT_PATH
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH
@@ -53,6 +54,7 @@ from master.rest.objects import ObjectHandler, ResourceRequest
 from master.rest.snapshots import SnapshotHandler
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.volume_backups import BackupListHandler
+from master.rest.volume_exports import ExportHandler
 from master.rest.volume_files import VolumeFileHandler
 from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
@@ -111,7 +113,9 @@ class Router:
         files: VolumeFileHandler | None = None,
         summaries: Callable[[], SummaryHandler] | None = None,
         actions: ActionHandler | None = None,
+        exports: ExportHandler | None = None,
     ) -> None:
+        self._exports = exports
         self._summaries = cache(summaries) if summaries is not None else None
         self._actions = actions
         self._files = files
@@ -346,6 +350,9 @@ class Router:
         if path == SNAPSHOT_PATH and self._snapshots is not None:
             _only_get(request)
             return await self._snapshots.handle(request, user)
+        if path == EXPORT_PATH and self._exports is not None:
+            _only_get(request)
+            return await self._exports.handle(request, info)
         if path in self._pages:
             _only_get(request)
             await self._handlers.visit(user, "get", path)

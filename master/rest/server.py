@@ -52,6 +52,7 @@ from master.rest.streaming.portforward import PortForwardHandler
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.streaming.remotecommand import RemoteCommandHandler
 from master.rest.volume_backups import BackupListHandler
+from master.rest.volume_exports import ExportHandler
 from master.rest.volume_files import VolumeFileHandler
 from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
@@ -154,6 +155,10 @@ class RestServer:
         explain = ExplainHandler(handlers, self.nodes, clock, monitor)
         if monitor is not None:
             monitor.agents = OwnAgents(handlers, self.nodes, explain)
+        backups = exports = None
+        if client is not None:
+            backups = BackupListHandler(handlers, client, self.settings, dialer)
+            exports = ExportHandler(handlers, client, self.settings, dialer, backups, self._sessions)
         router = Router(
             handlers,
             RequestAuthenticator(authenticator, guard),
@@ -171,13 +176,14 @@ class RestServer:
             definitions,
             {"/configz": self._configz, **(pages or {})},
             partial(_image_handler, handlers, images) if images is not None else None,
-            BackupListHandler(handlers, client, self.settings, dialer) if client is not None else None,
+            backups,
             processes,
             monitor=monitor,
             alerts=alerts,
             summaries=partial(_summary_handler, handlers, authenticator, self.settings, monitor, clock),
             actions=ActionHandler(handlers, config.tls.ca),
             snapshots=snapshots,
+            exports=exports,
             logs=WorkloadLogHandler(handlers, self.nodes, self._sessions, clock),
             trash=TrashHandler(handlers, client, dialer) if client is not None else None,
             files=VolumeFileHandler(handlers, client, dialer) if client is not None else None,

@@ -13,6 +13,7 @@ import msgspec
 from kybern.api import errors, resources
 from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.backup_state import Overview
+from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.syntax import names
 from kybern.api.types import Object, decode
@@ -24,7 +25,7 @@ from kybern.rpc.agents import AgentDialer
 from master.interface import Handlers, Target, User
 
 if TYPE_CHECKING:
-    from master.controllers.backups.repository import Destinations
+    from master.controllers.backups.repository import Destinations, OwnDestination
 
 # Each is a restic process.
 _MAX_PARALLEL_LISTS = 4
@@ -42,7 +43,8 @@ class BackupListHandler:
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     @cached_property
-    def _destinations(self) -> Destinations:
+    def destinations(self) -> Destinations:
+        """The master's access to the backups, whose code is loaded at the first use."""
         from master.controllers.backups import agents, repository  # noqa: PLC0415
 
         return repository.Destinations(self._client, self._settings, SystemClock(), agents.over_grpc(self._dialer))
@@ -69,12 +71,27 @@ class BackupListHandler:
             except BackupError as error:
                 raise errors.bad_request(str(error)) from error
 
+    async def find(self, namespace: str, backup_id: str) -> tuple[OwnDestination, Backup, str]:
+        """A namespace's backup by its full id, with its destination and its snapshot's path. It checks no rights.
+
+        Raises:
+            BackupError: when the backups cannot be read.
+            LookupError: when there is no such backup.
+        """
+        async with self._turns.setdefault(namespace, asyncio.Lock()), self._limit:
+            destination = await self.destinations.open()
+            listing = await destination.repository(namespace).listing_with(backup_id)
+        for backup in volume_backups.marked(listing.backups, await self._lineage(namespace) or ()):
+            if backup.id == backup_id:
+                return destination, backup, listing.paths[backup.id]
+        raise LookupError(backup_id)
+
     async def _backups(self, user: User, name: str) -> bytes:
-        destination = await self._destinations.open()
+        destination = await self.destinations.open()
         try:
             backups = await destination.repository(name).backups()
         except NoRepositoryError as error:
-            if name in await self._destinations.namespaces_backed_up(destination.location):
+            if name in await self.destinations.namespaces_backed_up(destination.location):
                 raise BackupError(f"{error}, which had backups; is it mounted there?") from error
             return b"[]"
         uids = await self._lineage(name)
@@ -98,11 +115,11 @@ class BackupListHandler:
         return namespace_uids.lineage_of(decode(found, Object)) if found is not None else None
 
     async def _overview(self) -> bytes:
-        destination = await self._destinations.open()
+        destination = await self.destinations.open()
         ownership = await destination.ownership()
         known = {
             *await destination.names(ownership),
-            *await self._destinations.namespaces_backed_up(destination.location),
+            *await self.destinations.namespaces_backed_up(destination.location),
         }
         return msgspec.json.encode(
             Overview(destination.location, destination.cluster, ownership.cluster, tuple(sorted(known)))

@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 
 from kybern.api import errors, resources
+from kybern.api.helpers.backups.volume_files import NOT_BUILT_IN, UNUSED
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.syntax import names
 from kybern.api.types import Node, decode
@@ -75,28 +76,37 @@ class VolumeFileHandler:
             raise errors.bad_request("the parameters namespace and claim must be names")
         await self._handlers.permit(user, "patch", Target(PERSISTENT_VOLUME_CLAIMS, asked.namespace, asked.claim))
         await self._handlers.permit(user, "create", Target(resources.PODS, asked.namespace))
-        node, directory = await self._locate(asked.namespace, asked.claim)
+        node, directory = await locate(self._client, asked.namespace, asked.claim)
         step = asked.step(data)
         step.directory.CopyFrom(directory)
         return msgspec.json.encode(dict((await agents.over_grpc(self._dialer)(node, step)).files))
 
-    async def _locate(self, namespace: str, name: str) -> tuple[Node, pb.VolumeDirectory]:
-        from master.controllers.backups.planning import directory_of  # noqa: PLC0415
-        from master.controllers.util.volumes import Item  # noqa: PLC0415
 
-        claim = decode(await self._client.get(PERSISTENT_VOLUME_CLAIMS, name, namespace), Item)
-        unused = errors.bad_request(f"no pod has used claim {name} yet")
-        if claim.status.get("phase") != "Bound" or not claim.spec.get("volumeName"):
-            raise unused
-        volume = decode(await self._client.get(PERSISTENT_VOLUMES, claim.spec["volumeName"]), Item)
-        # A tenant can write any volume's name into a claim.
-        if (volume.spec.get("claimRef") or {}).get("uid") != claim.uid:
-            raise unused
-        if (directory := directory_of(volume)) is None:
-            raise errors.bad_request(f"claim {name} is not of a built-in storage class")
-        if not directory.identity:
-            raise unused
-        if VOLUME_HOLD in volume.metadata.annotations:
-            raise errors.bad_request(f"claim {name} is being restored, moved or imported")
-        node = decode(await self._client.get(resources.NODES, directory.node), Node)
-        return node, pb.VolumeDirectory(path=directory.path, identity=directory.identity)
+async def locate(client: Client, namespace: str, name: str) -> tuple[Node, pb.VolumeDirectory]:
+    """The node and the directory with a claim's files. They come from its volume, which tenants cannot write.
+
+    Raises:
+        StatusError: when the claim has no such directory.
+    """
+    from master.controllers.backups.planning import directory_of  # noqa: PLC0415
+    from master.controllers.util.volumes import Item  # noqa: PLC0415
+
+    claim = decode(await client.get(PERSISTENT_VOLUME_CLAIMS, name, namespace), Item)
+    # An export of a namespace takes the first to mean that there is no data.
+    unused, unbound = errors.bad_request(UNUSED.format(name)), errors.bad_request(f"claim {name} is not bound")
+    if not claim.spec.get("volumeName") and VOLUME_HOLD not in claim.metadata.annotations:
+        raise unused
+    if claim.status.get("phase") != "Bound" or not claim.spec.get("volumeName"):
+        raise unbound
+    volume = decode(await client.get(PERSISTENT_VOLUMES, claim.spec["volumeName"]), Item)
+    # A tenant can write any volume's name into a claim.
+    if (volume.spec.get("claimRef") or {}).get("uid") != claim.uid:
+        raise unbound
+    if (directory := directory_of(volume)) is None:
+        raise errors.bad_request(NOT_BUILT_IN.format(name))
+    if VOLUME_HOLD in volume.metadata.annotations:
+        raise errors.bad_request(f"claim {name} is being restored, moved or imported")
+    if not directory.identity:
+        raise unused
+    node = decode(await client.get(resources.NODES, directory.node), Node)
+    return node, pb.VolumeDirectory(path=directory.path, identity=directory.identity)

@@ -76,17 +76,22 @@ def finish_restore(trash: Trash, path: Path, original: str, new_identity: str, s
     Raises:
         BackupError: when the snapshot has no such directory, or no files although `size` bytes were measured for it.
     """
-    staging = staging_of(path).resolve()
+    restored = restored_in(staging_of(path).resolve(), original, size)
+    identity.mark_unconfirmed(path)
+    restored.rename(path)
+    identity.write(path, new_identity)
+    _discard_staging(trash, path)
+
+
+def restored_in(staging: Path, original: str, size: int) -> Path:
+    """Return where restic has put a snapshot's directory below a real path. Raises as `finish_restore` does."""
     restored = staging / original.lstrip("/")
     # A link in the snapshot must not lead to a directory of the host.
     if restored == staging or restored.resolve() != restored or not restored.is_dir():
         raise BackupError(f"the backup does not hold the directory {original}")
     if size and not measure(restored).settled_files:
         raise BackupError(f"the backup has no files, although the volume had {size} bytes")
-    identity.mark_unconfirmed(path)
-    restored.rename(path)
-    identity.write(path, new_identity)
-    _discard_staging(trash, path)
+    return restored
 
 
 def is_unmounted(path: Path) -> bool:

@@ -13,6 +13,7 @@ import secrets
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from kybern import atomic_file
 from kybern.backups.errors import BackupError
@@ -67,6 +68,7 @@ class Freezing:
         self._folder = folder
         self._runtime = runtime
         self._pauses = pauses
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def recover(self) -> None:
         """Thaw the containers that a previous run of the agent has left frozen."""
@@ -82,6 +84,14 @@ class Freezing:
         Raises:
             PauseError: when a container cannot be frozen, or the block outlasts a hook's timeout.
         """
+        # A backup and an export may read at the same time, and the end of one's pause would end the other's unnoticed.
+        turn = self._turns.setdefault(hooks[0].container.namespace, asyncio.Lock())
+        async with turn, self._all_paused(hooks, pause):
+            yield
+
+    @contextlib.asynccontextmanager
+    async def _all_paused(self, hooks: Sequence[pb.BackupHook], pause: Pause) -> AsyncIterator[None]:
+        """As `paused`, once no other pause of the namespace is on."""
         strictest, now = strictest_of(hooks), asyncio.get_running_loop().time
         deadline = now() + strictest.timeout - min(strictest.timeout * _THAW_SHARE, _MAX_THAW_TIME)
         try:

@@ -14,7 +14,7 @@ from pathlib import Path
 from kybern import command
 from kybern.api import errors
 from kybern.backups.errors import BackupError
-from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, PIECE_BYTES, reuse_buffers
+from kybern.formats.tar import END_OF_ARCHIVE, MAX_PIECES_IN_FLIGHT, PIECE_BYTES, UNPACK, reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.tasks import spawn
 from node.volumes.fs.confinement import Confinement
@@ -32,14 +32,7 @@ _MAX_ERROR_LENGTH = 400
 _MAX_QUEUED = 4
 # Small files take more room on the disk than in the archive.
 _ROOM_FACTOR = 4
-_END_OF_ARCHIVE = bytes(1024)
-# tar restores only the attributes that a container could set itself. `--ignore-zeros` makes tar read all of its input.
-_TAR = (
-    "tar", "--extract", "--file=-", "--ignore-zeros", "--preserve-permissions", "--same-owner", "--numeric-owner",
-    "--delay-directory-restore", "--acls", "--xattrs", "--xattrs-include=user.*",
-    "--xattrs-include=security.capability", "--warning=no-timestamp", "--warning=no-unknown-keyword",
-    "--record-size=256K", "--read-full-records",
-)  # fmt: skip
+_TAR = (*UNPACK, "--same-owner", "--delay-directory-restore")
 
 
 @dataclass(slots=True)
@@ -187,10 +180,10 @@ async def _feed(
             pipe.write(data)
             async with asyncio.timeout(_DISK_TIMEOUT):
                 await pipe.drain()
-            tail = (tail + data[-len(_END_OF_ARCHIVE) :])[-len(_END_OF_ARCHIVE) :]
+            tail = (tail + data[-len(END_OF_ARCHIVE) :])[-len(END_OF_ARCHIVE) :]
             advanced = now() if data else advanced
             if last:
-                return tail == _END_OF_ARCHIVE
+                return tail == END_OF_ARCHIVE
     except ConnectionError:
         pass
     finally:

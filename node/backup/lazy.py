@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.rpc.volume_steps import RunStep, Send
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE
 from node.backup.cache import ResticCache
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def steps_on_demand(
     data_dir: Path, runtime: Runtime, pauses: Pauses, keeper: TrashKeeper | None = None
-) -> AsyncIterator[Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]]]:
+) -> AsyncIterator[RunStep]:
     """Yield a function that runs volume steps, and that imports the backup code at its first call.
 
     Containers that a previous run of the agent has left frozen are thawed first.
@@ -40,10 +41,10 @@ async def steps_on_demand(
     if keeper is not None:
         keeper.disk.add(restic_cache)
 
-    async def run(request: pb.VolumeRequest) -> pb.VolumeResponse:
+    async def run(request: pb.VolumeRequest, send: Send | None = None) -> pb.VolumeResponse:
         """Run a step. Only the steps that name a repository start restic."""
         with restic_cache.in_use() if request.HasField("repository") else nullcontext():
-            return await load().run(request)
+            return await load().run(request, send)
 
     try:
         if await asyncio.to_thread(lambda: any((data_dir / STATE).glob("*"))):

@@ -3,6 +3,8 @@
 Volumes are read while their pods run. If nothing has changed meanwhile, that is the backup. Otherwise the pods are
 paused, and each volume's changes go either into a local copy, which restic reads after the pause, or straight to
 restic. A scan before and after decides whether the result is consistent, whatever was done to make it so.
+
+An export reads in the same way, with tar in the place of restic.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from node.backup import contents, processes
 from node.backup.contents import Contents
 from node.backup.freezing import Freezing, Pause, PauseError, strictest_of, too_long
 from node.backup.hooks import Hooks
+from node.backup.packing import Packer
 from node.backup.scratch import Copy, Disks, NoCopyError, Scratch
 from node.runtime.interface import Runtime
 from node.volumes.fs.confinement import Confinement, confined
@@ -101,19 +104,19 @@ class Reader:
         self._folder = folder
         self._hooks = Hooks(folder, runtime)
         self._freezing = Freezing(folder, runtime, pauses)
-        self._scratch = Scratch(folder, disks)
+        self.scratch = Scratch(folder, disks)
 
     async def recover(self) -> None:
         """Thaw the containers that a previous run of the agent left frozen, and finish its other work."""
         await self._freezing.recover()
         await self._hooks.recover()
-        await self._scratch.recover()
+        await self.scratch.recover()
 
     async def close(self) -> None:
         """Wait briefly for running hooks and then cancel them, because the agent is stopping."""
         await self._hooks.close()
 
-    async def read(self, restic: Restic, volumes: Sequence[Volume]) -> None:
+    async def read(self, saver: Restic | Packer, volumes: Sequence[Volume]) -> None:
         """Back volumes up at one moment, and fill in their responses.
 
         The first volume's request has the hooks, and its response says whether the snapshots are consistent. Another
@@ -124,8 +127,8 @@ class Reader:
             while True:
                 try:
                     async with contextlib.AsyncExitStack() as stack:
-                        parts = [_Part(volume, first.request.read_all, restic, self._folder) for volume in left]
-                        snapshots = await _Reading(parts, self._freezing, self._scratch, stack).run()
+                        parts = [_Part(volume, first.request.read_all, saver, self._folder) for volume in left]
+                        snapshots = await _Reading(parts, self._freezing, self.scratch, stack).run()
                     break
                 except _VolumeFailedError as error:
                     if error.volume is first:
@@ -139,10 +142,12 @@ class Reader:
 class _Part:
     """The work on one volume: its scans, its copy and its latest snapshot."""
 
-    def __init__(self, volume: Volume, read_all: bool, restic: Restic, folder: Path) -> None:
+    def __init__(self, volume: Volume, read_all: bool, saver: Restic | Packer, folder: Path) -> None:
         self.volume = volume
         self._read_all = read_all
-        self._restic = restic
+        self._saver = saver
+        # An export must leave alone what tells the next backup which files to read.
+        self._is_backup = not isinstance(saver, Packer)
         # restic skips files whose times are as in the last backup, and a mapping may have changed them since.
         self._mark = folder / f"{hashlib.sha256(os.fsencode(volume.files.path)).hexdigest()}.mapped"
         self._was_mapped = False
@@ -169,7 +174,7 @@ class _Part:
     async def begin(self) -> None:
         """Scan the volume for the first time, and note what a restore would not give back."""
         self._since_ns = time.time_ns() - contents.CLOCK_LAG_NS
-        self.latest = await self._scan((), audit=True)
+        self.latest = await self._scan((), audit=self._is_backup)
         self._losses = self.latest.losses
 
     async def rescan(self, frozen: Collection[str] = ()) -> bool:
@@ -185,7 +190,7 @@ class _Part:
             scan = await contents.watched(
                 lambda tick: contents.measure(root, tick, since_ns=since, mapped=mapped, audit=audit)
             )
-            if scan.mapped and not self._was_mapped:
+            if scan.mapped and self._is_backup and not self._was_mapped:
                 self._was_mapped = True
                 if not await run_in_thread(self._mark.exists):
                     await run_in_thread(lambda: atomic_file.write(self._mark, b""))
@@ -199,7 +204,7 @@ class _Part:
     async def prepare_paused(self, frozen: Collection[str]) -> None:
         """Scan the volume at the start of a pause, and make sure that restic will notice all changes."""
         await self.rescan(frozen)
-        if self.copy is not None or (earlier := self.snapshot) is None or self._is_saved():
+        if self.copy is not None or (earlier := self.snapshot) is None or self._is_saved() or not self._is_backup:
             return
         # A file may have been mapped, written and unmapped between two scans. Its first write has changed its time.
         path, mapped = self.volume.files.path, earlier.scan.mapped | self.latest.mapped
@@ -247,7 +252,13 @@ class _Part:
         """Take a snapshot of the files that the latest scan has found."""
         request, scan = self.volume.request, self.latest
         tags = [*request.tags, PARTIAL, f"{SIZE}{scan.size}", f"{ROOM}{scan.room}"]
-        saved = await self._restic.backup(files, request.claim, tags, read_all=read_all)
+        if isinstance(self._saver, Packer):
+            # The receiver drops the earlier archive when this one begins, even if this one is never finished.
+            self.snapshot = None
+            await self._saver.pack(files, files.path, scan.room, is_live=True)
+            saved = Saved("", "")
+        else:
+            saved = await self._saver.backup(files, request.claim, tags, read_all=read_all)
         if saved.unreadable:
             raise BackupError(saved.unreadable)
         self.snapshot = _Snapshot(saved, tags, scan, self._since_ns)
@@ -258,8 +269,8 @@ class _Part:
         files, size = (scan.files, scan.size) if is_exact else (scan.settled_files, scan.settled_size)
         with self._blamed():
             if (snapshot := self.snapshot) is None:
-                raise BackupError("restic has not read the volume")
-            if snapshot.saved.files < files or snapshot.saved.size < size:
+                raise BackupError("the volume has not been read")
+            if self._is_backup and (snapshot.saved.files < files or snapshot.saved.size < size):
                 raise BackupError(
                     f"restic saved {snapshot.saved.files} files with {snapshot.saved.size} bytes, but the volume has "
                     f"at least {files} with {size}"
@@ -269,7 +280,7 @@ class _Part:
     async def finish(self, snapshot: _Snapshot, warnings: Sequence[str]) -> None:
         """Put a snapshot and the warnings into the volume's response."""
         path, response = self.volume.files.path, self.volume.response
-        if not self._was_mapped:
+        if self._is_backup and not self._was_mapped:
             await run_in_thread(lambda: self._mark.unlink(missing_ok=True))
         response.backups.add(id=snapshot.saved.id, claim=self.volume.request.claim, tags=snapshot.tags, path=str(path))
         response.warnings.extend([*warnings, *self._losses])

@@ -1,4 +1,4 @@
-"""The steps of backups, restores, moves and imports that masters ask of this node (`NodeAgent.Volume`)."""
+"""The steps of backups, restores, moves, imports and exports that masters ask of this node."""
 
 from __future__ import annotations
 
@@ -25,12 +25,15 @@ from kybern.clock import SystemClock
 from kybern.config.rules.volume_backup import is_directory
 from kybern.formats.trash import Claim, Entry, Removal
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.rpc.volume_steps import Send
 from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, cache, contents, directories, single_files
 from node.backup.imports import Imports
+from node.backup.packing import Packer
 from node.backup.reading import ROOM, SIZE, Reader, Volume
 from node.backup.room import Room
+from node.backup.scratch import NoCopyError
 from node.backup.trash_steps import TrashSteps
 from node.disk.policy import Hold
 from node.runtime.interface import ContainerRuntimeError, Runtime
@@ -95,13 +98,16 @@ class VolumeSteps:
         if self._trash_steps is not None:
             await self._trash_steps.close()
 
-    async def run(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
-        """Run the step that the request names, and return its response.
+    async def run(self, request: pb.VolumeRequest, send: Send | None = None) -> pb.VolumeResponse:
+        """Run the step that the request names, and return its response. An export gives its archive to `send`.
 
         Raises:
             StatusError: 404 when there is no repository; otherwise with the reason in words for the user.
         """
+        exports = {pb.VolumeRequest.EXPORT: self._export, pb.VolumeRequest.EXPORT_BACKUP: self._export_backup}
         try:
+            if send is not None and request.step in exports:
+                return await exports[request.step](request, Packer(send))
             return await self._steps.get(request.step, self._repository_steps.run)(request) or pb.VolumeResponse()
         except (BackupError, VolumeError, ContainerRuntimeError, OSError) as error:
             raise to_status(error) from error
@@ -162,6 +168,33 @@ class VolumeSteps:
         if PARTIAL not in request.tags:
             await legacy.mark(restic, first.backups[0].id)
         return first
+
+    async def _export(self, request: pb.VolumeRequest, packer: Packer) -> pb.VolumeResponse:
+        """Send the files of a volume that pods may be writing to."""
+        await self._check_present(request)
+        async with _confined(_path(request)) as files:
+            await self.reader.read(packer, [volume := Volume(request, files)])
+        # tar does not notice the files that a removal has deleted before tar reached their directory.
+        await self._check_present(request)
+        return volume.response
+
+    async def _export_backup(self, request: pb.VolumeRequest, packer: Packer) -> pb.VolumeResponse:
+        """Send the files of a backup. They are restored first, because `restic dump` loses holes and hard links."""
+        restic = self._restic(request)
+        snapshot = await snapshot_to_restore(restic, request)
+        size = _number(snapshot.tags, SIZE)
+        room = _number(snapshot.tags, ROOM) or size
+        beside = _path(request) if request.directory.path else self._data_dir / STATE
+        try:
+            async with self.reader.scratch.copy_of(beside, contents.Contents(0, room=room)) as copy, copy.in_use():
+                await run_in_thread(copy.path.mkdir)
+                async with _confined(copy.path, writable=True) as target:
+                    await restic.restore(snapshot.id, target)
+                    restored = await run_in_thread(lambda: directories.restored_in(target.path, snapshot.path, size))
+                    await packer.pack(target, restored, room)
+        except NoCopyError as error:
+            raise BackupError(f"the backup has to be restored before it is sent, and {error}") from error
+        return pb.VolumeResponse()
 
     async def _is_on_same_disk(self, location: str, path: Path) -> bool:
         """Whether a repository is in a directory on the file system of a path."""

@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import subprocess
 
 from kybern.api.helpers.replication import FILES
 from kybern.backups.errors import BackupError
 from kybern.config import retention
-from kybern.formats.tar import PACK, PIECE_BYTES
+from kybern.formats.tar import ATTRIBUTES, PACK
 from kybern.formats.trash import Entry, undeleted_in
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.tasks import spawn
+from node.backup import packing
 from node.volumes.trash import is_copy
 from node.volumes.trash_keeper import HOLD_TIMEOUT, TrashKeeper
 
-_MAX_ERROR_LENGTH = 400
-_KILL_TIMEOUT = 5.0
 # This runs in a mount namespace of its own, so the mount and its loop device end with tar. Mounting replays the
 # journal. The first argument is the volume's directory; if it is empty, the file system must have only one directory.
 _IN_COPY = f"""
@@ -149,8 +147,8 @@ class _Export:
             with os.fdopen(os.memfd_create("tar"), "rb") as said:
                 if await self._pack(said.fileno()) == 0:
                     last = b""
-                elif text := os.pread(said.fileno(), _MAX_ERROR_LENGTH, 0).decode(errors="replace"):
-                    self._failure = "; ".join(text.splitlines()[:3])
+                else:
+                    self._failure = packing.complaints(said.fileno()) or self._failure
         except OSError as error:
             self._failure = str(error) or f"nothing was read for {HOLD_TIMEOUT:g} s"
         finally:
@@ -158,32 +156,15 @@ class _Export:
 
     async def _pack(self, stderr: int) -> int:
         """Offer tar's output piece by piece; returns its exit code."""
-        process = await asyncio.create_subprocess_exec(
-            *_command(self.entry), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr,
-            env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
-        )  # fmt: skip
-        try:
-            while process.stdout is not None and (piece := await _next_piece(process.stdout)):
-                self._piece = piece
-                self._taken.clear()
-                self._ready.set()
-                async with asyncio.timeout(HOLD_TIMEOUT):
-                    await self._taken.wait()
-            return await process.wait()
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_KILL_TIMEOUT):
-                    await process.communicate()
+        return await packing.run(_command(self.entry), self._offer, stderr)
 
-
-async def _next_piece(stream: asyncio.StreamReader) -> bytes:
-    """Read the next piece of tar's output. The last piece is shorter, and an empty piece marks the end."""
-    try:
-        return await stream.readexactly(PIECE_BYTES)
-    except asyncio.IncompleteReadError as end:
-        return end.partial
+    async def _offer(self, piece: bytes) -> None:
+        """Wait until the piece after this one is asked for."""
+        self._piece = piece
+        self._taken.clear()
+        self._ready.set()
+        async with asyncio.timeout(HOLD_TIMEOUT):
+            await self._taken.wait()
 
 
 def _command(entry: Entry) -> list[str]:
@@ -193,7 +174,7 @@ def _command(entry: Entry) -> list[str]:
         directory = entry.record.claim.directory if entry.record and entry.record.claim else ""
         # With private mounts, the namespace would keep other volumes busy after the host has unmounted them.
         words += ["unshare", "--mount", "--propagation=slave", "sh", "-c", _IN_COPY, "sh", directory]
-    return [*words, *PACK, "--one-file-system", "."]
+    return [*words, *PACK, *ATTRIBUTES, "--one-file-system", "."]
 
 
 def _message_of(entry: Entry) -> pb.TrashEntry:

@@ -30,7 +30,9 @@ from kybern.rpc.credentials import RARE_KEEPALIVE_OPTIONS, peer_identity
 from kybern.rpc.errors import abort
 from kybern.rpc.registration import Admit
 from kybern.rpc.server import RpcServer
+from kybern.rpc.volume_steps import RunStep
 from kybern.sites import Site
+from kybern.tasks import spawn
 from node.images.service import SERVICE_NAME as BLOBS_SERVICE
 from node.images.service import BlobService
 from node.runtime.interface import (
@@ -87,8 +89,8 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
         self.routes: Callable[[Key], Sequence[FollowedChange]] = lambda _: ()
         # The logs of removed containers; None where there are no files to keep.
         self.log_archive: LogArchive | None = None
-        # Does a step of a backup, restore or move.
-        self.volume_step: Callable[[pb.VolumeRequest], Awaitable[pb.VolumeResponse]] | None = None
+        # Does a step of a backup, restore, move or export.
+        self.volume_step: RunStep | None = None
         # What the Ingress proxy has served.
         self.access_log: Callable[[Site, LogOptions], AsyncIterator[bytes]] | None = None
         self.proxy_stats: Callable[[], Awaitable[pb.ProxyStats | None]] | None = None
@@ -266,6 +268,28 @@ class NodeAgentService(node_agent_pb2_grpc.NodeAgentServicer):
             if self.volume_step is None:
                 raise errors.unavailable("its agent is starting")
             return await self.volume_step(request)
+
+    async def Export(self, request: pb.VolumeRequest, context: Context) -> AsyncIterator[pb.VolumeResponse]:  # noqa: N802
+        """See node_agent.proto."""
+        async with _abort_on_error(context):
+            self._admit(context)
+            if self.volume_step is None:
+                raise errors.unavailable("its agent is starting")
+            # The step does not write to the call itself, because the end of a pause may cancel it during a write.
+            queue = asyncio.Queue[pb.VolumeResponse](1)
+            step = spawn(self.volume_step(request, queue.put), name="export", expected=(StatusError,))
+            taking = None
+            try:
+                while not step.done() or not queue.empty():
+                    taking = spawn(queue.get(), name="export-piece")
+                    await asyncio.wait([taking, *([] if step.done() else [step])], return_when=asyncio.FIRST_COMPLETED)
+                    if not taking.cancel():
+                        yield taking.result()
+                yield step.result()
+            finally:
+                step.cancel()
+                if taking is not None:
+                    taking.cancel()
 
     async def _reading_for(self, master: str) -> UsageSample:
         """Masters share a recent reading. None gets the same one twice, since it computes rates from two."""

@@ -99,10 +99,15 @@ def _decompressed(file: io.BufferedReader) -> io.BufferedIOBase:
     return bz2.BZ2File(file) if head.startswith(b"BZh") and not _is_tar(head) else file
 
 
-def _pack_command() -> list[str]:
-    """GNU tar if this computer has it, or else bsdtar, which is the `tar` of macOS. Raises FileNotFoundError."""
+def find_tar() -> tuple[str, bool]:
+    """GNU tar if this computer has it, and whether it is bsdtar instead, as on macOS. Raises FileNotFoundError."""
     program = shutil.which("gtar") or "tar"
-    if b"bsdtar" in subprocess.run([program, "--version"], capture_output=True, check=False).stdout:
+    return program, b"bsdtar" in subprocess.run([program, "--version"], capture_output=True, check=False).stdout
+
+
+def _pack_command() -> list[str]:
+    program, is_bsd = find_tar()
+    if is_bsd:
         # It finds holes by itself. The attributes and ACLs of macOS mean nothing to Linux.
         return [program, "--create", "--format=pax", "--numeric-owner", "--no-acls", "--no-xattrs", "--file=-"]
     return [program, *PACK[1:], "--record-size=256K"]

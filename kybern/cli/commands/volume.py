@@ -1,4 +1,4 @@
-"""`kybern volume`: moves, imports and replicates the data of claims, and shows the trash."""
+"""`kybern volume`: moves, imports, exports and replicates the data of claims, and shows the trash."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 import msgspec
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.volumes import archives, promotion
+from kybern.admin.volumes import archives, exports, promotion, targets
 from kybern.admin.volumes.volume_requests import Undelete, VolumeRequests, in_background
 from kybern.api import quantity
-from kybern.api.helpers.backups import volume_transfers
+from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.syntax import names
 from kybern.claims.whereabouts import Copy, Place
@@ -36,12 +37,12 @@ from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.progress import ProgressLine
-from kybern.cli.util.tables import OutputOption
+from kybern.cli.util.tables import OutputOption, format_size
 from kybern.errors import UserError
 from kybern.formatting import printable
 
 volume = typer.Typer(
-    help="Move, import and replicate the data of claims, and bring deleted claims back.", no_args_is_help=True
+    help="Move, import, export and replicate the data of claims, and bring deleted claims back.", no_args_is_help=True
 )
 
 _DEFAULT_SIZE = "1Gi"
@@ -198,6 +199,64 @@ def import_(
         print_results("import", results)
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout)
+
+
+@volume.command("export")
+def export(
+    claim: Annotated[
+        str, typer.Argument(metavar="CLAIM", help="A claim. With --from-trash: an entry, or its NAMESPACE/CLAIM.")
+    ],
+    destination: Annotated[
+        Path, typer.Argument(metavar="PATH", help="A new folder on this computer, or a new file that ends in .tar.")
+    ],
+    backup_id: Annotated[
+        str, typer.Option("--backup", metavar="ID", help="Read this backup of the claim; `latest` for the newest.")
+    ] = "",
+    from_trash: Annotated[
+        bool, typer.Option("--from-trash", help="Read a deleted claim, which stays in the trash. For administrators.")
+    ] = False,
+    namespace: NamespaceOption = "",
+    timeout: TimeoutOption = 0,
+    kubeconfig: KubeconfigOption = None,
+    context: ContextOption = "",
+    folder: ReadOnlyFolderOption = CONFIG_DIR,
+) -> None:
+    """Write the files of a claim, of a backup or of a deleted claim to a folder or tar file, with owners and modes.
+
+    A claim that is in use is read as a backup reads it, with the hooks and pauses of its pods. That needs no backup
+    destination. PATH must not exist, and appears only once it is complete.
+    """
+    if backup_id and from_trash:
+        raise UserError("name either --backup or --from-trash")
+    name = claim if from_trash else claim_name(claim)
+    target = targets.at(destination)
+
+    async def run(requests: VolumeRequests) -> None:
+        if from_trash:
+            listing = await trash.list_items(requests.api, tell)
+            parts = trash.exported(requests.api, trash.choose(listing.items, name, complete=not listing.warnings))
+        else:
+            backup = await _backup_of(requests, name, backup_id) if backup_id else ""
+            parts = exports.read(requests.api, requests.namespace, name, backup)
+        with closing(ProgressLine()) as line:
+            outcome = await exports.receive(parts, target, partial(line.progress, name))
+        typer.echo(printable(f"{name}: exported {format_size(outcome.complete or 0)} to {destination}"))
+        for warning in outcome.warnings:
+            tell(f"warning: {warning}")
+
+    run_requests(run, namespace, kubeconfig, context, folder, timeout)
+
+
+async def _backup_of(requests: VolumeRequests, name: str, prefix: str) -> str:
+    """Choose a claim's backup as a restore does, say which it is, and return its id."""
+    backups, claim = await requests.backups(), await requests.find(name)
+    try:
+        backup = volume_backups.choose(backups, name, "" if prefix == "latest" else prefix, claim.uid if claim else "")
+    except LookupError as error:
+        raise UserError(str(error), f"`kybern backup volume list -n {requests.namespace}` shows the backups") from error
+    earlier = ", which is of an earlier namespace of that name" if backup.earlier else ""
+    tell(f"{name}: reading backup {backup.short_id} of {backup.time:%Y-%m-%d %H:%M} UTC{earlier}")
+    return backup.id
 
 
 @volume.command("trash")

@@ -75,6 +75,7 @@ EXAMPLES = {
     "volume convert": ["data --class replicated"],
     "volume promote": ["data --to n2"],
     "volume import": ["data ./data"],
+    "volume export": ["data ./data", "data data.tar --backup latest", "--from-trash shop/data ./data"],
     "volume trash": ["-n shop"],
     "volume purge": ["ID"],
     "store status": [""],

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from datetime import datetime
 
 import msgspec
 
 from kybern.admin.volumes.volume_requests import Undelete
 from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing, Piece, Room
 from kybern.api.helpers.replication import FOLDER_SUFFIX
 from kybern.cli.util.tables import format_size, render
@@ -114,20 +115,27 @@ def _require_room(item: Item, room: Room) -> None:
         )
 
 
-async def open_archive(api: Api, item: Item) -> Iterator[bytes]:
-    """The pieces of an entry's archive. The first is read at once. The iterator blocks, and is for another thread."""
-    loop, query = asyncio.get_running_loop(), _query(item) | {"reader": secrets.token_hex(8)}
+def _reader(api: Api, item: Item) -> Callable[[int], Coroutine[None, None, bytes]]:
+    """A function that reads the piece of an entry's archive at an offset. The last piece is empty."""
+    now, query = asyncio.get_running_loop().time, _query(item) | {"reader": secrets.token_hex(8)}
 
     async def read(offset: int) -> bytes:
-        deadline = loop.time() + _RETRY_TIMEOUT
+        deadline = now() + _RETRY_TIMEOUT
         while True:
             try:
                 answer = await api.ask("GET", TRASH_PATH, query | {"offset": str(offset)}, seconds=_TIMEOUT)
                 return msgspec.json.decode(answer, type=Piece).data
             except StatusError as error:
-                if error.code not in (429, 502, 503) or loop.time() > deadline:
+                if error.code not in (429, 502, 503) or now() > deadline:
                     raise UserError(printable(f"cannot read the trash of node {item.node}: {error}")) from error
             await asyncio.sleep(_RETRY_INTERVAL)
+
+    return read
+
+
+async def open_archive(api: Api, item: Item) -> Iterator[bytes]:
+    """The pieces of an entry's archive. The first is read at once. The iterator blocks, and is for another thread."""
+    loop, read = asyncio.get_running_loop(), _reader(api, item)
 
     def pieces(data: bytes) -> Iterator[bytes]:
         offset = 0
@@ -137,6 +145,16 @@ async def open_archive(api: Api, item: Item) -> Iterator[bytes]:
             data = asyncio.run_coroutine_threadsafe(read(offset), loop).result()
 
     return pieces(await read(0))
+
+
+async def exported(api: Api, item: Item) -> AsyncGenerator[bytes | Note, None]:
+    """An entry's archive, in the parts that an export has."""
+    read, offset = _reader(api, item), 0
+    yield Note(begins=0)
+    while data := await read(offset):
+        yield data
+        offset += len(data)
+    yield Note(complete=offset)
 
 
 async def purge(api: Api, item: Item) -> None:

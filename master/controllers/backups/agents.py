@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 
 import grpc
 import grpc.aio
@@ -13,6 +13,7 @@ from kybern.backups import restic
 from kybern.backups.errors import BackupError, NoRepositoryError, from_status
 from kybern.backups.steps import UNKNOWN_STEP, Step
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.agents import AgentAddress, AgentDialer
 from kybern.rpc.connections import PATIENT_OPTIONS, Connection
 from kybern.rpc.errors import from_rpc
@@ -92,6 +93,32 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
             raise StatusError(502, Reason.INTERNAL, texts[error.code()]) from error
         raise from_rpc(error) from error
     return response
+
+
+async def export_from(
+    dialer: AgentDialer, node: Node, request: pb.VolumeRequest
+) -> AsyncGenerator[pb.VolumeResponse, None]:
+    """Yield the responses of an export by a node's agent. Closing this ends the export.
+
+    Raises:
+        BackupError: naming the node.
+    """
+    try:
+        connection = await connect_to(dialer, node)
+    except StatusError as error:
+        raise AgentUnavailableError(f"on node {node.name}: {error.message}") from error
+    try:
+        async for response in node_agent_pb2_grpc.NodeAgentStub(connection.channel).Export(request):
+            yield response
+    except grpc.aio.AioRpcError as error:
+        # Legacy (0.3.0): its agents export nothing.
+        if error.code() == grpc.StatusCode.UNIMPLEMENTED:
+            raise AgentTooOldError(f"on node {node.name}: its agent is too old to export files: upgrade it") from error
+        if error.code() == grpc.StatusCode.UNAVAILABLE:
+            raise AgentUnavailableError(f"on node {node.name}: its agent does not answer") from error
+        raise BackupError(f"on node {node.name}: {from_rpc(error).message}") from error
+    finally:
+        await connection.close()
 
 
 def _serialized(request: pb.VolumeRequest, data: bytes) -> bytes:

@@ -35,6 +35,11 @@ def written_together(claim: str, pods: Sequence[Pod], is_eligible: Callable[[str
     return sorted(group - {claim})
 
 
+def uses(pod: Pod, claim: str) -> bool:
+    """Whether a pod has a claim among its volumes."""
+    return claim in _writers(pod)
+
+
 def _writers(pod: Pod) -> dict[str, set[str]]:
     """Return the names of the containers that may write to each of a pod's claims, by the claim's name."""
     by_volume: dict[str, set[str]] = {}

@@ -140,14 +140,18 @@ class Routes:
             return False if isinstance(error, NoRepositoryError) else None
         return True
 
+    async def nodes_for(self, namespace: str) -> list[Node]:
+        """Return a few ready nodes to try for a repository. Those with the namespace's volumes get its key anyway."""
+        nodes = await self._ready_nodes()
+        volumes = (decode(item, Item) for item in (await self._client.list(PERSISTENT_VOLUMES)).items)
+        holders = {node_of(v) for v in volumes if (v.spec.get("claimRef") or {}).get("namespace") == namespace}
+        return ([node for node in nodes if node.name in holders] or nodes)[:_MAX_NODES_TRIED]
+
     async def on_a_node(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Run a repository operation on a ready node, preferably on a node that already gets the repository's key."""
         location = request.repository.location
-        namespace, nodes = Path(location).name, await self._ready_nodes()
-        volumes = (decode(item, Item) for item in (await self._client.list(PERSISTENT_VOLUMES)).items)
-        holders = {node_of(v) for v in volumes if (v.spec.get("claimRef") or {}).get("namespace") == namespace}
         failures: list[BackupError] = []
-        for node in ([node for node in nodes if node.name in holders] or nodes)[:_MAX_NODES_TRIED]:
+        for node in await self.nodes_for(Path(location).name):
             # FIND_KEY is the first step that carries a key. No key is sent to a node that lacks the repository.
             if request.step == Step.FIND_KEY and await self.sees(node, location) is False:
                 failures.append(NoRepositoryError(f"node {node.name} finds no repository at {location}"))

@@ -38,7 +38,7 @@ async def test_the_files_of_a_volume_need_rights_and_a_bound_claim(world: Served
     claim = new_claim("data", "1Gi")
     claim["spec"]["volumeName"] = "of-another-namespace"
     await world.client.create(PERSISTENT_VOLUME_CLAIMS, claim, "default")
-    refusals = ((User("stranger"), "GET", "forbidden"), (ADMIN, "GET", "no pod has used"), (ADMIN, "PUT", "`path`"))
+    refusals = ((User("stranger"), "GET", "forbidden"), (ADMIN, "GET", "is not bound"), (ADMIN, "PUT", "`path`"))
     for user, method, refusal in refusals:
         with pytest.raises(StatusError, match=refusal):
             await handler.handle(user, method, {"namespace": "default", "claim": "data"}, b"")

@@ -50,6 +50,10 @@ class FakeAgent(node_agent_pb2_grpc.NodeAgentServicer):
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "as an agent of version 0.2.0")
         raise AssertionError
 
+    async def Export(self, request: pb.VolumeRequest, context: Any) -> AsyncIterator[pb.VolumeResponse]:  # noqa: N802
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "as an agent of version 0.3.0")
+        yield pb.VolumeResponse()
+
     async def Exec(self, requests: AsyncIterator[pb.ExecRequest], context: Any) -> AsyncIterator[pb.ExecResponse]:  # noqa: N802
         start = (await anext(requests)).start
         self.requests.append(start)

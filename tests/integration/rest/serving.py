@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import yaml
@@ -117,11 +118,12 @@ async def serve(
     folder: Path,
     audit: AuditLog | None = None,
     monitor: HealthMonitor | None = None,
+    **more: Any,
 ) -> AsyncIterator[Served]:
     """A started server, stopped at the end."""
     config = make_config(folder)
     pages = {CONTROL_PLANE: monitor.control_plane} if monitor is not None else None
-    server = RestServer(handlers, authenticator, config, audit=audit, pages=pages, monitor=monitor)
+    server = RestServer(handlers, authenticator, config, audit=audit, pages=pages, monitor=monitor, **more)
     await server.start()
     try:
         yield Served(server, config, folder)

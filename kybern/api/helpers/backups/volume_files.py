@@ -2,3 +2,6 @@
 
 # GET with `namespace` and `claim` gives the digests of a small volume's files. PUT takes a piece of one file.
 FILES_PATH = "/kybern/v1/volumefiles"
+# Why this route and that of exports refuse a claim, with its name.
+UNUSED = "no pod has used claim {} yet"
+NOT_BUILT_IN = "claim {} is not of a built-in storage class"

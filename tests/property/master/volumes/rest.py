@@ -60,7 +60,7 @@ class Rest(ObjectsClient):
         self._trash = TrashHandler(handlers, rig.client, rig)
         self._imports = ImportHandler(handlers, rig.client, rig)
         self._backups = BackupListHandler(handlers, rig.client, rig.settings, rig)
-        self._backups._destinations = Destinations(rig.client, rig.settings, rig.clock, rig.ask, rig.master)
+        self._backups.destinations = Destinations(rig.client, rig.settings, rig.clock, rig.ask, rig.master)
 
     async def ask(self, method, path, query, body=None, media_type="application/json", seconds=0.0):
         if path == TRASH_PATH:

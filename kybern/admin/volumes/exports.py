@@ -1,0 +1,112 @@
+"""The client's side of an export: reads the archive of a claim or a backup, and gives it to a target."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, Callable
+from typing import Self
+
+import msgspec
+
+from kybern.admin.volumes.targets import Target
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_exports import EXPORT_PATH, FrameReader, Note
+from kybern.client.rest import Api
+from kybern.errors import UserError
+from kybern.formats.tar import END_OF_ARCHIVE
+from kybern.formatting import printable
+
+# The pieces of an archive, between a note that it begins and a note that it is complete.
+Parts = AsyncGenerator[bytes | Note, None]
+# Gets the bytes that have arrived, and about how many there are, which is 0 if unknown.
+Progress = Callable[[int, int], object]
+
+# The master may have to list the backups before its first frame.
+_SILENCE_TIMEOUT = 200.0
+
+
+class NoExportsError(UserError):
+    """The API server has no route for exports."""
+
+
+async def read(api: Api, namespace: str, claim: str, backup: str = "") -> Parts:
+    """The archive of a claim, or of its backup with this full id.
+
+    Raises:
+        StatusError: when the API refuses, or the answer breaks off.
+        UserError: when the master cannot export.
+    """
+    reader, query = FrameReader(), {"namespace": namespace, "claim": claim, **({"backup": backup} if backup else {})}
+    try:
+        async with contextlib.aclosing(api.stream(EXPORT_PATH, query, _SILENCE_TIMEOUT)) as chunks:
+            async for chunk in chunks:
+                for part in reader.feed(chunk):
+                    yield part
+    except StatusError as error:
+        # Legacy (0.3.0): its masters export nothing. An object that is not found has a name.
+        if error.code == 404 and not error.name:
+            raise NoExportsError("this master is too old to export volumes", "upgrade the cluster") from error
+        raise
+    except (ValueError, msgspec.DecodeError) as error:
+        raise UserError(f"the master's answer cannot be read: {error}") from error
+
+
+async def receive(parts: Parts, target: Target, progress: Progress = lambda *_: None) -> Note:
+    """Write an archive to a target, and return the last note. The target stays only if the archive is whole.
+
+    Raises:
+        UserError, StatusError: when the archive cannot be read or written.
+    """
+    with Receiver(target, progress) as receiver:
+        await receiver.take_all(parts)
+    return receiver.outcome()
+
+
+class Receiver:
+    """Gives the parts of an export to a target, during a `with` block. Methods raise UserError."""
+
+    def __init__(self, target: Target, progress: Progress) -> None:
+        self._target = target
+        self._progress = progress
+        self._total, self._tail = 0, b""
+        self._outcome: Note | None = None
+        # The bytes of the archive so far.
+        self.size = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._target.close()
+
+    async def take_all(self, parts: Parts) -> None:
+        """Take parts until the archive is whole, or there are no more."""
+        async with contextlib.aclosing(parts):
+            async for part in parts:
+                self.take(part)
+                if self._outcome is not None:
+                    return
+
+    def take(self, part: bytes | Note) -> None:
+        """Take the next part."""
+        try:
+            if isinstance(part, bytes):
+                self._target.write(part)
+                self.size += len(part)
+                self._tail = (self._tail + part[-len(END_OF_ARCHIVE) :])[-len(END_OF_ARCHIVE) :]
+                self._progress(self.size, self._total)
+            elif part.error:
+                raise UserError(printable(f"the export has failed: {part.error}"))
+            elif part.begins is not None:
+                self.size, self._total, self._tail = 0, part.begins, b""
+                self._target.begin()
+            elif part.complete == self.size and self._tail == END_OF_ARCHIVE:
+                self._outcome = msgspec.structs.replace(part, warnings=(*part.warnings, *self._target.finish()))
+        except OSError as error:
+            raise UserError(printable(f"cannot write {self._target}: {error.strerror or error}")) from error
+
+    def outcome(self) -> Note:
+        """The last note of an archive that is whole."""
+        if self._outcome is None:
+            raise UserError("the export has failed: the archive is cut off")
+        return self._outcome

@@ -1,0 +1,259 @@
+"""Where an export goes on this computer: a tar file or a folder.
+
+Both are written in a private folder beside their path, and get that path only when they are whole and on the disk.
+Methods block, and raise OSError and UserError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import shutil
+import stat
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import IO, Protocol
+
+from typing_extensions import override
+
+from kybern.admin.volumes.archives import find_tar
+from kybern.errors import UserError
+from kybern.formats.tar import UNPACK
+from kybern.formatting import printable
+
+PARTIAL = ".partial-"
+_COMPRESSED = (".tgz", ".gz", ".bz2", ".xz", ".zst", ".zip")
+_NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS)
+
+
+class Target(Protocol):
+    """Takes a tar archive. Its `str` names it for people."""
+
+    def begin(self) -> None:
+        """Start an archive, and drop an earlier one."""
+        ...
+
+    def write(self, data: bytes) -> None:
+        """Take the next bytes."""
+        ...
+
+    def finish(self) -> Sequence[str]:
+        """Keep the archive, which is whole, and return warnings."""
+        ...
+
+    def close(self) -> None:
+        """Remove whatever is not finished."""
+        ...
+
+
+def at(path: Path) -> Target:
+    """The target that a user means by a path. Raises UserError if it cannot be created."""
+    if str(path) == "-" or path.suffix in _COMPRESSED:
+        raise UserError(f"{path}: an export is a folder, or a plain tar file whose name ends in .tar")
+    check_new(path)
+    return TarFile(path) if path.suffix == ".tar" else Folder(path)
+
+
+def check_new(path: Path) -> None:
+    """Raise UserError unless a path is free, and in a folder that exists."""
+    if os.path.lexists(path):
+        raise UserError(f"{path} exists, and an export overwrites nothing", "name a new path")
+    if not path.absolute().parent.is_dir():
+        raise UserError(f"the folder {path.parent} does not exist")
+
+
+def remove_tree(path: Path) -> None:
+    """Remove a folder of this user, even if its modes forbid that. What cannot be removed stays."""
+    for folder, inner, _ in os.walk(path):
+        for name in inner:
+            if not (below := Path(folder, name)).is_symlink():
+                with contextlib.suppress(OSError):
+                    below.chmod(0o700)
+    shutil.rmtree(path, ignore_errors=True)
+
+
+def sync(path: Path) -> None:
+    """Write a file, or the entries of a folder, to the disk."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+class Pipe:
+    """A program that reads an archive."""
+
+    def __init__(self, command: Sequence[str]) -> None:
+        self._said = tempfile.TemporaryFile()  # noqa: SIM115
+        # The user's options for tar could lift its limits.
+        environment = {name: value for name, value in os.environ.items() if name != "TAR_OPTIONS"}
+        self._process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=self._said, stderr=self._said, env=environment
+        )
+
+    def write(self, data: bytes) -> None:
+        """Give the program the next bytes."""
+        with contextlib.suppress(BrokenPipeError):
+            if self._process.stdin is not None:
+                self._process.stdin.write(data)
+                return
+        self.finish()
+        # A program that has seen the end of the archive need not take its padding.
+        if data.strip(b"\0"):
+            raise OSError("it has ended before the archive has")
+
+    def finish(self) -> list[str]:
+        """Wait for the program, and return its first messages. They are an OSError if it has failed."""
+        self._end_input()
+        code = self._process.wait()
+        lines = os.pread(self._said.fileno(), 1000, 0).decode(errors="replace").splitlines()[:3]
+        if code != 0:
+            raise OSError("; ".join(lines) or f"exit code {code}")
+        return list(map(printable, lines))
+
+    def close(self) -> None:
+        """End the program, if it still runs."""
+        self._process.kill()
+        self._end_input()
+        self._process.wait()
+        self._said.close()
+
+    def _end_input(self) -> None:
+        if self._process.stdin is not None:
+            with contextlib.suppress(BrokenPipeError):
+                self._process.stdin.close()
+            self._process.stdin = None
+
+
+class _Staged:
+    """A target that is written under another name."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._staging: Path | None = None
+
+    @override
+    def __str__(self) -> str:
+        return str(self.path)
+
+    def _stage(self) -> Path:
+        """Return the path at which a new attempt is written."""
+        self.close()
+        self._staging = Path(tempfile.mkdtemp(prefix=f"{self.path.name[:100]}{PARTIAL}", dir=self.path.parent))
+        return self._staged
+
+    @property
+    def _staged(self) -> Path:
+        if self._staging is None:
+            raise UserError("the export has failed: the archive has no beginning")
+        return self._staging / "incomplete"
+
+    def close(self) -> None:
+        """See `Target`."""
+        if self._staging is not None:
+            remove_tree(self._staging)
+            self._staging = None
+
+
+class TarFile(_Staged):
+    """A tar file that only its owner can read. With `hashed`, its SHA-256 is computed on the way."""
+
+    def __init__(self, path: Path, *, hashed: bool = False) -> None:
+        super().__init__(path)
+        self._hashed = hashed
+        self._file: IO[bytes] | None = None
+        self.digest = hashlib.sha256()
+
+    def begin(self) -> None:
+        """See `Target`."""
+        self._file = os.fdopen(os.open(self._stage(), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+        self.digest = hashlib.sha256()
+
+    def write(self, data: bytes) -> None:
+        """See `Target`."""
+        if self._file is not None:
+            self._file.write(data)
+        if self._hashed:
+            self.digest.update(data)
+
+    def finish(self) -> Sequence[str]:
+        """See `Target`."""
+        if self._file is not None:
+            self._file.close()
+        sync(self._staged)
+        check_new(self.path)
+        try:
+            # Unlike a rename, this replaces nothing.
+            self.path.hardlink_to(self._staged)
+        except OSError as error:
+            if error.errno not in _NO_LINKS:
+                raise
+            self._staged.rename(self.path)
+        sync(self.path.parent)
+        return ()
+
+    @override
+    def close(self) -> None:
+        if self._file is not None:
+            with contextlib.suppress(OSError):
+                self._file.close()
+        super().close()
+
+
+class Folder(_Staged):
+    """A folder, which this computer's tar fills.
+
+    tar starts in an empty folder. It refuses names with `..`, drops a leading slash, and never writes through a link
+    that leads outside. So no archive reaches anything else.
+    """
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        self._tar: Pipe | None = None
+
+    def begin(self) -> None:
+        """See `Target`."""
+        try:
+            program, is_bsd = find_tar()
+        except FileNotFoundError:
+            raise UserError("exporting to a folder needs the program tar", "install it, or name a tar file") from None
+        (staged := self._stage()).mkdir()
+        options = ("-x", "-p", "-S", "--numeric-owner", "--file=-") if is_bsd else UNPACK[1:]
+        self._tar = Pipe([program, *options, f"--directory={staged}"])
+
+    def write(self, data: bytes) -> None:
+        """See `Target`."""
+        if self._tar is not None:
+            self._tar.write(data)
+
+    def finish(self) -> Sequence[str]:
+        """See `Target`."""
+        warnings, staged = self._tar.finish() if self._tar is not None else [], self._staged
+        if not stat.S_ISDIR(mode := staged.lstat().st_mode):
+            raise OSError("the archive does not hold a folder")
+        # The system call would wait for all file systems.
+        with contextlib.suppress(FileNotFoundError):
+            subprocess.run(["sync", "-f", staged.parent], capture_output=True, check=False)
+        check_new(self.path)
+        # A folder moves to another parent only if it may be written to. A rename replaces no folder that has files.
+        if not mode & stat.S_IWUSR:
+            staged.chmod(stat.S_IMODE(mode) | stat.S_IWUSR)
+        staged.rename(self.path)
+        if not mode & stat.S_IWUSR:
+            self.path.chmod(stat.S_IMODE(mode))
+        sync(self.path.parent)
+        if os.geteuid() != 0:
+            warnings.append("the files belong to you, because only root can keep their owners; a tar file keeps them")
+        return warnings
+
+    @override
+    def close(self) -> None:
+        if self._tar is not None:
+            self._tar.close()
+            self._tar = None
+        super().close()

@@ -1,0 +1,97 @@
+"""Runs tar on the files of a volume, and passes the archive on piece by piece. It is never stored on the node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+from kybern.backups.errors import BackupError
+from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES, reuse_buffers
+from kybern.linux import memory_file
+from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.rpc.volume_steps import Send
+from node.volumes.fs.confinement import Confinement
+
+# A pre-hook may have locked a database, so an export ends if its reader or its disk does nothing for this long.
+STALL_TIMEOUT = 300.0
+_MAX_ERROR_LENGTH = 400
+_KILL_TIMEOUT = 5.0
+# tar's exit code when files have changed or vanished while it read them.
+_CHANGED = 1
+_QUIET = (
+    "--warning=no-file-changed",
+    "--warning=no-file-removed",
+    "--warning=no-file-shrank",
+    "--warning=no-file-ignored",
+)
+
+
+class Packer:
+    """Sends the archives of one export. Each replaces the one before."""
+
+    def __init__(self, send: Send) -> None:
+        self._send = send
+
+    async def pack(self, files: Confinement, directory: Path, size: int, *, is_live: bool = False) -> None:
+        """Send an archive of a directory in a confinement. With `is_live`, the caller finds out if files have changed.
+
+        Raises:
+            BackupError: when a file cannot be read, or the export stalls.
+        """
+        reuse_buffers()
+        wrapper = ("setpriv", "--pdeathsig", "KILL", "choom", "-n", "500", "--", *files.wrapper)
+        command = [*wrapper, *PACK, *ATTRIBUTES, *_QUIET, "--record-size=256K", f"--directory={directory}", "."]
+        now = asyncio.get_running_loop().time
+
+        async def take(piece: bytes) -> None:
+            await self._send(pb.VolumeResponse(archive=piece))
+            stall.reschedule(now() + STALL_TIMEOUT)
+
+        with memory_file("tar") as said:
+            try:
+                async with asyncio.timeout(STALL_TIMEOUT) as stall:
+                    await self._send(pb.VolumeResponse(begins=size))
+                    code = await run(command, take, said.fileno(), (files.namespace,))
+            except TimeoutError:
+                raise BackupError(f"the export has made no progress for {STALL_TIMEOUT:g} s") from None
+            text = complaints(said.fileno())
+        # The programs before tar fail with the same code, but say why.
+        if code != 0 and not (is_live and code == _CHANGED and not text):
+            raise BackupError(text or f"tar: exit code {code}")
+
+
+async def run(
+    command: Sequence[str], take: Callable[[bytes], Awaitable[None]], stderr: int, inherited: Sequence[int] = ()
+) -> int:
+    """Give a command's output to `take` in pieces, and return its exit code. Raises OSError."""
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, pass_fds=inherited,
+        env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}, limit=PIECE_BYTES,
+    )  # fmt: skip
+    try:
+        while process.stdout is not None and (piece := await _next_piece(process.stdout)):
+            await take(piece)
+        return await process.wait()
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_KILL_TIMEOUT):
+                await process.communicate()
+
+
+def complaints(stderr: int) -> str:
+    """Return the first lines of the file that has tar's messages, as one line."""
+    return "; ".join(os.pread(stderr, _MAX_ERROR_LENGTH, 0).decode(errors="replace").splitlines()[:3])
+
+
+async def _next_piece(stream: asyncio.StreamReader) -> bytes:
+    """Read the next piece of tar's output. The last piece is shorter, and an empty piece marks the end."""
+    try:
+        return await stream.readexactly(PIECE_BYTES)
+    except asyncio.IncompleteReadError as end:
+        return end.partial

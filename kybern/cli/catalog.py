@@ -34,6 +34,7 @@ SUBCOMMANDS = {
         "pull": ("compose_up", "pull_images"),
         "build": ("compose_up", "build"),
         "config": ("compose_view", "config"),
+        "move-out": ("compose", "move_out"),
         "version": ("compose", "version"),
     },
     "cluster": {

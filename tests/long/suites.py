@@ -277,6 +277,13 @@ SUITES = (
         programs=("micromamba",),
     ),
     Suite(
+        "compose-round-trip",
+        "a project moves in from Docker Compose, gets rows, and runs there again with all of them",
+        full="pytest tests/lab/cluster/compose_round_trip.py",
+        purposes=_LAB,
+        programs=("docker-compose",),
+    ),
+    Suite(
         "reboots",
         "reboots of three hosts with systemd, under load",
         full="pytest -s tests/lab/machines/reboots.py",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -187,6 +188,25 @@ def restart(
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
     selection.act(name, lambda *on: Lifecycle(*on).restart(scope, timeout, dependents=not no_deps))
+
+
+def move_out(
+    ctx: typer.Context,
+    set_aside: Annotated[
+        bool, typer.Option("--set-aside", help="Rename the folders and Docker's volumes that exist, and keep them.")
+    ] = False,
+) -> None:
+    """Stop the project, and copy its data back into its folders and Docker's volumes.
+
+    `docker compose up` then runs it with that data. The cluster keeps its own copy until `down --volumes`.
+    """
+    selection = replace(selection_of(ctx, changes=True), profiles=["*"])
+    project = selection.project()
+    from kybern.admin.compose.verbs import moving_out  # noqa: PLC0415 - slow
+
+    selection.act(
+        project.name, lambda client, output: moving_out.move_out(client, project, output, set_aside=set_aside)
+    )
 
 
 def version(short: Annotated[bool, typer.Option("--short", help="Print only the number.")] = False) -> None:

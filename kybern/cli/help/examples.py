@@ -46,6 +46,7 @@ EXAMPLES = {
     "compose pull": ["", "web"],
     "compose build": ["", "--no-cache web"],
     "compose config": ["", "--services"],
+    "compose move-out": ["", "--set-aside"],
     "compose version": [""],
     "image push": ["shop:1"],
     "image list": [""],

@@ -67,5 +67,10 @@ def renamed(project: Project, names: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(sorted(claim for claim, name in names.items() if claim != name and (claim, name) not in usual))
 
 
+def compose_name(project: Project) -> str:
+    """The project's name as Compose spells it."""
+    return project.variables.get("COMPOSE_PROJECT_NAME", project.name)
+
+
 def _prefix(project: Project) -> str:
-    return f"{project.variables.get('COMPOSE_PROJECT_NAME', project.name)}_"
+    return f"{compose_name(project)}_"

@@ -8,7 +8,7 @@ import re
 import socket
 import subprocess
 import tempfile
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -71,9 +71,9 @@ class Container(msgspec.Struct, frozen=True):
 
 def containers() -> list[Container]:
     """All containers. Raises DockerError."""
-    while identifiers := _docker("ps", "--all", "--quiet").split():
+    while identifiers := docker("ps", "--all", "--quiet").split():
         try:
-            lines = _docker("container", "inspect", f"--format={_FORMAT}", *identifiers)
+            lines = docker("container", "inspect", f"--format={_FORMAT}", *identifiers)
         except DockerError as error:
             # A container was removed between the two commands.
             if "No such container" not in str(error):
@@ -105,14 +105,14 @@ def mounting(source: Path | DockerVolume, among: Sequence[Container]) -> list[st
 
 def repository_digests(image: str) -> list[str]:
     """The names `REPOSITORY@DIGEST` by which registries know an image. Raises DockerError."""
-    image_id, *names = _docker("image", "inspect", f"--format={_DIGESTS}", "--", image).split() or [""]
+    image_id, *names = docker("image", "inspect", f"--format={_DIGESTS}", "--", image).split() or [""]
     # containerd's image store makes such a name of the id of every image, also of one that was built here.
     return [name for name in names if not name.endswith(f"@{image_id}") or _is_in_registry(name)]
 
 
 def _is_in_registry(name: str) -> bool:
     try:
-        _docker("manifest", "inspect", "--", name)
+        docker("manifest", "inspect", "--", name)
     except DockerError:
         return False
     return True
@@ -135,7 +135,7 @@ def is_on_another_machine() -> bool:
 def _address() -> str:
     """The engine's URL; empty if the command does not tell it."""
     with contextlib.suppress(DockerError):
-        if address := _docker("context", "inspect", "--format={{.Endpoints.docker.Host}}").strip():
+        if address := docker("context", "inspect", "--format={{.Endpoints.docker.Host}}").strip():
             return os.environ.get("DOCKER_HOST") or address
     return ""
 
@@ -146,19 +146,19 @@ def is_rootless_here() -> bool:
     Raises:
         DockerError: when it does not answer.
     """
-    name, *options = _docker("info", "--format={{.Name}}{{range .SecurityOptions}} {{.}}{{end}}").split() or [""]
+    name, *options = docker("info", "--format={{.Name}}{{range .SecurityOptions}} {{.}}{{end}}").split() or [""]
     return "name=rootless" in options and name == socket.gethostname()
 
 
 def volume_names() -> set[str]:
     """The names of all volumes. Raises DockerError."""
-    return set(_docker("volume", "ls", "--quiet").split())
+    return set(docker("volume", "ls", "--quiet").split())
 
 
 def volume_sizes() -> dict[str, int]:
     """The approximate bytes of the volumes that Docker can measure in time."""
     try:
-        lines = _docker("system", "df", "--verbose", "--format={{range .Volumes}}{{println .Name .Size}}{{end}}")
+        lines = docker("system", "df", "--verbose", "--format={{range .Volumes}}{{println .Name .Size}}{{end}}")
     except DockerError:
         return {}
     sizes = re.findall(rf"^(\S+) ([0-9.]+)({'|'.join(_UNITS)})$", lines, re.MULTILINE)
@@ -179,10 +179,7 @@ def archive(source: DockerVolume | Path) -> Generator[bytes, None, None]:
         fields = ("type=bind", "readonly", f"source={source.resolve()}", f"target={inside.removesuffix('/.')}")
         mount = "--mount=" + ",".join('"' + field.replace('"', '""') + '"' for field in fields)
     with contextlib.ExitStack() as stack:
-        image = _docker("import", "-", stdin=_EMPTY_ARCHIVE).strip()
-        stack.callback(_remove, "image", image)
-        container = _docker("create", mount, image, "never-started").strip()
-        stack.callback(_remove, "container", container)
+        container = stack.enter_context(idle_container(mount))
         errors = stack.enter_context(tempfile.TemporaryFile())
         command = ["docker", "cp", f"{container}:{inside}", "-"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors) as process:
@@ -193,12 +190,28 @@ def archive(source: DockerVolume | Path) -> Generator[bytes, None, None]:
             raise DockerError(f"cannot read all of {source}: {sentence(errors.read().decode(errors='replace'))}")
 
 
-def _remove(kind: str, identifier: str) -> None:
+def empty_image() -> str:
+    """Create an image without files, and return its id. Raises DockerError."""
+    return docker("import", "-", stdin=_EMPTY_ARCHIVE).strip()
+
+
+@contextlib.contextmanager
+def idle_container(mount: str) -> Iterator[str]:
+    """Yield the id of a container with the option `mount`, which is never started. Raises DockerError."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(remove, "image", image := empty_image())
+        stack.callback(remove, "container", container := docker("create", mount, image, "never-started").strip())
+        yield container
+
+
+def remove(kind: str, identifier: str) -> None:
+    """Remove an image, a container or a volume, if Docker can."""
     with contextlib.suppress(DockerError):
-        _docker(kind, "rm", identifier)
+        docker(kind, "rm", identifier)
 
 
-def _docker(*arguments: str, stdin: bytes = b"") -> str:
+def docker(*arguments: str, stdin: bytes = b"") -> str:
+    """Run the `docker` command, and return its output. Raises DockerError."""
     command = ["docker", *arguments]
     try:
         done = subprocess.run(command, input=stdin, capture_output=True, timeout=_TIMEOUT, check=False)

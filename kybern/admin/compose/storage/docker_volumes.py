@@ -1,0 +1,106 @@
+"""Creates and fills the volumes of this computer's Docker. Functions and methods block, and raise DockerError."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import tarfile
+from collections.abc import Mapping, Sequence
+
+from typing_extensions import override
+
+from kybern.admin.compose.storage import local_docker
+from kybern.admin.compose.storage.local_docker import DockerError, docker
+from kybern.admin.compose.storage.model import DockerVolume
+from kybern.admin.volumes.targets import Pipe
+from kybern.formats.tar import END_OF_ARCHIVE
+
+# An archive begins with its top folder, whose headers fit in so many bytes.
+_HEAD_BYTES = 256 << 10
+
+
+class NewVolume:
+    """A volume that is created for an archive, and removed again unless that is whole. It is a `targets.Target`.
+
+    The engine writes the files, through a container that is never started. So their owners are kept without root.
+    """
+
+    def __init__(self, name: str, labels: Mapping[str, str]) -> None:
+        self._name = name
+        self._labels = labels
+        self._undo, self._helpers = contextlib.ExitStack(), contextlib.ExitStack()
+        self._container, self._head = "", b""
+        self._copying: Pipe | None = None
+
+    @override
+    def __str__(self) -> str:
+        return str(DockerVolume(self._name))
+
+    def begin(self) -> None:
+        """Create the volume, empty."""
+        self.close()
+        # Docker would take an existing volume for the new one.
+        if self._name in local_docker.volume_names():
+            raise DockerError(f"{self} exists")
+        docker("volume", "create", *_options(self._labels), "--", self._name)
+        self._undo.callback(local_docker.remove, "volume", self._name)
+        self._container = self._helpers.enter_context(
+            local_docker.idle_container(f"--volume={self._name}:/data:nocopy")
+        )
+        self._copying, self._head = Pipe(["docker", "cp", "-", f"{self._container}:/data"]), b""
+        self._helpers.callback(self._copying.close)
+
+    def write(self, data: bytes) -> None:
+        """Take the next bytes of the archive."""
+        self._head += data[: _HEAD_BYTES - len(self._head)]
+        if self._copying is not None:
+            self._copying.write(data)
+
+    def finish(self) -> Sequence[str]:
+        """Keep the volume."""
+        if self._copying is not None:
+            self._copying.finish()
+        # Docker passes over the archive's top folder, whose owner and mode a database needs.
+        docker("cp", "-", f"{self._container}:/", stdin=_top_as("data", self._head))
+        self._undo.pop_all()
+        return ()
+
+    def close(self) -> None:
+        """Remove the helpers, and the volume unless it is finished."""
+        self._helpers.close()
+        self._undo.close()
+
+
+def _top_as(name: str, head: bytes) -> bytes:
+    """An archive with only the top folder of the one that begins with `head`, under another name. Pure."""
+    try:
+        with tarfile.open(fileobj=io.BytesIO(head), mode="r|") as reader:
+            top = reader.next()
+    except tarfile.TarError:
+        top = None
+    if top is None or not top.isdir():
+        raise DockerError("the archive does not begin with its folder")
+    folder = tarfile.TarInfo(name)
+    folder.type, folder.mode, folder.uid, folder.gid, folder.mtime = top.type, top.mode, top.uid, top.gid, top.mtime
+    return folder.tobuf() + END_OF_ARCHIVE
+
+
+def rename(name: str, new_name: str) -> None:
+    """Docker cannot rename a volume, so this copies it, and then removes the original."""
+    with contextlib.closing(NewVolume(new_name, {})) as copy:
+        copy.begin()
+        with contextlib.closing(local_docker.archive(DockerVolume(name))) as pieces:
+            for piece in pieces:
+                copy.write(piece)
+        copy.finish()
+    docker("volume", "rm", "--", name)
+
+
+def leave_container(name: str, labels: Mapping[str, str], volumes: Mapping[str, str]) -> None:
+    """Create a container that cannot run, and only has these volumes, each at its path."""
+    mounts = (f"--volume={volume}:{path}:nocopy" for path, volume in volumes.items())
+    docker("create", f"--name={name}", *_options(labels), *mounts, local_docker.empty_image(), "never-started")
+
+
+def _options(labels: Mapping[str, str]) -> list[str]:
+    return [f"--label={key}={value}" for key, value in labels.items()]

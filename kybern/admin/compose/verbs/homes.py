@@ -1,0 +1,143 @@
+"""Where Docker Compose looks for the data that a project has in claims. Pure.
+
+Every path and name comes from the Compose file on this computer. The cluster's record, which others can write, only
+says which claim belongs to each.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying.objects import CLAIM, containers_of
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.mounted import Entry, Kind, spellings
+from kybern.admin.compose.ownership import COPY, role_of
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.storage import claim_names, drivers
+
+PROJECT_LABEL = "com.docker.compose.project"
+
+
+@dataclass(frozen=True, order=True)
+class PathHome:
+    """A folder or file of this computer. `inner` is its path within the claim."""
+
+    path: Path
+    claim: str
+    inner: str = ""
+
+
+@dataclass(frozen=True)
+class VolumeHome:
+    """A volume of Docker."""
+
+    name: str
+    claim: str
+    labels: dict[str, str]
+
+
+@dataclass(frozen=True)
+class Heir:
+    """A container that stands in for a service's last one. Compose gives its anonymous volumes to the next."""
+
+    name: str
+    labels: dict[str, str]
+    # By path, the names of the volumes.
+    volumes: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass
+class Homes:
+    """The way back for a project's data. Outer paths come before those in them."""
+
+    paths: list[PathHome] = field(default_factory=list)
+    volumes: list[VolumeHome] = field(default_factory=list)
+    heirs: list[Heir] = field(default_factory=list)
+    # The claims with data that have no place here, and what else the user must know.
+    left: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+
+def plan(project: Project, state: State) -> Homes:
+    """Find the place of each claim that has data. `project` has the services of all profiles."""
+    mounted, homes = state.mounted(), Homes()
+    used = {name for name in state.filled if state.claims[name]["spec"].get("volumeName")}
+    entries = {
+        source: entry
+        for source in sorted(set(_sources(project)))
+        if (entry := mounted.record.find(spellings(source, project.folder))) is not None
+    }
+    for source, entry in entries.items():
+        _add_path(homes, project, source, entry, used)
+    for key, claim in claim_names.of_volumes(project, mounted).items():
+        definition = Fields(project.volumes[key], f"volumes.{key}")
+        is_plain = drivers.is_plain(definition.text("driver") or "local", definition.pairs("driver_opts"))
+        if claim in used and is_plain and not definition.pairs("driver_opts").get("type"):
+            labels = {PROJECT_LABEL: claim_names.compose_name(project), "com.docker.compose.volume": key}
+            homes.volumes.append(VolumeHome(claim_names.docker_name(project, key), claim, labels))
+    _add_anonymous(homes, project, state, used)
+    own = {name for (kind, name), document in state.owned.items() if kind == CLAIM and role_of(document) != COPY}
+    own |= mounted.record.claims | set(mounted.record.external)
+    homes.left = sorted(own & used - {home.claim for home in homes.paths} - {home.claim for home in homes.volumes})
+    return homes
+
+
+def _sources(project: Project) -> Iterator[Path]:
+    """The paths of this computer that the file mounts, directly or as the device of a volume."""
+    for service in project.services.values():
+        yield from (Path(m["source"]) for m in (service.get("volumes") or {}).values() if m.get("type") == "bind")
+    for key, definition in project.volumes.items():
+        settings = Fields(definition, f"volumes.{key}").pairs("driver_opts")
+        if "bind" in drivers.options_of(settings) and (device := settings.get("device")):
+            yield project.folder / device
+
+
+def _add_path(homes: Homes, project: Project, source: Path, entry: Entry, used: set[str]) -> None:
+    location, inner = entry.location, PurePosixPath(entry.location.path)
+    outer = [home for home in homes.paths if home.path in source.parents]
+    if location.kind is Kind.NODE:
+        homes.notes.append(f"{source} stands for {location}, which stays on the node")
+    elif location.kind is Kind.FILES and outer:
+        homes.notes.append(f"{source} gets the version in the volume of {outer[-1].path}, which may be older")
+    if location.kind is not Kind.DATA or location.claim not in used or any(h.claim == location.claim for h in outer):
+        return
+    if project.folder.is_relative_to(source):
+        homes.notes.append(f"{source} is not replaced, because it holds the Compose file")
+    elif not inner.is_absolute() and ".." not in inner.parts:
+        homes.paths.append(PathHome(source, location.claim, location.path))
+
+
+def _add_anonymous(homes: Homes, project: Project, state: State, used: set[str]) -> None:
+    services, name = {naming.label(service): service for service in project.services}, claim_names.compose_name(project)
+    heirs: dict[str, Heir] = {}
+    for label, number, path, claim in _anonymous_mounts(state):
+        if label not in services or claim not in used or ":" in path:
+            continue
+        if (volume := VolumeHome(f"{name}_{claim}", claim, {})) not in homes.volumes:
+            homes.volumes.append(volume)
+        # Without the hash of its settings, Compose does not see a container. With this one, it replaces it.
+        own = {"service": services[label], "container-number": str(number), "oneoff": "False", "config-hash": "none"}
+        labels = {PROJECT_LABEL: name, **{f"com.docker.compose.{key}": value for key, value in own.items()}}
+        container = f"{name}-{services[label]}-{number}"
+        heirs.setdefault(container, Heir(container, labels)).volumes[path] = volume.name
+    homes.heirs += heirs.values()
+
+
+def _anonymous_mounts(state: State) -> Iterator[tuple[str, int, str, str]]:
+    """The service's label, the number of its container, the path and the claim of each anonymous volume."""
+    for workload in state.workloads:
+        volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes") or ()}
+        for container in containers_of(workload):
+            for mount in (m for m in container.get("volumeMounts") or () if m["name"].startswith(anonymous.PREFIX)):
+                if source := volumes.get(mount["name"], {}).get("persistentVolumeClaim"):
+                    yield container["name"], 1, mount["mountPath"], source["claimName"]
+                elif mount["name"] not in volumes:
+                    pattern = re.escape(f"{mount['name']}-{workload['metadata']['name']}-") + r"(\d+)"
+                    for match in filter(None, (re.fullmatch(pattern, claim) for claim in state.claims)):
+                        yield container["name"], int(match[1]) + 1, mount["mountPath"], match[0]

@@ -1,0 +1,57 @@
+"""Where `kybern compose move-out` puts the data of each claim."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from kybern.admin.compose.applying.objects import CLAIM, name_of
+from kybern.admin.compose.applying.state import State, record_object
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.mounted import Entry, Kind, Location
+from kybern.admin.compose.project import LoadOptions, Project, load
+from kybern.admin.compose.verbs import homes
+
+
+def project_of(folder: Path, text: str) -> Project:
+    (folder / "compose.yaml").write_text(text)
+    return load(LoadOptions([folder / "compose.yaml"], name="my_shop"))
+
+
+def applied(project: Project, *more: Entry) -> State:
+    """The state after an apply, with all claims in use."""
+    converted = convert(project)
+    record = msgspec.structs.replace(converted.record, entries=(*converted.record.entries, *more))
+    owned = {name_of(each): each for each in (*converted.manifests(), record_object(project.name, record))}
+    claims = {
+        name: {**each, "spec": each["spec"] | {"volumeName": name}}
+        for (kind, name), each in owned.items()
+        if kind == CLAIM
+    }
+    return State(project.name, owned, claims)
+
+
+def test_each_claim_goes_where_compose_looks_for_it(tmp_path: Path) -> None:
+    text = """
+    services:
+      my_db: {image: a, volumes: ["./data:/data", "named:/named", "own:/own"]}
+      cache: {image: a, volumes: [/anonymous], deploy: {replicas: 2}}
+    volumes: {named: , own: {name: chosen}}
+    """
+    plan = homes.plan(project := project_of(tmp_path, text), applied(project))
+    assert [(home.path, home.claim) for home in plan.paths] == [(tmp_path / "data", "folder-data")]
+    assert [(home.name, home.claim) for home in plan.volumes[:2]] == [("my_shop_named", "named"), ("chosen", "chosen")]
+    assert [(heir.name, list(heir.volumes.items())) for heir in plan.heirs] == [
+        (f"my_shop-cache-{number}", [("/anonymous", home.name)]) for number, home in enumerate(plan.volumes[2:], 1)
+    ]
+    assert (len(plan.heirs), plan.left) == (2, [])
+
+
+def test_a_claim_without_a_place_in_the_file_is_named_and_the_record_chooses_no_path(tmp_path: Path) -> None:
+    before = project_of(
+        tmp_path, 'services: {db: {image: a, volumes: ["./data:/data", "gone:/gone"]}}\nvolumes: {gone: }'
+    )
+    state = applied(before, Entry(("/etc",), Location(Kind.DATA, claim="gone")))
+    plan = homes.plan(project_of(tmp_path, 'services: {db: {image: a, volumes: ["./data:/data"]}}'), state)
+    assert ([home.path for home in plan.paths], plan.left) == ([tmp_path / "data"], ["gone"])

@@ -5,7 +5,7 @@ SECTIONS = {
     "Set up a cluster": ("cluster", "up", "config", "user", "token", "encryption"),
     "Run applications": ("compose", "image", "logs", "dashboard"),
     "Find out what is wrong": ("status", "why", "requests", "alert", "timeline", "simulate"),
-    "Keep data safe": ("backup", "volume", "store"),
+    "Keep data safe": ("backup", "volume", "namespace", "store"),
     "On one machine of the cluster": ("install", "init", "join", "upgrade", "certs", "master", "reset"),
 }
 # Released commands that help does not show, each with its module.

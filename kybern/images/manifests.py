@@ -14,6 +14,7 @@ from kybern.struct import Frozen
 
 IMAGES_PATH = "/kybern/v1/images"
 MISSING_PATH = f"{IMAGES_PATH}/missing"
+MANIFESTS_PATH = f"{IMAGES_PATH}/manifests"
 BLOB_PATH = f"{IMAGES_PATH}/blob"
 # With a number, an annotation of a Compose workload or history. It keeps an image that a rollback needs.
 PREVIOUS_IMAGE = "compose.kybern.io/previous-image."

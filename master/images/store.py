@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from kybern import backoff, reasons
@@ -99,6 +99,14 @@ class ImageStore:
         await self.replicas.upload(blob, chunks)
         # The push may end here, and its node may be one that `maintain` takes for empty.
         await self.catalog.touch()
+
+    async def read(self, blob: Blob) -> AsyncGenerator[bytes, None]:
+        """The content of a blob, from a node that has it."""
+        if not (holders := (await self.replicas.survey()).holders(blob)):
+            raise errors.unavailable(f"no Ready node has the layer {blob.digest}")
+        async with contextlib.aclosing(self.replicas.client.get(holders[0].target, blob)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def commit(self, name: Reference, variants: list[Variant], user: str) -> PushResponse:
         """Give an image its name, once enough nodes have each of its blobs on disk."""

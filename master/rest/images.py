@@ -1,10 +1,10 @@
-"""`/kybern/v1/images`: pushing, listing and removing images. RBAC knows them as `images.kybern.io`, by repository."""
+"""`/kybern/v1/images`: pushes, lists, reads and removes images. RBAC calls them `images.kybern.io`, by repository."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
 from typing import TypeVar
 
 import msgspec
@@ -14,11 +14,12 @@ from kybern.api import errors
 from kybern.api.resources import PODS, Resource
 from kybern.findings import Ref
 from kybern.images import manifests, references
-from kybern.images.manifests import Blob, BlobList, ImageList, PushRequest, RemoveResponse
+from kybern.images.manifests import Blob, BlobList, ImageList, PushedImage, PushRequest, RemoveResponse
 from kybern.images.references import Reference
 from master.apiserver.request_info import RequestInfo
 from master.images.store import ImageStore
 from master.interface import Handlers, Target
+from master.rest.http.deferred_response import DeferredResponse
 from master.rest.http.responses import respond
 from master.rest.http.uploads import BODY_TIMEOUT
 
@@ -40,13 +41,15 @@ class ImageHandler:
         self._running = 0
         self._routes: Mapping[tuple[str, str], tuple[str, _Action]] = {
             ("GET", manifests.IMAGES_PATH): ("list", self._list),
+            ("GET", manifests.MANIFESTS_PATH): ("get", self._find),
+            ("GET", manifests.BLOB_PATH): ("get", self._download),
             ("POST", manifests.MISSING_PATH): ("create", self._missing),
             ("PUT", manifests.BLOB_PATH): ("create", self._upload),
             ("PUT", manifests.IMAGES_PATH): ("create", self._commit),
             ("DELETE", manifests.IMAGES_PATH): ("delete", self._remove),
         }
 
-    async def handle(self, request: web.BaseRequest, path: str, info: RequestInfo) -> web.Response:
+    async def handle(self, request: web.BaseRequest, path: str, info: RequestInfo) -> web.StreamResponse:
         """Authorize a request of `info.user`, and answer it."""
         if (request.method, path) not in self._routes:
             known = any(path == served for _, served in self._routes)
@@ -58,6 +61,7 @@ class ImageHandler:
         verb, action = self._routes[request.method, path]
         info.verb, info.resource, info.long_running = verb, IMAGES, path == manifests.BLOB_PATH
         expected = {"name", "digest", "size"} if info.long_running else set() if verb == "list" else {"name"}
+        expected -= {"size"} if verb == "get" else set()
         if set(request.query) != expected:
             raise errors.bad_request(f"the parameters must be: {', '.join(sorted(expected)) or 'none'}")
         info.name = "" if verb == "list" else _name(request).familiar_repository
@@ -66,12 +70,35 @@ class ImageHandler:
             raise errors.too_many_requests(f"this master serves {MAX_REQUESTS} requests for images at a time")
         self._running += 1
         try:
-            return respond(msgspec.json.encode(await action(request, info)))
+            answer = await action(request, info)
+            return answer if isinstance(answer, web.StreamResponse) else respond(msgspec.json.encode(answer))
         finally:
             self._running -= 1
 
     async def _list(self, _request: web.BaseRequest, _info: RequestInfo) -> ImageList:
         return ImageList(list(await self._store.listing()))
+
+    async def _find(self, request: web.BaseRequest, _: RequestInfo) -> PushedImage:
+        if (image := await self._store.catalog.find(name := _name(request))) is None:
+            raise errors.not_found(IMAGES.plural, IMAGES.group, name.familiar)
+        return image
+
+    async def _download(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
+        """Send a blob of the named image only, because the right to read is given by repository."""
+        blobs = manifests.blobs_of((await self._find(request, info)).variants)
+        if (blob := next((blob for blob in blobs if blob.digest == request.query["digest"]), None)) is None:
+            raise errors.bad_request("digest: the image has no such blob")
+        answer = DeferredResponse(request, web.StreamResponse(headers={"Content-Type": "application/octet-stream"}))
+        try:
+            async with aclosing(self._store.read(blob)) as chunks:
+                async for chunk in chunks:
+                    async with asyncio.timeout(BODY_TIMEOUT):
+                        await answer.write(chunk)
+        except (errors.StatusError, TimeoutError) as error:
+            if answer.begun:
+                raise ConnectionResetError("the blob broke off") from error
+            raise
+        return answer.response
 
     async def _missing(self, request: web.BaseRequest, _: RequestInfo) -> BlobList:
         blobs = (await _body(request, BlobList)).blobs
@@ -121,8 +148,8 @@ class ImageHandler:
 
 def _name(request: web.BaseRequest) -> Reference:
     with _bad_request("name: "):
-        parse = references.parse_stored if request.method == "DELETE" else references.parse_tagged
-        return parse(request.query["name"])
+        by_method = {"DELETE": references.parse_stored, "GET": references.parse}
+        return by_method.get(request.method, references.parse_tagged)(request.query["name"])
 
 
 async def _body(request: web.BaseRequest, kind: type[T]) -> T:

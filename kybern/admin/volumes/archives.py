@@ -19,7 +19,7 @@ from typing import IO
 
 from kybern.admin.host import volumes
 from kybern.errors import UserError
-from kybern.formats.tar import PACK, PIECE_BYTES
+from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES
 
 _BLOCK = 512
 _NOT_TAR = "it takes a directory, or a tar file that is plain or compressed with gzip, bzip2 or xz"
@@ -110,7 +110,7 @@ def _pack_command() -> list[str]:
     if is_bsd:
         # It finds holes by itself. The attributes and ACLs of macOS mean nothing to Linux.
         return [program, "--create", "--format=pax", "--numeric-owner", "--no-acls", "--no-xattrs", "--file=-"]
-    return [program, *PACK[1:], "--record-size=256K"]
+    return [program, *PACK[1:], *ATTRIBUTES, "--record-size=256K"]
 
 
 @contextlib.contextmanager

@@ -79,6 +79,8 @@ EXAMPLES = {
     "volume export": ["data ./data", "data data.tar --backup latest", "--from-trash shop/data ./data"],
     "volume trash": ["-n shop"],
     "volume purge": ["ID"],
+    "namespace export": ["shop ./shop --stop", "shop ./shop --from /mnt/backup"],
+    "namespace import": ["./shop", "./shop --storage-class local-path=replicated"],
     "store status": [""],
     "store move-leader": ["m2"],
     "store compact": ["12000"],

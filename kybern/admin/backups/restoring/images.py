@@ -23,24 +23,42 @@ from kybern.images.references import Reference
 _COMMIT_TIMEOUT = 3600.0
 
 
-def _uses(state: SavedState, objects: Iterable[Stored]) -> Iterator[tuple[PushedImage, Reference, list[Reference]]]:
-    """Yield each pushed image of the backup, with its name and the objects' references to the same repository."""
+def named_by(objects: Iterable[Stored]) -> list[Reference]:
+    """The images of these objects' pods. Pure."""
     named = set()
     for spec in map(namespace_objects.pod_spec, (o for o in objects if o.plural not in namespace_objects.HISTORY)):
         for container in (*(spec.get("containers") or ()), *(spec.get("initContainers") or ())):
             with contextlib.suppress(ValueError):
                 named.add(references.parse(container.get("image", "")))
+    return sorted(named, key=str)
+
+
+def pushed_in(state: SavedState) -> list[PushedImage]:
+    """The pushed images of a backup that can be read. Pure."""
+    images = []
     for value in (value for key, value in state.keys.items() if key.startswith(IMAGES_KEYS)):
         with contextlib.suppress(ValueError):
-            image = msgspec.json.decode(value, type=PushedImage)
+            images.append(msgspec.json.decode(value, type=PushedImage))
+    return images
+
+
+def _uses(
+    saved: Iterable[PushedImage], objects: Iterable[Stored]
+) -> Iterator[tuple[PushedImage, Reference, list[Reference]]]:
+    """Yield each saved image, with its name and the objects' references to the same repository."""
+    named = named_by(objects)
+    for image in saved:
+        with contextlib.suppress(ValueError):
             own = references.parse(image.name)
             yield image, own, [use for use in named if use.repository == own.repository]
 
 
-def wanted(state: SavedState, objects: Iterable[Stored], present: Sequence[ListedImage]) -> dict[str, PushedImage]:
-    """The backup's images that these objects name and the cluster lacks, by the name to push them as. Pure."""
+def wanted(
+    saved: Iterable[PushedImage], objects: Iterable[Stored], present: Sequence[ListedImage]
+) -> dict[str, PushedImage]:
+    """The saved images that these objects name and the cluster lacks, by the name to push them as. Pure."""
     images, taken = {}, {image.name: image.digest for image in present}
-    for image, own, uses in _uses(state, objects):
+    for image, own, uses in _uses(saved, objects):
         if any(use.digest == image.digest for use in uses) and image.digest not in taken.values():
             # A push needs a tag, and the image's own may name another one here.
             free = not own.digest and own.familiar not in taken
@@ -50,12 +68,12 @@ def wanted(state: SavedState, objects: Iterable[Stored], present: Sequence[Liste
     return images
 
 
-def retagged(state: SavedState, objects: Iterable[Stored], present: Sequence[ListedImage]) -> list[str]:
+def retagged(saved: Iterable[PushedImage], objects: Iterable[Stored], present: Sequence[ListedImage]) -> list[str]:
     """The tags that these objects use, and that name another image in the cluster than in the backup. Pure."""
     taken = {image.name: image.digest for image in present}
     return [
         own.familiar
-        for image, own, uses in _uses(state, objects)
+        for image, own, uses in _uses(saved, objects)
         if own in uses and taken.get(own.familiar, image.digest) != image.digest
     ]
 
@@ -67,9 +85,9 @@ async def push_missing(
     if not any(key.startswith(IMAGES_KEYS) for key in state.keys):
         return []
     failures, present = [], await push.list_images(api)
-    for name in retagged(state, objects, present):
+    for name in retagged(pushed_in(state), objects, present):
         tell(f"warning: image {name} differs from the backup, and is used as it is")
-    for name, image in wanted(state, objects, present).items():
+    for name, image in wanted(pushed_in(state), objects, present).items():
         try:
             await _push(api, source, backup.tags.get(IMAGES_TAG, ""), name, image)
             tell(f"image {name}: restored")

@@ -67,7 +67,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
         UserError, BackupError: when the backup cannot be read or lacks the namespace. Nothing is changed then.
         StatusError: when the API refuses the namespace itself, or the user.
     """
-    backup, state, objects, saved, undeleted = await _find_backup(source, choice)
+    backup, state, objects, saved, undeleted = await find_backup(source, choice)
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
     for warning in backup.warnings:
         tell(f"warning: {warning}")
@@ -160,7 +160,7 @@ async def _give_back(api: ObjectsClient, facts: Facts, retained: Mapping[str, st
             tell(f"the retained volume {name} belongs to {claim.key} again")
 
 
-async def _find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored], Stored, list[Stored]]:
+async def find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedState, list[Stored], Stored, list[Stored]]:
     """Return the newest cluster backup that contains the namespace and the objects that are asked for.
 
     The result also has its state, its objects, the Namespace, and the deleted claims that are restored all the same.

@@ -139,10 +139,14 @@ def test_a_tag_that_names_another_image_now_is_reported():
     pods = [stored("pods/shop/a", "Pod", spec={"containers": [{"image": "shop:1"}]})]
     present = Mock(digest=image.digest)
     present.name = "shop:1"
-    assert images.retagged(state, pods, [present]) == images.retagged(state, pods, []) == []
-    assert images.wanted(state, pods, []) == {"shop:1": image}
+    assert (
+        images.retagged(images.pushed_in(state), pods, [present])
+        == images.retagged(images.pushed_in(state), pods, [])
+        == []
+    )
+    assert images.wanted(images.pushed_in(state), pods, []) == {"shop:1": image}
     present.digest = "sha256:other"
-    assert images.retagged(state, pods, [present]) == ["shop:1"]
+    assert images.retagged(images.pushed_in(state), pods, [present]) == ["shop:1"]
 
 
 def test_a_copy_of_a_namespace_is_not_on_the_originals_shared_networks():

@@ -1,0 +1,65 @@
+"""Chooses the target's storage or Ingress class for each class of an export."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin.moving import discovery
+from kybern.api.errors import StatusError
+from kybern.api.helpers import default_classes
+from kybern.api.resources import Resource
+from kybern.api.types import Object
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+
+
+@dataclass
+class Classes:
+    """The classes of one kind at the target. `names` is None if the user may not list them. Pure."""
+
+    option: str
+    given: Mapping[str, str]
+    names: Sequence[str] | None
+    default: str = ""
+    # The classes that have been replaced so far.
+    changed: dict[str, str] = field(default_factory=dict)
+
+    def __call__(self, name: str) -> str:
+        """The user's choice, or else the class of the same name, or else the default.
+
+        The default is named, so that a chart can be given the same value: a claim's class cannot change later.
+
+        Raises:
+            UserError: when there is none of these.
+        """
+        new = self.given.get(name) or (name if self.names is None or name in self.names else self.default)
+        if self.names is not None and new not in self.names:
+            known = f"it has {', '.join(self.names)}" if self.names else "it has none, so create one first"
+            problem = f"the target has no class {new}" if new else f"the target has no class {name!r}, and no default"
+            raise UserError(f"nothing was changed: {problem}", f"choose one with {self.option} {name}=CLASS; {known}")
+        if new != name:
+            self.changed[name] = new
+        return new
+
+
+async def of_target(
+    api: ObjectsClient,
+    resource: Resource,
+    marks: tuple[str, ...],
+    option: str,
+    given: Mapping[str, str],
+    built_in: str = "",
+) -> Classes:
+    """List the target's classes. `built_in` is one that it creates when it is needed. Raises StatusError."""
+    try:
+        classes = [msgspec.convert(each, Object) for each in await discovery.documents(api, resource)]
+    except StatusError as error:
+        if error.code != 403:
+            raise
+        return Classes(option, given, None)
+    names = sorted({*(each.name for each in classes), built_in} - {""})
+    default = default_classes.default_of(classes, marks)
+    return Classes(option, given, names, default.name if default else names[0] if len(names) == 1 else "")

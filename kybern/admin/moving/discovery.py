@@ -1,0 +1,66 @@
+"""Asks any Kubernetes what it is, and which kinds it serves. Functions raise StatusError."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import msgspec
+
+from kybern.api.errors import StatusError
+from kybern.api.resources import Resource
+from kybern.client.objects import ObjectsClient
+from kybern.document import Document
+
+
+class Output(Protocol):
+    """Where an export or import tells the user what it does."""
+
+    def line(self, text: str) -> None:
+        """Report a step."""
+
+    def progress(self, title: str, done: int = 0, total: int = 0) -> None:
+        """Show what takes time, until the next line. `done` and `total` are bytes."""
+
+
+async def is_kybern(api: ObjectsClient) -> bool:
+    """Whether the cluster has Kybern's routes for volumes and images."""
+    return "+kybern" in (await api.get("/version", {})).get("gitVersion", "")
+
+
+async def versions(api: ObjectsClient) -> list[str]:
+    """The `apiVersion`s of all groups. Within a group, the preferred one comes first."""
+    found = ["v1"]
+    for group in (await api.get("/apis", {})).get("groups") or ():
+        found += [each["groupVersion"] for each in (group["preferredVersion"], *group["versions"])]
+    return list(dict.fromkeys(found))
+
+
+async def resources_of(api: ObjectsClient, api_version: str) -> list[Resource]:
+    """The resources of an `apiVersion`; none if the cluster does not serve it."""
+    group, _, version = api_version.rpartition("/")
+    try:
+        listed = await api.get(f"/apis/{api_version}" if group else f"/api/{version}", {})
+    except StatusError as error:
+        if error.code != 404:
+            raise
+        return []
+    return [
+        Resource(group, version, each["kind"], each["name"], each["namespaced"], verbs=tuple(each["verbs"] or ()))
+        for each in listed.get("resources") or ()
+        if "/" not in each["name"]
+    ]
+
+
+async def documents(api: ObjectsClient, resource: Resource, namespace: str = "") -> list[Document]:
+    """All objects of a resource."""
+    return [msgspec.json.decode(item) for item in (await api.list(resource, namespace)).items]
+
+
+async def find(api: ObjectsClient, resource: Resource, name: str, namespace: str = "") -> Document | None:
+    """An object, if it exists."""
+    try:
+        return msgspec.json.decode(await api.read(resource, name, namespace), type=dict)
+    except StatusError as error:
+        if error.code != 404:
+            raise
+        return None

@@ -1,0 +1,184 @@
+"""Writes a namespace into a folder. The manifests come first, so a second run only adds the archives that are missing.
+
+Everything raises UserError, StatusError, BackupError and OSError.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import tempfile
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+from kybern import atomic_file
+from kybern.admin.backups.restoring import images as saved_images
+from kybern.admin.moving import folder, layout, objects, stopping
+from kybern.admin.moving.discovery import Output
+from kybern.admin.moving.folder import Archive, Image, Index
+from kybern.admin.moving.sources import Origin, Snapshot
+from kybern.admin.volumes import targets
+from kybern.admin.volumes.exports import Receiver
+from kybern.api.helpers.backups.volume_exports import Note
+from kybern.backups import namespace_objects
+from kybern.backups.cluster_state import Stored
+from kybern.errors import UserError
+from kybern.formatting import count, printable, size
+from kybern.images import references
+from kybern.struct import replace
+
+# Stops the workloads among some objects.
+Stop = Callable[[Sequence[Stored]], Awaitable[None]]
+_WAY_BACK = "To start the source again: "
+
+
+async def export(
+    origin: Origin, path: Path, output: Output, *, skip: Collection[str], stop: Stop | None = None
+) -> None:
+    """Export a namespace to a new folder, or finish the export that a folder has. `skip` has claims to leave out."""
+    index = folder.read_index(path) if (is_begun := _is_begun(path)) else None
+    if index is not None and index.complete:
+        raise UserError(f"{path} has a complete export, and an export overwrites nothing", "name a new folder")
+    if not is_begun:
+        targets.check_new(path)
+    snapshot = await origin.look()
+    own = objects.chosen(snapshot.objects, snapshot.namespace.name)
+    if stop is not None:
+        stopping.check(own)
+    if index is None:
+        index = _begin(path, snapshot, own, skip, stops=stop is not None)
+    else:
+        _go_on(path, index, snapshot, own if stop is not None else [], skip)
+        output.line(f"Going on with the export of {index.time:%Y-%m-%d %H:%M} UTC, whose manifests stay as they are.")
+    if stop is not None:
+        for line in (note for note in index.notes if note.startswith(_WAY_BACK)):
+            output.line(line)
+        await stop(own)
+    for claim in [claim for claim, archive in index.volumes.items() if archive is None]:
+        await _add_volume(origin, path, index, claim, output)
+    for number, entry in enumerate(index.images):
+        if entry.archive is None:
+            index.images[number] = Image(entry.image, await _write_image(origin, path, entry, number, output))
+            folder.write_index(path, index)
+    _finish(path, index, output)
+
+
+def _is_begun(path: Path) -> bool:
+    return os.path.lexists(path / folder.INDEX)
+
+
+def _with_data(snapshot: Snapshot, own: Sequence[Stored], skip: Collection[str]) -> list[str]:
+    """The claims whose data is to be read. Raises UserError for one whose data would be missing without a word."""
+    claims = [one for one in own if one.plural == objects.CLAIMS]
+    if unknown := set(skip) - {claim.name for claim in claims}:
+        raise UserError(f"--skip: there is no claim {min(unknown)}")
+    wanted = [claim for claim in claims if objects.has_data(claim) and claim.name not in skip]
+    for claim in wanted:
+        is_block = claim.spec.get("volumeMode") == "Block"
+        if why := "it is a block device" if is_block else snapshot.unreadable.get(claim.name):
+            raise UserError(f"claim {claim.name} cannot be exported: {why}", f"--skip {claim.name} leaves it out")
+    return [claim.name for claim in wanted]
+
+
+def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collection[str], *, stops: bool) -> Index:
+    """Create the folder with its manifests and its index, or else nothing."""
+    name, volumes = snapshot.namespace.name, dict[str, Archive | None].fromkeys(_with_data(snapshot, own, skip))
+    exported = [snapshot.namespace, *own]
+    managers = {
+        folder.key_of(one.document): entries
+        for one in exported
+        if (entries := namespace_objects.relations(one, {}).get("managedFields"))
+    }
+    images = saved_images.wanted(snapshot.images, own, ()).values()
+    index = Index(
+        id=secrets.token_hex(8), namespace=name, origin=snapshot.origin, time=datetime.now(UTC).replace(microsecond=0),
+        volumes=volumes, skipped=sorted(skip), managers=managers,
+        images=[Image(replace(image, user="", unused=None)) for image in images],
+        notes=[*objects.needs(own), *objects.left_out(snapshot.objects, name), *snapshot.notes],
+    )  # fmt: skip
+    index.notes += (_WAY_BACK + command for command in stopping.way_back(own) if stops)
+    staging = Path(tempfile.mkdtemp(prefix=f"{path.name[:100]}{targets.PARTIAL}", dir=path.parent))
+    try:
+        kept = (one for one in exported if one.plural != objects.CLAIMS or one.name not in skip)
+        folder.write_manifests(staging, [objects.portable(one, name) for one in kept])
+        folder.write_index(staging, index)
+        targets.check_new(path)
+        staging.rename(path)
+        atomic_file.sync_directory(path.absolute().parent)
+    finally:
+        targets.remove_tree(staging)
+    return index
+
+
+def _go_on(path: Path, index: Index, snapshot: Snapshot, stopped: Sequence[Stored], skip: Collection[str]) -> None:
+    """Check that an unfinished export is of this source, and remove what its interruption has left."""
+    if (index.origin, index.namespace) != (snapshot.origin, snapshot.namespace.name):
+        problem = f"{path} has an unfinished export of {index.namespace} from {index.origin}, which is another source"
+        raise UserError(problem, "name a new folder")
+    for claim in (claim for claim in skip if index.volumes.get(claim, True) is None):
+        del index.volumes[claim]
+        index.skipped.append(claim)
+    if commands := stopping.way_back(stopped):
+        # The workloads have run since the earlier archives were made, and --stop promises their last writes.
+        index.volumes = dict.fromkeys(index.volumes)
+        index.notes += (_WAY_BACK + command for command in commands if _WAY_BACK + command not in index.notes)
+    folder.write_index(path, index)
+    known = {archive.file for archive in (*index.volumes.values(), *(i.archive for i in index.images)) if archive}
+    for leftover in (*path.glob(f"{folder.VOLUMES}/*"), *path.glob(f"{folder.IMAGES}/*")):
+        if targets.PARTIAL in leftover.name and leftover.is_dir():
+            targets.remove_tree(leftover)
+        elif leftover.suffix == ".tar" and str(leftover.relative_to(path)) not in known:
+            leftover.unlink()
+
+
+def _target(path: Path, file: str) -> targets.TarFile:
+    atomic_file.make_directories((path / file).parent, mode=0o700)
+    return targets.TarFile(path / file, hashed=True)
+
+
+async def _add_volume(origin: Origin, path: Path, index: Index, claim: str, output: Output) -> None:
+    target = _target(path, file := folder.volume_file(claim))
+    with Receiver(target, partial(output.progress, claim)) as receiver:
+        has_data = await origin.read_claim(claim, receiver)
+    if has_data:
+        index.notes += (f"Claim {claim}: {warning}" for warning in receiver.outcome().warnings)
+        index.volumes[claim] = Archive(file, receiver.size, target.digest.hexdigest())
+        output.line(f"claim {claim}: {size(receiver.size)}")
+    else:
+        del index.volumes[claim]
+        index.notes.append(f"Claim {claim} has no archive, because no pod has used it")
+    folder.write_index(path, index)
+
+
+async def _write_image(origin: Origin, path: Path, entry: Image, number: int, output: Output) -> Archive:
+    name, file = references.parse(entry.image.name).familiar, f"{folder.IMAGES}/{number}-{entry.image.digest[7:19]}.tar"
+    with Receiver(target := _target(path, file), partial(output.progress, name)) as receiver:
+        receiver.take(Note(begins=0))
+        async with contextlib.aclosing(origin.read_image(entry.image)) as blobs:
+            await layout.write(entry.image, blobs, receiver.take)
+        receiver.take(Note(complete=receiver.size))
+    output.line(f"image {name}: {size(receiver.size)}")
+    return Archive(file, receiver.size, target.digest.hexdigest())
+
+
+def _finish(path: Path, index: Index, output: Output) -> None:
+    lines = [*index.notes, *(f"The target must supply the claim {claim} with its data" for claim in index.skipped)]
+    lines += (
+        f"Outside Kybern, the target must supply {references.parse(entry.image.name).familiar} from a registry: "
+        f"skopeo copy oci-archive:{entry.archive.file} docker://REGISTRY/NAME:TAG"
+        for entry in index.images
+        if entry.archive is not None
+    )
+    head = (
+        f"Namespace {index.namespace}, exported on {index.time:%Y-%m-%d %H:%M} UTC. `kybern namespace import` reads it."
+    )
+    atomic_file.write(path / folder.REPORT, "".join(f"{printable(line)}\n" for line in (head, *lines)).encode())
+    index.complete = True
+    folder.write_index(path, index)
+    for line in (line for line in lines if not line.startswith(_WAY_BACK)):
+        output.line(line)
+    parts = count(len(index.volumes), "volume"), count(len(index.images), "image")
+    output.line(f"exported {index.namespace} to {path}, with {' and '.join(parts)}")

@@ -1,0 +1,165 @@
+"""The folder of an exported namespace, which is a released format (docs/reference/moving.md). Functions block.
+
+Users may edit and delete the manifests. The archives must be as the index says.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import yaml
+
+from kybern import atomic_file
+from kybern.api.syntax import names
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.formats import manifest_yaml
+from kybern.formats.tar import PIECE_BYTES
+from kybern.images.manifests import PushedImage
+
+FORMAT = 1
+INDEX = "export.json"
+REPORT = "REPORT.txt"
+MANIFESTS = "manifests"
+VOLUMES = "volumes"
+IMAGES = "images"
+# Leaves room in a file's name for a number, a kind and the temporary name.
+_MAX_NAME_LENGTH = 150
+
+
+class Archive(msgspec.Struct, frozen=True):
+    """A tar file that is whole."""
+
+    file: Annotated[str, msgspec.Meta(pattern=r"^(volumes|images)/[a-z0-9][a-z0-9.-]*\.tar\Z")]
+    size: int
+    sha256: str
+
+
+class Image(msgspec.Struct, frozen=True):
+    """A pushed image that the manifests name."""
+
+    image: PushedImage
+    archive: Archive | None = None
+
+
+class Index(msgspec.Struct, rename="camel", kw_only=True):
+    """What a folder holds. It is written before the first archive, and again after each."""
+
+    format: int = FORMAT
+    id: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}\Z")]
+    namespace: str
+    # What was read: a namespace by its UID, or a backup. An interrupted export goes on only with the same.
+    origin: str
+    time: datetime
+    complete: bool = False
+    # The claims that have data, each with its archive once that is written.
+    volumes: dict[str, Archive | None] = {}
+    # The claims that have data, and that the user has left out.
+    skipped: list[str] = []
+    images: list[Image] = []
+    # By `key_of`, the objects' managedFields. Server-side apply, as in Helm 4, would report conflicts without them.
+    managers: dict[str, list[dict[str, Any]]] = {}
+    # The lines of the report.
+    notes: list[str] = []
+
+
+class _Version(msgspec.Struct):
+    format: int
+
+
+def key_of(document: Document) -> str:
+    """An object's name within its namespace, such as `Deployment.apps/web`."""
+    group = document["apiVersion"].rpartition("/")[0]
+    return f"{document['kind']}{f'.{group}' if group else ''}/{document['metadata']['name']}"
+
+
+def volume_file(claim: str) -> str:
+    """The path of a claim's archive in the folder."""
+    return f"{VOLUMES}/{_short(claim)}.tar"
+
+
+def _short(name: str) -> str:
+    """A name that is safe in a path. The names of roles, for example, may have any character."""
+    if len(name) <= _MAX_NAME_LENGTH and not names.subdomain(name):
+        return name
+    plain = "".join(c if c.isascii() and c.isalnum() else "-" for c in name.lower()[:_MAX_NAME_LENGTH])
+    return f"{plain}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
+
+
+def write_index(folder: Path, index: Index) -> None:
+    """Replace the index."""
+    atomic_file.write(folder / INDEX, msgspec.json.format(msgspec.json.encode(index)) + b"\n")
+
+
+def read_index(folder: Path) -> Index:
+    """Read the index. Raises UserError."""
+    try:
+        data = (folder / INDEX).read_bytes()
+        if (version := msgspec.json.decode(data, type=_Version).format) != FORMAT:
+            raise UserError(f"{folder} has the format {version}, and this kybern reads {FORMAT}", "upgrade kybern")
+        index = msgspec.json.decode(data, type=Index)
+    except FileNotFoundError:
+        raise UserError(f"{folder} is not the export of a namespace: it has no {INDEX}") from None
+    except (OSError, msgspec.DecodeError) as error:
+        raise UserError(f"{folder / INDEX} cannot be read: {error}") from error
+    if names.label(index.namespace) or any(map(names.subdomain, (*index.volumes, *index.skipped))):
+        raise UserError(f"{folder / INDEX} cannot be read: a namespace or a claim has no valid name")
+    return index
+
+
+def write_manifests(folder: Path, documents: Sequence[Document]) -> None:
+    """Write a file for each object, numbered in the order of creation. Any may hold a password, so all have 0600."""
+    atomic_file.make_directories(folder / MANIFESTS, mode=0o700)
+    width = max(3, len(str(len(documents))))
+    for number, document in enumerate(documents):
+        name = f"{number:0{width}}-{_short(document['kind'].lower())}-{_short(document['metadata']['name'])}.yaml"
+        atomic_file.write(folder / MANIFESTS / name, manifest_yaml.dump([document]).encode())
+
+
+def read_manifests(folder: Path) -> list[tuple[Path, Document]]:
+    """Each object with its file, in the order of the files' names. Raises UserError."""
+    objects = []
+    for file in sorted((folder / MANIFESTS).glob("*.yaml")):
+        try:
+            for document in filter(None, manifest_yaml.load_all(file.read_bytes())):
+                msgspec.convert(document, _Manifest)
+                objects.append((file, document))
+        except (OSError, ValueError, yaml.YAMLError) as error:
+            raise UserError(f"{file} is not a manifest: {error}") from error
+    if not objects:
+        raise UserError(f"{folder / MANIFESTS} has no manifests")
+    return objects
+
+
+class _Metadata(msgspec.Struct):
+    name: Annotated[str, msgspec.Meta(pattern=r"^(?!\.\.?\Z)[^/%]+\Z")]
+    labels: dict[str, str] | None = None
+    annotations: dict[str, str] | None = None
+
+
+class _Manifest(msgspec.Struct, rename="camel"):
+    api_version: Annotated[str, msgspec.Meta(pattern=r"^([a-z0-9][a-z0-9.-]*/)?[a-z0-9]+\Z")]
+    kind: str
+    metadata: _Metadata
+
+
+def verify(folder: Path, archive: Archive, progress: Callable[[int, int], object]) -> None:
+    """Raise UserError unless an archive is as it was written."""
+    path, digest = folder / archive.file, hashlib.sha256()
+    try:
+        with path.open("rb") as file:
+            while data := file.read(PIECE_BYTES):
+                digest.update(data)
+                progress(file.tell(), archive.size)
+            size = file.tell()
+    except OSError as error:
+        raise UserError(f"{path} cannot be read: {error.strerror}") from error
+    if size != archive.size:
+        raise UserError(f"{path} is damaged: it has {size} bytes, and was written with {archive.size}")
+    if digest.hexdigest() != archive.sha256:
+        raise UserError(f"{path} is damaged: its SHA-256 is not the one in {INDEX}")

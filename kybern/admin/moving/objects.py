@@ -1,0 +1,189 @@
+"""Makes a namespace's objects fit for another cluster, and says what that cluster must supply. Pure.
+
+The rules of a restore choose, order and clean them (`kybern.backups.namespace_objects`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+
+from kybern.api import resources, wellknown
+from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.pods import like_docker
+from kybern.api.resources import Resource
+from kybern.backups import helm_releases, namespace_objects
+from kybern.backups.cluster_state import Stored
+from kybern.backups.new_cluster import annotate
+from kybern.document import Document
+from kybern.formatting import several
+
+CLAIMS = "persistentvolumeclaims"
+# On each object that an import creates: the id of the export. It tells a second run what the first has done.
+IMPORTED_FROM = "kybern.io/imported-from"
+# The names of the pods through which files pass begin with this.
+POD_PREFIX = "kybern-moving-"
+ACCOUNT_FIELDS = ("imagePullSecrets", "automountServiceAccountToken")
+_BUILT_IN = {(resource.group, resource.plural) for resource in resources.BUILT_IN}
+_DROPPED = (recovery.RESTORED_FROM, IMPORTED_FROM, "deployment.kubernetes.io/revision")
+_MAX_NAMED = 8
+
+
+def stored(resource: Resource, document: Document) -> Stored:
+    """An object of any cluster, with the key that it would have in a backup."""
+    is_built_in = (resource.group, resource.plural) in _BUILT_IN or "." not in resource.group
+    within = [document["metadata"]["namespace"]] if resource.namespaced else []
+    parts = ["", "registry", *([] if is_built_in else [resource.group]), resource.plural, *within, "name"]
+    version = f"{resource.group}/{resource.version}".removeprefix("/")
+    return Stored("/".join(parts).encode(), {"apiVersion": version, "kind": resource.kind} | document)
+
+
+def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
+    """The objects to export, in the order of creation. What a controller makes is left out, unless it has data."""
+
+    def is_exported(one: Stored) -> bool:
+        if (one.plural, one.name) == ("serviceaccounts", "default"):
+            return any(field in one.document for field in ACCOUNT_FIELDS)
+        if one.plural == "pods" and one.name.startswith(POD_PREFIX):
+            return False
+        return not one.controller or one.plural in (CLAIMS, "secrets")
+
+    return list(filter(is_exported, namespace_objects.chosen(objects, namespace)))
+
+
+def portable(one: Stored, namespace: str) -> Document:
+    """An object's manifest in a namespace, without what ties it to its cluster. Raises ReleaseError."""
+    document = namespace_objects.rewritten(one, namespace, "")
+    annotate(document, dict.fromkeys(_DROPPED))
+    if one.plural == "namespaces":
+        return {key: value for key, value in document.items() if key != "spec"}
+    document["metadata"]["namespace"] = namespace
+    if one.plural == CLAIMS:
+        kept = volume_transfers.kept_annotations(document["metadata"].pop("annotations", {}))
+        annotate(document, {key: value for key, value in kept.items() if not key.startswith("backup.kybern.io/")})
+        for field in ("volumeName", "dataSource", "dataSourceRef", "selector"):
+            document["spec"].pop(field, None)
+    elif one.plural == "services":
+        _, document, _ = namespace_objects.service_variants(document, renamed=False)
+    elif one.plural == "statefulsets":
+        for template in document["spec"].get("volumeClaimTemplates") or ():
+            template.pop("status", None)
+    return document
+
+
+def has_data(claim: Stored) -> bool:
+    """Whether a claim has files, or waits to get them back."""
+    return bool(claim.spec.get("volumeName")) or recovery.AWAITED in claim.annotations
+
+
+def claims_of(spec: Document, *, writable: bool = False) -> list[str]:
+    """The claims that a pod's spec names; or only those that it may write to."""
+    sources = filter(None, (volume.get("persistentVolumeClaim") for volume in spec.get("volumes") or ()))
+    return [source["claimName"] for source in sources if not (writable and source.get("readOnly"))]
+
+
+def groups(objects: Iterable[Stored], claims: Collection[str]) -> list[tuple[list[str], Document]]:
+    """The claims that must be on one node because a pod has them all, each group with the spec of such a pod."""
+    result: list[tuple[set[str], Document]] = [({claim}, {}) for claim in claims]
+    for one in objects:
+        spec = namespace_objects.pod_spec(one)
+        by_ordinal: dict[str, set[str]] = {}
+        for template in (one.spec.get("volumeClaimTemplates") or ()) if one.plural == "statefulsets" else ():
+            pattern = re.escape(f"{template['metadata']['name']}-{one.name}-") + r"(\d+)"
+            for match in filter(None, (re.fullmatch(pattern, claim) for claim in claims)):
+                by_ordinal.setdefault(match[1], set()).add(match[0])
+        for own in by_ordinal.values() or [set[str]()]:
+            names = own.union(claims_of(spec))
+            if joined := [group for group, _ in result if group & names]:
+                result = [*(each for each in result if not each[0] & names), (set[str]().union(*joined), spec)]
+    return sorted(((sorted(group), spec) for group, spec in result), key=lambda each: each[0])
+
+
+def map_classes(one: Stored, storage: Callable[[str], str], ingress: Callable[[str], str]) -> None:
+    """Replace the storage and Ingress classes that an object names, in place."""
+    volumes = namespace_objects.pod_spec(one).get("volumes") or ()
+    claims = [volume["ephemeral"]["volumeClaimTemplate"] for volume in volumes if "ephemeral" in volume]
+    claims += (one.spec.get("volumeClaimTemplates") or ()) if one.plural == "statefulsets" else ()
+    places = [(c["spec"], "storageClassName", storage) for c in ([one.document] if one.plural == CLAIMS else claims)]
+    if one.plural == "ingresses":
+        annotations = one.metadata.get("annotations") or {}
+        places += [(one.spec, "ingressClassName", ingress), (annotations, wellknown.ANNOTATION_INGRESS_CLASS, ingress)]
+    for holder, field, mapped in places:
+        if holder.get(field) is not None:
+            holder[field] = mapped(holder[field])
+
+
+def needs(own: Sequence[Stored]) -> Iterator[str]:
+    """The lines of the report on what the objects expect of a cluster."""
+    storage, ingress = set[str](), set[str]()
+
+    def noted(names: set[str]) -> Callable[[str], str]:
+        def note(name: str) -> str:
+            names.add(name)
+            return name
+
+        return note
+
+    for one in own:
+        map_classes(one, noted(storage), noted(ingress))
+    specs = [(str(one), spec) for one in own if (spec := namespace_objects.pod_spec(one))]
+    ingresses = [one for one in own if one.plural == "ingresses"]
+    secrets = {one.name for one in own if one.plural == "secrets"}
+    bound = (one.document["roleRef"] for one in own if one.plural == "rolebindings")
+    topics: dict[str, Iterable[str]] = {
+        "storage classes, or others in their place": storage - {""},
+        "Ingress classes, or others in their place": ingress,
+        "an Ingress controller, and DNS records that point to it": (
+            rule.get("host", "*") for one in ingresses for rule in one.spec.get("rules") or ()
+        ),
+        "certificates and their renewal": (
+            host + ("" if tls.get("secretName") in secrets else " (none is exported)")
+            for one in ingresses
+            for tls in one.spec.get("tls") or ()
+            for host in tls.get("hosts") or ()
+        ),
+        "load balancers": (
+            one.name for one in own if one.plural == "services" and one.spec.get("type") == "LoadBalancer"
+        ),
+        "the definitions and controllers of these kinds": (
+            f"{one.document['kind']}.{one.plural}" for one in own if "." in one.plural
+        ),
+        "priority classes": filter(None, (spec.get("priorityClassName") for _, spec in specs)),
+        "ClusterRoles": {role["name"] for role in bound if role["kind"] == "ClusterRole"} - {"admin", "edit", "view"},
+        "nodes that fit the selectors of": (
+            name for name, spec in specs if spec.get("nodeSelector") or "nodeAffinity" in (spec.get("affinity") or {})
+        ),
+        "the files of hostPath, nfs and csi volumes, which are not exported, for": (
+            str(one) for one in own if namespace_objects.shares_files(one)
+        ),
+        "Kybern's imitation of Docker, such as users by name and volumes filled from the image, for": (
+            str(one) for one in own if like_docker.ANNOTATION in _template_annotations(one)
+        ),
+    }
+    for topic, names in topics.items():
+        if listed := sorted(set(names)):
+            yield f"The target must supply {topic}: {several(listed, _MAX_NAMED)}"
+
+
+def _template_annotations(one: Stored) -> Collection[str]:
+    template = one.spec.get("template") if "." not in one.plural else None
+    return ((template or {}).get("metadata") or {}).get("annotations") or ()
+
+
+def left_out(objects: Sequence[Stored], namespace: str) -> Iterator[str]:
+    """The lines of the report on the objects that are not exported, and that no built-in controller makes again."""
+    reasons = namespace_objects.left_out(objects, namespace)
+    exported = {id(one) for one in chosen(objects, namespace)}
+    reasons["their controllers make them again"] = [
+        one
+        for one in namespace_objects.chosen(objects, namespace)
+        if id(one) not in exported and one.controller and one.plural not in namespace_objects.HISTORY
+    ]
+    for reason, skipped in reasons.items():
+        if skipped:
+            yield f"Left out, because {reason}: {several([str(one) for one in skipped], _MAX_NAMED)}"
+
+
+def has_helm_release(objects: Iterable[Stored]) -> bool:
+    """Whether Helm has installed any of the objects."""
+    return any(one.plural == "secrets" and one.document.get("type") == helm_releases.SECRET_TYPE for one in objects)

@@ -1,0 +1,256 @@
+"""What an export reads: a running cluster of any kind, or a backup of Kybern.
+
+Everything raises UserError, StatusError and BackupError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Protocol
+
+from kybern import atomic_file
+from kybern.admin.backups.restoring import images as saved_images
+from kybern.admin.backups.restoring.namespace import find_backup
+from kybern.admin.backups.restoring.namespace_plan import Choice
+from kybern.admin.backups.restoring.source import Source, describe
+from kybern.admin.moving import discovery, objects, tar_pods
+from kybern.admin.moving.discovery import Output
+from kybern.admin.volumes import archives, exports, targets
+from kybern.admin.volumes.exports import NoExportsError, Receiver
+from kybern.api import resources
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_exports import Note
+from kybern.api.helpers.backups.volume_files import NOT_BUILT_IN, UNUSED
+from kybern.api.resources import Resource
+from kybern.backups import archives as saved_archives
+from kybern.backups import namespace_objects
+from kybern.backups.cluster_state import IMAGES_TAG, Stored, unreadable
+from kybern.backups.destination import IMAGES
+from kybern.backups.restic import Restic
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+from kybern.formatting import several
+from kybern.images import manifests, pull
+from kybern.images.manifests import Blob, PushedImage
+
+Blobs = AsyncGenerator[tuple[Blob, AsyncIterable[bytes]], None]
+
+
+@dataclass
+class Snapshot:
+    """A namespace's objects as a source has them."""
+
+    origin: str
+    namespace: Stored
+    objects: list[Stored]
+    # The pushed images, of which the objects may name some.
+    images: list[PushedImage] = field(default_factory=list)
+    # By claim, why its data cannot be read.
+    unreadable: dict[str, str] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+
+class Origin(Protocol):
+    """A source of an export."""
+
+    async def look(self) -> Snapshot:
+        """Read the objects. This comes first."""
+        ...
+
+    async def read_claim(self, claim: str, receiver: Receiver) -> bool:
+        """Give a claim's archive to a receiver. Return False if the claim turns out never to have had data."""
+        ...
+
+    def read_image(self, image: PushedImage) -> Blobs:
+        """Yield the image's blobs, each with its content."""
+        ...
+
+
+class Cluster:
+    """A running cluster. Kybern's nodes send their own volumes, and all others pass through a pod with `image`."""
+
+    def __init__(self, api: ObjectsClient, namespace: str, image: str, output: Output) -> None:
+        self._api = api
+        self._namespace = namespace
+        self._image = image
+        self._output = output
+        self._is_kybern = False
+        self._objects: list[Stored] = []
+
+    async def look(self) -> Snapshot:
+        """See `Origin`."""
+        api, name = self._api, self._namespace
+        if (document := await discovery.find(api, resources.NAMESPACES, name)) is None:
+            raise UserError(f"there is no namespace {name}")
+        self._is_kybern = await discovery.is_kybern(api)
+        namespace = objects.stored(resources.NAMESPACES, document)
+        snapshot, hidden = Snapshot(f"namespace {document['metadata']['uid']}", namespace, self._objects), []
+        for resource in await self._resources(snapshot.notes):
+            try:
+                self._objects += (objects.stored(resource, d) for d in await discovery.documents(api, resource, name))
+            except StatusError as error:
+                # The role `edit` reads neither roles nor most custom resources. Without these three, nothing would run.
+                if error.code != 403 or resource.plural in ("pods", "secrets", objects.CLAIMS):
+                    raise
+                hidden.append(resource.qualified)
+        if hidden:
+            snapshot.notes.append(f"Left out, because you may not list them: any {', '.join(hidden)}")
+        if self._is_kybern:
+            await self._find_images(snapshot)
+        return snapshot
+
+    async def _resources(self, notes: list[str]) -> list[Resource]:
+        """The resources whose objects somebody may have created in a namespace, each in one version."""
+        found: dict[str, Resource] = {}
+        for version in await discovery.versions(self._api):
+            try:
+                served = await discovery.resources_of(self._api, version)
+            except StatusError as error:
+                # An extension's server that is down, such as metrics-server, must not keep anybody from leaving.
+                if error.code != 503 or error.__cause__ is not None or "." not in version:
+                    raise
+                notes.append(f"Left out, because its server does not answer: any object of {version}")
+                continue
+            for resource in served:
+                if resource.namespaced and {"list", "create"} <= {*resource.verbs} and resource.plural != "events":
+                    found.setdefault(resource.qualified, resource)
+        return list(found.values())
+
+    async def _find_images(self, snapshot: Snapshot) -> None:
+        try:
+            for reference in saved_images.named_by(objects.chosen(self._objects, self._namespace)):
+                if (image := await pull.find(self._api, reference)) is not None and image not in snapshot.images:
+                    snapshot.images.append(image)
+        except StatusError as error:
+            # Legacy (0.3.0): its masters have no such path.
+            if error.code not in (403, 404):
+                raise
+            why = "you may not get images.kybern.io" if error.code == 403 else "the master is too old to send them"
+            snapshot.notes.append(f"Left out, because {why}: any pushed images")
+
+    async def read_claim(self, claim: str, receiver: Receiver) -> bool:
+        """See `Origin`."""
+        if self._is_kybern:
+            try:
+                await receiver.take_all(exports.read(self._api, self._namespace, claim))
+            except NoExportsError:
+                pass
+            except StatusError as error:
+                if error.message == UNUSED.format(claim):
+                    return False
+                if error.message != NOT_BUILT_IN.format(claim):
+                    raise
+            else:
+                return True
+        await self._refuse_writers(claim)
+        (_, like), *_ = objects.groups(self._objects, [claim])
+        starting = tar_pods.running(
+            self._api, self._namespace, [claim], like, self._image, self._output, writable=False
+        )
+        async with starting as pod:
+            await pod.read(claim, receiver, lambda: self._refuse_writers(claim))
+        return True
+
+    async def _refuse_writers(self, claim: str) -> None:
+        pods = (
+            objects.stored(resources.PODS, d)
+            for d in await discovery.documents(self._api, resources.PODS, self._namespace)
+        )
+        writers = [
+            pod.name
+            for pod in pods
+            if claim in objects.claims_of(pod.spec, writable=True)
+            and pod.spec.get("nodeName")
+            and not (pod.finished or pod.name.startswith(objects.POD_PREFIX))
+        ]
+        if writers:
+            hint = "--stop scales Deployments and StatefulSets to 0; end other pods yourself"
+            raise UserError(f"claim {claim} cannot be copied while {several(writers)} may write to it", hint)
+
+    async def read_image(self, image: PushedImage) -> Blobs:
+        """See `Origin`."""
+        for blob in manifests.blobs_of(image.variants):
+            async with contextlib.aclosing(pull.blob(self._api, image, blob)) as chunks:
+                yield blob, chunks
+
+
+class Saved:
+    """A backup of a cluster, read on this machine. Volumes are restored below `scratch` before they are packed."""
+
+    def __init__(self, source: Source, namespace: str, prefix: str, scratch: Path, output: Output) -> None:
+        self._source = source
+        self._choice = Choice(namespace, namespace, prefix, foreign=False)
+        self._scratch = scratch
+        self._output = output
+        # By claim, the id of its backup.
+        self._backups: dict[str, str] = {}
+        self._images = ""
+
+    async def look(self) -> Snapshot:
+        """See `Origin`."""
+        name = self._choice.namespace
+        backup, state, every, namespace, _ = await find_backup(self._source, self._choice)
+        self._output.line(f"Reading {describe(backup)}.")
+        snapshot = Snapshot(f"backup {backup.id}", namespace, every, saved_images.pushed_in(state))
+        snapshot.notes += backup.warnings
+        snapshot.notes += (f"Left out, because it cannot be read: {key}" for key in unreadable(state.keys, every, name))
+        if bindings := namespace_objects.bindings_for(every, name):
+            snapshot.notes.append(f"The target must supply ClusterRoleBindings: {several(bindings)}")
+        claims = [one for one in objects.chosen(every, name) if one.plural == objects.CLAIMS]
+        of_state = backup if self._choice.prefix else None
+        awaited = await self._source.awaited(claims, of_state, snapshot.notes.append, [namespace])
+        self._backups = {key.name: one.backup for key, one in awaited.items() if one.backup}
+        self._images = backup.tags.get(IMAGES_TAG, "")
+        for claim in claims:
+            if claim.name not in self._backups:
+                snapshot.unreadable[claim.name] = "it has no backup"
+            elif os.geteuid() != 0:
+                snapshot.unreadable[claim.name] = "only root can restore its files here with their owners"
+        return snapshot
+
+    async def read_claim(self, claim: str, receiver: Receiver) -> bool:
+        """See `Origin`. `restic dump` would lose holes, hard links, and the owner of the volume's own folder."""
+        repository, backup = self._source.destination.repository(self._choice.namespace), self._backups[claim]
+        listing, restic = await repository.listing_with(backup), Restic(await repository.access(), self._source.cache)
+        if not (original := listing.paths.get(backup)):
+            raise UserError(f"the backup {backup[:8]} of claim {claim} is gone")
+        atomic_file.make_directories(self._scratch, mode=0o700)
+        staging = Path(tempfile.mkdtemp(prefix=f"restored{targets.PARTIAL}", dir=self._scratch)).resolve()  # noqa: ASYNC240
+        try:
+            await restic.run(
+                "restore", "--json", "--sparse", f"--target={staging}", "--", backup, lock=False,
+                progress=lambda each: self._output.progress(f"restoring {claim}", each.done, each.total),
+            )  # fmt: skip
+            restored = staging / original.lstrip("/")
+            # A link in the snapshot must not lead to a folder of this machine.
+            if restored.resolve() != restored or not restored.is_dir():
+                raise UserError(f"the backup {backup[:8]} does not hold the folder {original}")
+            warnings = [text for one in listing.backups if one.id == backup for text in one.warnings]
+            receiver.take(Note(begins=0))
+            with contextlib.closing(archives.pieces(str(restored), warnings.append)) as pieces:
+                for piece in pieces:
+                    receiver.take(piece)
+                    # Lets Ctrl-C in.
+                    await asyncio.sleep(0)
+            receiver.take(Note(complete=receiver.size, warnings=tuple(warnings)))
+        finally:
+            targets.remove_tree(staging)
+        return True
+
+    async def read_image(self, image: PushedImage) -> Blobs:
+        """See `Origin`."""
+        if not self._images:
+            return
+        left = set(manifests.blobs_of(image.variants))
+        restic = Restic(await self._source.destination.repository(IMAGES).access(), self._source.cache)
+        async with saved_archives.reading(restic, self._images) as archive:
+            while left and (entry := await archive.next()) is not None:
+                if (blob := Blob(entry.name, entry.size)) in left:
+                    left.remove(blob)
+                    yield blob, archive.chunks()

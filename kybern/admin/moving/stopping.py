@@ -1,0 +1,72 @@
+"""Stops a namespace's workloads for an export, so that all its claims are read as of one moment."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+
+from kybern.admin.moving import discovery, objects
+from kybern.admin.moving.discovery import Output
+from kybern.admin.moving.tar_pods import POLL_INTERVAL
+from kybern.api.resources import PODS
+from kybern.backups.cluster_state import Stored
+from kybern.client.objects import ObjectsClient
+from kybern.errors import UserError
+from kybern.formatting import kubectl, several
+
+_SCALED = ("deployments", "statefulsets")
+_TIMEOUT = 600.0
+
+
+def check(own: Sequence[Stored]) -> None:
+    """Raise UserError if stopping would delete data. Pure."""
+    for one in (one for one in own if one.plural == "statefulsets"):
+        if (one.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenScaled") == "Delete":
+            hint = "set its persistentVolumeClaimRetentionPolicy.whenScaled to Retain first"
+            raise UserError(f"--stop: nothing was changed, because scaling {one} to 0 would delete its claims", hint)
+
+
+def _running(own: Sequence[Stored]) -> list[Stored]:
+    scaled = (one for one in own if one.plural in _SCALED and one.spec.get("replicas", 1))
+    return [*(one for one in own if one.plural == "cronjobs" and not one.spec.get("suspend")), *scaled]
+
+
+def way_back(own: Sequence[Stored]) -> list[str]:
+    """The commands that undo `stop`. Pure."""
+    return [
+        kubectl(one.namespace, "scale", str(one), f"--replicas={one.spec.get('replicas', 1)}")
+        if one.plural in _SCALED
+        else resume(one)
+        for one in _running(own)
+    ]
+
+
+def resume(cron_job: Stored) -> str:
+    """The command that lets a CronJob run again. Pure."""
+    return kubectl(cron_job.namespace, "patch", str(cron_job)) + """ -p '{"spec":{"suspend":false}}'"""
+
+
+async def stop(api: ObjectsClient, namespace: str, own: Sequence[Stored], output: Output) -> None:
+    """Scale the workloads to 0, suspend the CronJobs, and wait until the workloads' pods with claims are gone.
+
+    Raises:
+        UserError, StatusError: when they stay.
+    """
+    for one in _running(own):
+        change = {"replicas": 0} if one.plural in _SCALED else {"suspend": True}
+        await api.patch(one.resource, one.name, {"spec": change}, namespace)
+    left: list[str] = []
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_TIMEOUT):
+            while left := [
+                pod.name
+                for pod in (objects.stored(PODS, each) for each in await discovery.documents(api, PODS, namespace))
+                if pod.controller.get("kind") in ("ReplicaSet", "StatefulSet")
+                and objects.claims_of(pod.spec)
+                and not pod.finished
+            ]:
+                output.progress(f"waiting for {several(left)} to end")
+                await asyncio.sleep(POLL_INTERVAL)
+            return
+    raise UserError(f"{several(left)} did not end within {_TIMEOUT:g} s", "if an operator runs them, stop it first")

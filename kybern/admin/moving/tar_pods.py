@@ -1,0 +1,161 @@
+"""Reads and fills the claims of any Kubernetes, through a pod that runs GNU tar.
+
+Everything raises UserError and StatusError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from kybern.admin.moving import discovery
+from kybern.admin.moving.discovery import Output
+from kybern.admin.moving.objects import POD_PREFIX
+from kybern.admin.volumes.exports import Receiver
+from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_exports import Note
+from kybern.api.resources import PODS, SERVICE_ACCOUNTS
+from kybern.client import remote_command
+from kybern.client.objects import ObjectsClient
+from kybern.client.remote_command import Streams
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.formats.tar import ATTRIBUTES, PACK, UNPACK
+from kybern.formatting import sentence
+
+IMAGE = "docker.io/library/debian:13-slim"
+POLL_INTERVAL = 0.5
+_ROOT = "/claims"
+_START_TIMEOUT = 300.0
+# The pod of a command that was killed ends by itself.
+_MAX_SECONDS = 7 * 86_400
+_CHUNK_BYTES = 256 << 10
+_MAX_ERROR_BYTES = 1000
+_HOPELESS = ("ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName", "CreateContainerConfigError")
+
+
+@dataclass(frozen=True)
+class TarPod:
+    """A running pod that has some claims."""
+
+    api: ObjectsClient
+    namespace: str
+    name: str
+    claims: Sequence[str]
+
+    async def read(self, claim: str, receiver: Receiver, check: Callable[[], Awaitable[None]]) -> None:
+        """Give a claim's archive to a receiver. It is kept only if tar has seen no change, and `check` passes then."""
+        receiver.take(Note(begins=0))
+        await self._run([*PACK, *ATTRIBUTES, self._directory(claim), "."], receiver.take)
+        await check()
+        receiver.take(Note(complete=receiver.size))
+
+    async def fill(self, claim: str, archive: Path, progress: Callable[[int], object]) -> None:
+        """Unpack an archive in a claim, and wait until the files are on the disk."""
+
+        async def chunks() -> AsyncIterator[bytes]:
+            while data := file.read(_CHUNK_BYTES):
+                yield data
+                progress(file.tell())
+
+        with archive.open("rb") as file:
+            await self._run([*UNPACK, "--same-owner", self._directory(claim)], stdin=chunks())
+            if file.read(1):
+                raise UserError(f"tar in pod {self.name} has ended before {archive} has")
+        await self._run(["sync", "--file-system", self._directory(claim).partition("=")[2]])
+
+    def _directory(self, claim: str) -> str:
+        return f"--directory={_ROOT}/{self.claims.index(claim)}"
+
+    async def _run(
+        self, command: list[str], stdout: Callable[[bytes], object] = len, stdin: AsyncIterator[bytes] | None = None
+    ) -> None:
+        said = bytearray()
+        streams = Streams(stdout, lambda data: said.extend(data[: _MAX_ERROR_BYTES - len(said)]), stdin)
+        if code := await remote_command.execute(self.api, self.namespace, self.name, "tar", command, streams):
+            text = sentence(said.decode(errors="replace")) or f"exit code {code}"
+            raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", "--image must have GNU tar")
+
+
+def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, writable: bool) -> Document:
+    """The pod for some claims. It and its new volumes go where a pod with the spec `like` may run. Pure."""
+    container = {
+        "name": "tar", "image": image, "command": ["sleep", str(_MAX_SECONDS)],
+        # Only root reads every file, and gives each its owner.
+        "securityContext": {"runAsUser": 0, "allowPrivilegeEscalation": False},
+        # A quota may refuse a pod without these.
+        "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "1", "memory": "256Mi"}},
+        "volumeMounts": [
+            {"name": f"claim-{n}", "mountPath": f"{_ROOT}/{n}", "readOnly": not writable} for n in range(len(claims))
+        ],
+    }  # fmt: skip
+    spec: Document = {
+        "containers": [container], "restartPolicy": "Never", "terminationGracePeriodSeconds": 1,
+        "automountServiceAccountToken": False,
+        "volumes": [{"name": f"claim-{n}", "persistentVolumeClaim": {"claimName": c}} for n, c in enumerate(claims)],
+        **{field: like[field] for field in ("nodeSelector", "tolerations") if field in like},
+    }  # fmt: skip
+    if affinity := (like.get("affinity") or {}).get("nodeAffinity"):
+        spec["affinity"] = {"nodeAffinity": affinity}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+
+
+@contextlib.asynccontextmanager
+async def running(
+    api: ObjectsClient,
+    namespace: str,
+    claims: Sequence[str],
+    like: Document,
+    image: str,
+    output: Output,
+    *,
+    writable: bool,
+) -> AsyncIterator[TarPod]:
+    """Yield a pod that has these claims, and delete it afterwards."""
+    name = POD_PREFIX + hashlib.sha256(claims[0].encode()).hexdigest()[:10]
+    # A command that was killed has left its pod.
+    await _remove(api, namespace, name)
+    output.progress(f"starting a pod for {claims[0]}")
+    try:
+        await _start(api, namespace, manifest(name, image, claims, like, writable=writable))
+        yield TarPod(api, namespace, name, claims)
+    finally:
+        try:
+            await _remove(api, namespace, name)
+        except (StatusError, UserError) as error:
+            output.line(f"warning: pod {name} is left in namespace {namespace}: {error}")
+
+
+async def _start(api: ObjectsClient, namespace: str, pod: Document) -> None:
+    name, why = pod["metadata"]["name"], "the namespace has no service account `default`"
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_START_TIMEOUT):
+            while await discovery.find(api, SERVICE_ACCOUNTS, "default", namespace) is None:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_INTERVAL)
+            await api.create(PODS, pod, namespace)
+            while (live := await discovery.find(api, PODS, name, namespace)) is not None:
+                if (status := live.get("status") or {}).get("phase") == "Running":
+                    return
+                waiting = [state for c in status.get("containerStatuses") or () if (state := c["state"].get("waiting"))]
+                said = (each.get("message") or each.get("reason") for each in (*waiting, *status.get("conditions", ())))
+                why = next(filter(None, said), "it is pending")
+                if status.get("phase") in ("Failed", "Succeeded") or any(w.get("reason") in _HOPELESS for w in waiting):
+                    break
+                await asyncio.sleep(POLL_INTERVAL)
+    raise UserError(f"the pod that copies the files does not start: {why}", "--image names another image with GNU tar")
+
+
+async def _remove(api: ObjectsClient, namespace: str, name: str) -> None:
+    """Delete a pod, and wait until its claims are free for the next."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_START_TIMEOUT):
+            while (live := await discovery.find(api, PODS, name, namespace)) is not None:
+                if "deletionTimestamp" not in live["metadata"]:
+                    await api.delete(PODS, name, namespace)
+                await asyncio.sleep(POLL_INTERVAL)
+            return
+    raise UserError(f"pod {name} does not end")

@@ -45,6 +45,7 @@ nav:
       - Highly available API: api-address.md
       - Change an address: addresses.md
       - Vagrant: vagrant.md
+      - Leaving Kybern: leaving.md
       - Uninstall: uninstall.md
   - Applications:
       - Deploy an app: workloads.md

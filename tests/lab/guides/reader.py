@@ -57,6 +57,8 @@ class Reader:
             "DOCKER_HOST": f"unix://{lab.run_folder / lab.file.nodes[0] / 'docker.sock'}",
             "LAB": self._lab,
             "NODE": str(lab.subnet.host(lab.file.nodes[0])),
+            # The lab's hosts share the folder for temporary files.
+            "BACKUPS": str(folder / ".backups"),
             "COLUMNS": "110",
             **(variables or {}),
         }

@@ -55,6 +55,7 @@ jobs:
           - compare-control-plane
           - compare-node
           - compare-compose
+          - moving
           - reboots
           - drains
           - fresh-install

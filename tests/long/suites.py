@@ -284,6 +284,13 @@ SUITES = (
         programs=("docker-compose",),
     ),
     Suite(
+        "moving",
+        "a Helm release with its volumes moves from Kubernetes into Kybern, and out again",
+        full="python -m tests.compare.moving",
+        purposes=_LAB_WITH_TOOLS,
+        programs=("helm", "micromamba"),
+    ),
+    Suite(
         "reboots",
         "reboots of three hosts with systemd, under load",
         full="pytest -s tests/lab/machines/reboots.py",

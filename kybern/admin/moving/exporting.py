@@ -26,12 +26,12 @@ from kybern.api.helpers.backups.volume_exports import Note
 from kybern.backups import namespace_objects
 from kybern.backups.cluster_state import Stored
 from kybern.errors import UserError
-from kybern.formatting import count, printable, size
+from kybern.formatting import count, printable, several, size
 from kybern.images import references
 from kybern.struct import replace
 
-# Stops the workloads among some objects.
-Stop = Callable[[Sequence[Stored]], Awaitable[None]]
+# Stops the workloads among some objects, and returns the pods that may still write to their claims.
+Stop = Callable[[Sequence[Stored]], Awaitable[Sequence[str]]]
 _WAY_BACK = "To start the source again: "
 
 
@@ -47,16 +47,17 @@ async def export(
     snapshot = await origin.look()
     own = objects.chosen(snapshot.objects, snapshot.namespace.name)
     if stop is not None:
-        stopping.check(own)
+        stopping.check(snapshot.objects, own)
     if index is None:
         index = _begin(path, snapshot, own, skip, stops=stop is not None)
     else:
-        _go_on(path, index, snapshot, own if stop is not None else [], skip)
+        _go_on(path, index, snapshot, own, skip, stops=stop is not None)
         output.line(f"Going on with the export of {index.time:%Y-%m-%d %H:%M} UTC, whose manifests stay as they are.")
-    if stop is not None:
-        for line in (note for note in index.notes if note.startswith(_WAY_BACK)):
-            output.line(line)
-        await stop(own)
+    for line in (note for note in index.notes if note.startswith(_WAY_BACK)):
+        output.line(line)
+    if stop is not None and (writers := await stop(own)):
+        index.stopped = False
+        _note(index, f"warning: --stop does not end {several(writers)}, whose later writes are not exported")
     for claim in [claim for claim, archive in index.volumes.items() if archive is None]:
         await _add_volume(origin, path, index, claim, output)
     for number, entry in enumerate(index.images):
@@ -64,6 +65,10 @@ async def export(
             index.images[number] = Image(entry.image, await _write_image(origin, path, entry, number, output))
             folder.write_index(path, index)
     _finish(path, index, output)
+
+
+def _note(index: Index, *lines: str) -> None:
+    index.notes = list(dict.fromkeys((*index.notes, *lines)))
 
 
 def _is_begun(path: Path) -> bool:
@@ -95,7 +100,7 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
     images = saved_images.wanted(snapshot.images, own, ()).values()
     index = Index(
         id=secrets.token_hex(8), namespace=name, origin=snapshot.origin, time=datetime.now(UTC).replace(microsecond=0),
-        volumes=volumes, skipped=sorted(skip), managers=managers,
+        stopped=stops, volumes=volumes, skipped=sorted(skip), managers=managers,
         images=[Image(replace(image, user="", unused=None)) for image in images],
         notes=[*objects.needs(own), *objects.left_out(snapshot.objects, name), *snapshot.notes],
     )  # fmt: skip
@@ -113,18 +118,33 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
     return index
 
 
-def _go_on(path: Path, index: Index, snapshot: Snapshot, stopped: Sequence[Stored], skip: Collection[str]) -> None:
+def _go_on(
+    path: Path, index: Index, snapshot: Snapshot, own: Sequence[Stored], skip: Collection[str], *, stops: bool
+) -> None:
     """Check that an unfinished export is of this source, and remove what its interruption has left."""
     if (index.origin, index.namespace) != (snapshot.origin, snapshot.namespace.name):
         problem = f"{path} has an unfinished export of {index.namespace} from {index.origin}, which is another source"
         raise UserError(problem, "name a new folder")
-    for claim in (claim for claim in skip if index.volumes.get(claim, True) is None):
-        del index.volumes[claim]
-        index.skipped.append(claim)
-    if commands := stopping.way_back(stopped):
-        # The workloads have run since the earlier archives were made, and --stop promises their last writes.
+    with_data = {one.name for one in own if one.plural == objects.CLAIMS and objects.has_data(one)}
+    for claim in sorted({*with_data, *index.volumes} & {*skip} - {*index.skipped}):
+        if index.volumes.get(claim) is None:
+            index.volumes.pop(claim, None)
+            index.skipped.append(claim)
+    if added := sorted(with_data - {*index.volumes, *index.skipped}):
+        written = {folder.key_of(document) for _, document in folder.read_manifests(path)}
+        for claim in (claim for claim in added if f"PersistentVolumeClaim/{claim}" not in written):
+            problem = f"claim {claim} has got data since the export began, and {path} has no manifest of it"
+            raise UserError(problem, f"name a new folder, or leave it out with --skip {claim}")
+        index.volumes |= dict.fromkeys(added)
+    commands = stopping.way_back(own) if stops else []
+    if stops and (commands or not index.stopped):
+        # The workloads may have run since the earlier archives were made, and --stop promises their last writes.
         index.volumes = dict.fromkeys(index.volumes)
-        index.notes += (_WAY_BACK + command for command in commands if _WAY_BACK + command not in index.notes)
+    index.stopped = stops
+    # What was said of a claim that is read again has no more meaning.
+    stale = tuple(f"Claim {claim}: " for claim, archive in index.volumes.items() if archive is None)
+    index.notes = [note for note in index.notes if not note.startswith(stale)]
+    _note(index, *(_WAY_BACK + command for command in commands))
     folder.write_index(path, index)
     known = {archive.file for archive in (*index.volumes.values(), *(i.archive for i in index.images)) if archive}
     for leftover in (*path.glob(f"{folder.VOLUMES}/*"), *path.glob(f"{folder.IMAGES}/*")):
@@ -149,7 +169,7 @@ async def _add_volume(origin: Origin, path: Path, index: Index, claim: str, outp
         output.line(f"claim {claim}: {size(receiver.size)}")
     else:
         del index.volumes[claim]
-        index.notes.append(f"Claim {claim} has no archive, because no pod has used it")
+        index.notes.append(f"Claim {claim}: it has no archive, because no pod has used it")
     folder.write_index(path, index)
 
 

@@ -57,6 +57,8 @@ class Index(msgspec.Struct, rename="camel", kw_only=True):
     origin: str
     time: datetime
     complete: bool = False
+    # Whether all archives of claims were read under `--stop`.
+    stopped: bool = False
     # The claims that have data, each with its archive once that is written.
     volumes: dict[str, Archive | None] = {}
     # The claims that have data, and that the user has left out.
@@ -109,6 +111,8 @@ def read_index(folder: Path) -> Index:
         raise UserError(f"{folder / INDEX} cannot be read: {error}") from error
     if names.label(index.namespace) or any(map(names.subdomain, (*index.volumes, *index.skipped))):
         raise UserError(f"{folder / INDEX} cannot be read: a namespace or a claim has no valid name")
+    if index.complete and None in (*index.volumes.values(), *(image.archive for image in index.images)):
+        raise UserError(f"{folder / INDEX} cannot be read: it is marked complete, but lacks an archive")
     return index
 
 

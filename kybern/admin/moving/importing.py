@@ -26,7 +26,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import default_classes, replication, volume_binding
 from kybern.api.helpers.backups.volume_transfers import PROVISIONAL
 from kybern.api.helpers.pods import pod_security
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.api.resources import Resource
 from kybern.backups import namespace_objects
@@ -230,8 +230,11 @@ class Importer:
 
     def _is_filled(self, claim: Stored) -> bool:
         live = self._present.get(folder.key_of(claim.document))
-        is_provisional = live is not None and PROVISIONAL in live["metadata"]["annotations"]
-        return live is not None and _mark_of(live) == self._index.id and not is_provisional
+        if live is None or _mark_of(live) != self._index.id:
+            return False
+        # A failed import leaves its claim, with only the hold, if a pod names it.
+        notes = live["metadata"]["annotations"]
+        return PROVISIONAL not in notes and (VOLUME_HOLD not in notes or bool(live["spec"].get("volumeName")))
 
     async def _fill(self, group: Sequence[Stored], like: Document, unfilled: Mapping[str, Archive]) -> None:
         """Create claims that a pod has together, with their files."""

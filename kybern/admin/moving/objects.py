@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from kybern.api import resources, wellknown
 from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.pods import like_docker
+from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.resources import Resource
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import Stored
@@ -73,13 +74,26 @@ def portable(one: Stored, namespace: str) -> Document:
 
 def has_data(claim: Stored) -> bool:
     """Whether a claim has files, or waits to get them back."""
-    return bool(claim.spec.get("volumeName")) or recovery.AWAITED in claim.annotations
+    return bool(claim.spec.get("volumeName")) or not claim.annotations.keys().isdisjoint(
+        (recovery.AWAITED, VOLUME_HOLD)
+    )
 
 
 def claims_of(spec: Document, *, writable: bool = False) -> list[str]:
     """The claims that a pod's spec names; or only those that it may write to."""
     sources = filter(None, (volume.get("persistentVolumeClaim") for volume in spec.get("volumes") or ()))
     return [source["claimName"] for source in sources if not (writable and source.get("readOnly"))]
+
+
+def writers(pods: Iterable[Stored], claims: Collection[str]) -> list[str]:
+    """The names of the pods that may write to any of these claims, apart from those that copy files."""
+    return [
+        pod.name
+        for pod in pods
+        if any(claim in claims for claim in claims_of(pod.spec, writable=True))
+        and pod.spec.get("nodeName")
+        and not (pod.finished or pod.name.startswith(POD_PREFIX))
+    ]
 
 
 def groups(objects: Iterable[Stored], claims: Collection[str]) -> list[tuple[list[str], Document]]:

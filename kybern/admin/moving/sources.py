@@ -27,6 +27,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.helpers.backups.volume_files import NOT_BUILT_IN, UNUSED
+from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.resources import Resource
 from kybern.backups import archives as saved_archives
 from kybern.backups import namespace_objects
@@ -35,7 +36,7 @@ from kybern.backups.destination import IMAGES
 from kybern.backups.restic import Restic
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
-from kybern.formatting import several
+from kybern.formatting import printable, several
 from kybern.images import manifests, pull
 from kybern.images.manifests import Blob, PushedImage
 
@@ -101,6 +102,8 @@ class Cluster:
                 hidden.append(resource.qualified)
         if hidden:
             snapshot.notes.append(f"Left out, because you may not list them: any {', '.join(hidden)}")
+        for claim in (one for one in self._objects if one.plural == objects.CLAIMS and VOLUME_HOLD in one.annotations):
+            snapshot.unreadable[claim.name] = printable(claim.annotations[VOLUME_HOLD]) or "it is held"
         if self._is_kybern:
             await self._find_images(snapshot)
         return snapshot
@@ -162,14 +165,7 @@ class Cluster:
             objects.stored(resources.PODS, d)
             for d in await discovery.documents(self._api, resources.PODS, self._namespace)
         )
-        writers = [
-            pod.name
-            for pod in pods
-            if claim in objects.claims_of(pod.spec, writable=True)
-            and pod.spec.get("nodeName")
-            and not (pod.finished or pod.name.startswith(objects.POD_PREFIX))
-        ]
-        if writers:
+        if writers := objects.writers(pods, [claim]):
             hint = "--stop scales Deployments and StatefulSets to 0; end other pods yourself"
             raise UserError(f"claim {claim} cannot be copied while {several(writers)} may write to it", hint)
 

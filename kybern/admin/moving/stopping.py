@@ -19,8 +19,13 @@ _SCALED = ("deployments", "statefulsets")
 _TIMEOUT = 600.0
 
 
-def check(own: Sequence[Stored]) -> None:
-    """Raise UserError if stopping would delete data. Pure."""
+def check(every: Sequence[Stored], own: Sequence[Stored]) -> None:
+    """Raise UserError if stopping would delete data. `own` are the exported ones of `every` object. Pure."""
+    for one in every:
+        # The claim of an ephemeral volume is meant to go with its pod.
+        if one.plural == objects.CLAIMS and one.deleting and one.controller.get("kind") != "Pod":
+            problem = f"claim {one.name} is being deleted, and its files would go with its last pod"
+            raise UserError(f"--stop: nothing was changed, because {problem}", "copy them out first, and end that pod")
     for one in (one for one in own if one.plural == "statefulsets"):
         if (one.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenScaled") == "Delete":
             hint = "set its persistentVolumeClaimRetentionPolicy.whenScaled to Retain first"
@@ -47,8 +52,10 @@ def resume(cron_job: Stored) -> str:
     return kubectl(cron_job.namespace, "patch", str(cron_job)) + """ -p '{"spec":{"suspend":false}}'"""
 
 
-async def stop(api: ObjectsClient, namespace: str, own: Sequence[Stored], output: Output) -> None:
+async def stop(api: ObjectsClient, namespace: str, own: Sequence[Stored], output: Output) -> list[str]:
     """Scale the workloads to 0, suspend the CronJobs, and wait until the workloads' pods with claims are gone.
+
+    Returns the names of the other pods that may still write to a claim, such as those of a DaemonSet or a Job.
 
     Raises:
         UserError, StatusError: when they stay.
@@ -56,17 +63,21 @@ async def stop(api: ObjectsClient, namespace: str, own: Sequence[Stored], output
     for one in _running(own):
         change = {"replicas": 0} if one.plural in _SCALED else {"suspend": True}
         await api.patch(one.resource, one.name, {"spec": change}, namespace)
+
+    async def pods() -> list[Stored]:
+        return [objects.stored(PODS, each) for each in await discovery.documents(api, PODS, namespace)]
+
     left: list[str] = []
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT):
             while left := [
                 pod.name
-                for pod in (objects.stored(PODS, each) for each in await discovery.documents(api, PODS, namespace))
+                for pod in await pods()
                 if pod.controller.get("kind") in ("ReplicaSet", "StatefulSet")
                 and objects.claims_of(pod.spec)
                 and not pod.finished
             ]:
                 output.progress(f"waiting for {several(left)} to end")
                 await asyncio.sleep(POLL_INTERVAL)
-            return
+            return objects.writers(await pods(), {one.name for one in own if one.plural == objects.CLAIMS})
     raise UserError(f"{several(left)} did not end within {_TIMEOUT:g} s", "if an operator runs them, stop it first")

@@ -20,6 +20,10 @@ from kybern.admin.compose.ownership import COPY, role_of
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.storage import claim_names, drivers
+from kybern.api.kinds.core.volumes import VOLUME_HOLD
+from kybern.document import Document
+from kybern.errors import UserError
+from kybern.formatting import printable
 
 PROJECT_LABEL = "com.docker.compose.project"
 
@@ -65,7 +69,11 @@ class Homes:
 
 
 def plan(project: Project, state: State) -> Homes:
-    """Find the place of each claim that has data. `project` has the services of all profiles."""
+    """Find the place of each claim that has data. `project` has the services of all profiles.
+
+    Raises:
+        UserError: when stopping the project would delete a claim, or the data of one is missing.
+    """
     mounted, homes = state.mounted(), Homes()
     used = {name for name in state.filled if state.claims[name]["spec"].get("volumeName")}
     entries = {
@@ -84,8 +92,18 @@ def plan(project: Project, state: State) -> Homes:
     _add_anonymous(homes, project, state, used)
     own = {name for (kind, name), document in state.owned.items() if kind == CLAIM and role_of(document) != COPY}
     own |= mounted.record.claims | set(mounted.record.external)
+    for name in sorted(own & state.filled):
+        _check(name, state.claims[name]["metadata"])
     homes.left = sorted(own & used - {home.claim for home in homes.paths} - {home.claim for home in homes.volumes})
     return homes
+
+
+def _check(claim: str, metadata: Document) -> None:
+    if "deletionTimestamp" in metadata:
+        problem = f"claim {claim} is being deleted, and its files would go with its last pod"
+        raise UserError(f"nothing was changed: {problem}", "save them with `kybern volume export` first")
+    if hold := (metadata.get("annotations") or {}).get(VOLUME_HOLD):
+        raise UserError(printable(f"nothing was changed: claim {claim} cannot be copied: {hold}"))
 
 
 def _sources(project: Project) -> Iterator[Path]:

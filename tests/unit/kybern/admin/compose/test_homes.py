@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from kybern.admin.compose.applying.objects import CLAIM, name_of
 from kybern.admin.compose.applying.state import State, record_object
@@ -12,6 +13,9 @@ from kybern.admin.compose.converting import convert
 from kybern.admin.compose.mounted import Entry, Kind, Location
 from kybern.admin.compose.project import LoadOptions, Project, load
 from kybern.admin.compose.verbs import homes
+from kybern.api.helpers.backups import recovery
+from kybern.api.kinds.core.volumes import VOLUME_HOLD
+from kybern.errors import UserError
 
 
 def project_of(folder: Path, text: str) -> Project:
@@ -55,3 +59,19 @@ def test_a_claim_without_a_place_in_the_file_is_named_and_the_record_chooses_no_
     state = applied(before, Entry(("/etc",), Location(Kind.DATA, claim="gone")))
     plan = homes.plan(project_of(tmp_path, 'services: {db: {image: a, volumes: ["./data:/data"]}}'), state)
     assert ([home.path for home in plan.paths], plan.left) == ([tmp_path / "data"], ["gone"])
+
+
+@pytest.mark.parametrize(
+    ("metadata", "refusal"),
+    [
+        ({"deletionTimestamp": "2026-01-01T00:00:00Z"}, "claim named is being deleted"),
+        ({"annotations": {VOLUME_HOLD: recovery.AWAITS_DATA}}, "claim named cannot be copied: it waits for its data"),
+    ],
+)
+def test_a_claim_whose_data_would_be_lost_or_is_missing_is_refused(
+    tmp_path: Path, metadata: dict[str, object], refusal: str
+) -> None:
+    project = project_of(tmp_path, 'services: {db: {image: a, volumes: ["named:/named"]}}\nvolumes: {named: }')
+    (state := applied(project)).claims["named"]["metadata"].update(metadata)
+    with pytest.raises(UserError, match=refusal):
+        homes.plan(project, state)

@@ -1,0 +1,133 @@
+"""No move of a namespace loses data, or passes an empty claim off as one that has its files."""
+
+# ruff: noqa: ASYNC240
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from kybern.admin.moving import exporting, folder, sources, stopping
+from kybern.admin.moving.importing import Importer, Options
+from kybern.admin.moving.objects import IMPORTED_FROM
+from kybern.api import resources
+from kybern.api.helpers.backups import recovery
+from kybern.api.helpers.backups.volume_transfers import hold_for, new_claim
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.errors import UserError
+from tests.integration.logs.site import make
+from tests.integration.moving.other_cluster import OtherNodes, Said
+from tests.integration.moving.rig import Site
+
+pytestmark = [pytest.mark.needs("namespaces"), pytest.mark.slow]
+
+
+@pytest.fixture
+async def shop(site: Site) -> Site:
+    await site.namespace("shop")
+    for claim in ("one", "two"):
+        ((await site.claim("shop", claim)) / "rows").write_text("old")
+    template = {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "main", "image": "db"}]}}
+    spec = {"selector": {"matchLabels": {"app": "db"}}, "template": template}
+    await make(site.world, resources.DEPLOYMENTS, {"metadata": {"name": "db"}, "spec": spec}, "shop")
+    return site
+
+
+async def export(site: Site, path: Path, *, stop: bool = False, skip: Collection[str] = ()) -> str:
+    said = Said()
+    async with site.api() as api:
+        stopper = (lambda own: stopping.stop(api, "shop", own, said)) if stop else None
+        await exporting.export(sources.Cluster(api, "shop", "tar", said), path, said, skip=skip, stop=stopper)
+    return said.text
+
+
+async def interrupted(site: Site, path: Path, monkeypatch: pytest.MonkeyPatch, *, stop: bool = False) -> None:
+    """Export the first claim, and fail at the second."""
+    (nodes := OtherNodes(site.folder / "volumes", {"two"})).install(monkeypatch)
+    with pytest.raises(UserError, match="the disk has failed"):
+        await export(site, path, stop=stop)
+    nodes.failing.clear()
+
+
+def replicas(site: Site) -> object:
+    return (site.world.client.read(resources.DEPLOYMENTS, "db", "shop") or {})["spec"]["replicas"]
+
+
+async def test_stop_does_not_let_go_of_a_deleted_claim_that_its_pod_keeps(shop: Site, out: Path) -> None:
+    kept = {"metadata": {"finalizers": ["kubernetes.io/pvc-protection"]}}
+    await shop.world.client.patch(PERSISTENT_VOLUME_CLAIMS, "one", kept, "shop")
+    await shop.world.client.delete(PERSISTENT_VOLUME_CLAIMS, "one", "shop")
+    with pytest.raises(UserError, match="claim one is being deleted"):
+        await export(shop, out / "shop", stop=True)
+    assert (replicas(shop), list(out.iterdir())) == (1, [])
+
+
+async def test_a_claim_whose_data_is_missing_is_not_exported_as_an_empty_one(shop: Site, out: Path) -> None:
+    held = new_claim("lost", "1Gi")
+    held["metadata"]["annotations"] = {VOLUME_HOLD: recovery.NO_BACKUP}
+    await make(shop.world, PERSISTENT_VOLUME_CLAIMS, held, "shop")
+    with pytest.raises(UserError, match="claim lost cannot be exported"):
+        await export(shop, out / "shop", stop=True)
+    assert (replicas(shop), list(out.iterdir())) == (1, [])
+    assert "must supply the claim lost" in await export(shop, out / "shop", skip=["lost"])
+
+
+async def test_stop_names_the_pods_that_go_on_writing(shop: Site, out: Path) -> None:
+    volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": "one"}}]
+    spec = {"nodeName": "n1", "containers": [{"name": "main", "image": "db"}], "volumes": volumes}
+    await make(shop.world, resources.PODS, {"metadata": {"name": "writer"}, "spec": spec}, "shop")
+    assert "--stop does not end writer" in await export(shop, out / "shop", stop=True)
+
+
+async def test_stop_reads_again_although_the_workloads_were_stopped_by_hand(
+    shop: Site, out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await interrupted(shop, out / "shop", monkeypatch)
+    (shop.folder / "volumes/shop-one/rows").write_text("the last write")
+    await shop.world.client.patch(resources.DEPLOYMENTS, "db", {"spec": {"replicas": 0}}, "shop")
+    await export(shop, out / "shop", stop=True)
+    assert b"the last write" in (out / "shop/volumes/one.tar").read_bytes()
+
+
+async def test_an_export_does_not_go_on_without_a_claim_that_has_got_data_since(
+    shop: Site, out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await interrupted(shop, out / "shop", monkeypatch)
+    await shop.claim("shop", "three")
+    with pytest.raises(UserError, match="three has got data"):
+        await export(shop, out / "shop", stop=True)
+    assert replicas(shop) == 1
+    assert "must supply the claim three" in await export(shop, out / "shop", skip=["three"])
+
+
+async def test_an_export_that_goes_on_says_what_an_earlier_run_has_stopped(
+    shop: Site, out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await interrupted(shop, out / "shop", monkeypatch, stop=True)
+    assert "scale deployment/db --replicas=1" in await export(shop, out / "shop")
+
+
+async def test_a_claim_that_a_failed_import_has_left_is_not_taken_for_filled(shop: Site, out: Path) -> None:
+    await export(shop, source := out / "shop")
+    await shop.namespace("copy")
+    # This is what stays of a failed import if a pod names the claim.
+    left = new_claim("one", "1Gi")
+    left["metadata"]["annotations"] = {IMPORTED_FROM: folder.read_index(source).id, VOLUME_HOLD: hold_for("import")}
+    await make(shop.world, PERSISTENT_VOLUME_CLAIMS, left, "copy")
+    # Only the archives that are still to be sent are checked.
+    (source / "volumes/one.tar").write_bytes(b"")
+    async with shop.api() as api:
+        with pytest.raises(UserError, match=r"one\.tar is damaged"):
+            await Importer(api, source, Options("copy", dry_run=True), Said()).run()
+
+
+async def test_an_index_that_lacks_an_archive_is_not_complete(shop: Site, out: Path) -> None:
+    await export(shop, source := out / "shop")
+    index = folder.read_index(source)
+    folder.write_index(source, msgspec.structs.replace(index, volumes=index.volumes | {"one": None}))
+    async with shop.api() as api:
+        with pytest.raises(UserError, match="cannot be read"):
+            await Importer(api, source, Options("copy", dry_run=True), Said()).run()

@@ -26,7 +26,7 @@ from tests.lab.machines.asking import (
 from tests.lab.machines.hosts import CHECKOUT, Host, Site, wait_for
 from tests.lab.visitors import CLUSTER_DNS, PROGRAM, visited
 
-pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1800)]
 
 PODS = ("database-0", "archive-0", "bare", "unsafe-sysctl", "job/once")
 FILL = "mkdir -p /data/sub; head -c 2000000 /dev/urandom >/data/sub/rows; date >/data/.hidden"

@@ -18,13 +18,14 @@ from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.moving import classes, discovery, folder, objects, stopping, tar_pods
 from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.folder import Archive, Index
-from kybern.admin.moving.objects import CLAIMS, IMPORTED_FROM
+from kybern.admin.moving.objects import CLAIMS
 from kybern.admin.volumes import archives
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import default_classes, replication, volume_binding
 from kybern.api.helpers.backups.volume_transfers import PROVISIONAL
+from kybern.api.helpers.imports import IMPORTED_FROM
 from kybern.api.helpers.pods import pod_security
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.kinds.storage import STORAGE_CLASSES

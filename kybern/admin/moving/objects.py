@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from kybern.api import resources, wellknown
 from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.imports import IMPORTED_FROM
 from kybern.api.helpers.pods import like_docker
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.api.resources import Resource
@@ -20,8 +21,6 @@ from kybern.document import Document
 from kybern.formatting import several
 
 CLAIMS = "persistentvolumeclaims"
-# On each object that an import creates: the id of the export. It tells a second run what the first has done.
-IMPORTED_FROM = "kybern.io/imported-from"
 # The names of the pods through which files pass begin with this.
 POD_PREFIX = "kybern-moving-"
 ACCOUNT_FIELDS = ("imagePullSecrets", "automountServiceAccountToken")

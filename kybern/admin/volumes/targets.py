@@ -238,7 +238,9 @@ class Folder(_Staged):
             raise OSError("the archive does not hold a folder")
         # The system call would wait for all file systems.
         with contextlib.suppress(FileNotFoundError):
-            subprocess.run(["sync", "-f", staged.parent], capture_output=True, check=False)
+            synced = subprocess.run(["sync", "-f", staged.parent], capture_output=True, text=True, check=False)
+            if synced.returncode:
+                raise OSError(synced.stderr.strip() or "the files have not reached the disk")
         check_new(self.path)
         # A folder moves to another parent only if it may be written to. A rename replaces no folder that has files.
         if not mode & stat.S_IWUSR:

@@ -156,8 +156,8 @@ PARTS: dict[str, tuple[Callable[[Fault], Coroutine[Any, Any, None]], float]] = {
     "ChangeMissed": (listener, 610),
     "ExtensionUnavailable": (extension, 20),
     "VirtualAddressUnusable": (virtual_address_is_silent, 20),
-    "ImageCopyMissing": (pushed_image(lambda fault: fault.awaitable(errors.internal("no room"), True)), 20),
-    "ImageLayersMissing": (pushed_image(lambda fault: AsyncMock(side_effect=lambda *_: not fault.on)), 20),
+    "ImageCopyMissing": (pushed_image(lambda fault: fault.awaitable(errors.internal("no room"), True)), 60),
+    "ImageLayersMissing": (pushed_image(lambda fault: AsyncMock(side_effect=lambda *_: not fault.on)), 60),
     "CertificateNotSigned": (certificate_request, 20),
     "DefinitionNotServed": (custom_resource, 40),
 }

@@ -12,10 +12,10 @@ import pytest
 
 from kybern.admin.moving import exporting, folder, sources, stopping
 from kybern.admin.moving.importing import Importer, Options
-from kybern.admin.moving.objects import IMPORTED_FROM
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery
 from kybern.api.helpers.backups.volume_transfers import hold_for, new_claim
+from kybern.api.helpers.imports import IMPORTED_FROM
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.errors import UserError
 from tests.integration.logs.site import make

@@ -161,9 +161,13 @@ async def test_a_full_disk_delays_no_request(proxy: Proxy) -> None:
     try:
         async with proxy.agent():
             await proxy.settle()
-            await overflow(proxy)
-            run(["mount", "-o", "remount,size=8m", disk])
+            (disk / "filler").write_bytes(bytes(64 * 1024))
+            await proxy.get("shop.test/lost")
+            await eventually_async(lambda: any(disk.glob("*.log")), "the copier has tried to write")
+            run(["rm", disk / "filler"])
             assert GAP in await until_logged(proxy, "/last")
+            # This comes last, because its lines would push the remark out of the log.
+            await overflow(proxy)
     finally:
         run(["umount", "--lazy", disk])
 

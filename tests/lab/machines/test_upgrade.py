@@ -96,11 +96,11 @@ def assert_next_upgrade_and_promotion_fail_no_request(master: Host, node: Host, 
     (master.root / CHECKOUT / "node/agent/added_next.py").touch()
     with visited("the next upgrade", visitor) as upgrade:
         master.timed("kybern upgrade .", timeout=1000)
-        until_serving(master, 3)
+        # Three daemons and the virtual address.
+        until_serving(master, 4)
     assert "added_next.py" in installed_agent(node)
     with visited("the promotion to master", visitor) as promotion:
         node.timed(join_line(master("kybern token create --master"), "master") + " --force")
-        # Five daemons and the virtual address.
         until_serving(master, 6)
     assert_installed(node, "store", "master", "node")
     assert (upgrade.failures, promotion.failures) == ([], [])

@@ -24,13 +24,15 @@ from kybern.client.store import (
 )
 from kybern.config.models import MAX_IMAGES
 from kybern.images import manifests
-from kybern.images.manifests import PushedImage
+from kybern.images.manifests import Blob, PushedImage
 from kybern.images.references import Reference
 from kybern.struct import replace as changed
 from master.images.expiry import BackupNeeds, Tag
-from master.images.keys import BACKUP_NEEDS, EVER_PUSHED, IMAGES
+from master.images.keys import BACKUP_NEEDS, EVER_PUSHED, IMAGES, UPLOADS
 
 _PAGE = 200
+# Seconds that a push may take from the end of an upload until its image has a name. After that it uploads again.
+_UPLOAD_TTL = 6 * 3600
 _CHANGED = Put(EVER_PUSHED, b"true", reserve=True)
 
 
@@ -53,6 +55,16 @@ class Catalog:
                 raise errors.StatusError(422, errors.Reason.INVALID, text)
             if not (await self._store.range(EVER_PUSHED)).items:
                 await self._store.txn((), [Put(EVER_PUSHED, b"true")])
+
+    async def note_upload(self, name: Reference, blob: Blob) -> None:
+        """Let all masters know that a user of this repository has sent a blob's content."""
+        with _store_errors():
+            await self._store.txn((), [Put(_upload_key(name, blob), b"", await self._store.lease_grant(_UPLOAD_TTL))])
+
+    async def was_uploaded(self, name: Reference, blob: Blob) -> bool:
+        """Whether `note_upload` was called lately."""
+        with _store_errors():
+            return bool((await self._store.range(_upload_key(name, blob))).items)
 
     async def put(self, image: PushedImage) -> None:
         """Store an image, in place of any of its name."""
@@ -145,6 +157,10 @@ class Catalog:
 
 def _key(name: Reference) -> bytes:
     return IMAGES + str(name).encode()
+
+
+def _upload_key(name: Reference, blob: Blob) -> bytes:
+    return UPLOADS + f"{name.repository}@{blob.digest}".encode()
 
 
 def _put(image: PushedImage) -> Put:

@@ -14,9 +14,10 @@ from kybern.api import errors
 from kybern.api.resources import PODS, Resource
 from kybern.findings import Ref
 from kybern.images import manifests, references
-from kybern.images.manifests import Blob, BlobList, ImageList, PushedImage, PushRequest, RemoveResponse
+from kybern.images.manifests import Blob, BlobList, ImageList, PushedImage, PushRequest, PushResponse, RemoveResponse
 from kybern.images.references import Reference
 from master.apiserver.request_info import RequestInfo
+from master.images import ownership
 from master.images.store import ImageStore
 from master.interface import Handlers, Target
 from master.rest.http.deferred_response import DeferredResponse
@@ -100,13 +101,16 @@ class ImageHandler:
             raise
         return answer.response
 
-    async def _missing(self, request: web.BaseRequest, _: RequestInfo) -> BlobList:
+    async def _missing(self, request: web.BaseRequest, info: RequestInfo) -> BlobList:
         blobs = (await _body(request, BlobList)).blobs
         with _bad_request():
             manifests.check_blobs(blobs)
-        return BlobList(await self._store.missing(_name(request), blobs))
+        missing = set(await self._store.missing(name := _name(request), blobs))
+        held = [blob for blob in blobs if blob not in missing]
+        missing |= await ownership.foreign(self._store.catalog, name, held, self._rights(info))
+        return BlobList([blob for blob in blobs if blob in missing])
 
-    async def _upload(self, request: web.BaseRequest, _: RequestInfo) -> Blob:
+    async def _upload(self, request: web.BaseRequest, info: RequestInfo) -> Blob:
         size = request.query["size"]
         if not (size.isascii() and size.isdecimal() and len(size) < 19):
             raise errors.bad_request("size: it must be a number of bytes")
@@ -114,13 +118,30 @@ class ImageHandler:
         with _bad_request():
             manifests.check_blobs([blob])
         await self._store.upload(_name(request), blob, _chunks(request))
+        if not await ownership.has_all(self._rights(info)):
+            await self._store.catalog.note_upload(_name(request), blob)
         return blob
 
     async def _commit(self, request: web.BaseRequest, info: RequestInfo) -> object:
         variants = (await _body(request, PushRequest)).variants
         with _bad_request():
             manifests.check_variants(variants)
-        return await self._store.commit(_name(request), variants, info.user.name)
+        name, blobs = _name(request), manifests.blobs_of(variants)
+        if foreign := await ownership.foreign(self._store.catalog, name, blobs, self._rights(info)):
+            return PushResponse(missing=[blob for blob in blobs if blob in foreign])
+        return await self._store.commit(name, variants, info.user.name)
+
+    def _rights(self, info: RequestInfo) -> ownership.May:
+        async def may(verb: str, repository: str) -> bool:
+            try:
+                await self._handlers.permit(info.user, verb, Target(IMAGES, name=repository))
+            except errors.StatusError as error:
+                if error.reason != errors.Reason.FORBIDDEN:
+                    raise
+                return False
+            return True
+
+        return may
 
     async def _remove(self, request: web.BaseRequest, info: RequestInfo) -> RemoveResponse:
         name = _name(request)

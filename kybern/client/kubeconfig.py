@@ -6,11 +6,14 @@ import base64
 import binascii
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import yaml
+
+if TYPE_CHECKING:
+    from kybern.client.exec_plugin import Plugin
 
 
 class KubeconfigError(ValueError):
@@ -38,6 +41,8 @@ class Access:
     masters: tuple[tuple[str, str], ...] = ()
     # Is called with the text of each warning that the API sends.
     on_warning: Callable[[str], None] | None = None
+    # Has given the token or the certificate, and gives the next when that expires.
+    plugin: Plugin | None = None
 
 
 def default_files(fallback: Path | None = None) -> list[Path]:
@@ -51,6 +56,8 @@ def default_files(fallback: Path | None = None) -> list[Path]:
 
 def read_access(files: Sequence[Path], context: str = "") -> Access:
     """Read the named or current context. With several files, the first to define an entry wins.
+
+    If its user has an exec plugin, this runs it.
 
     Raises:
         KubeconfigError: no file can be read, or a field is missing or wrong.
@@ -68,11 +75,10 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
     user_file, user = _named(configs, "users", "user", str(chosen.get("user", "")))
     if not cluster.get("server"):
         raise KubeconfigError(f"{cluster_file}: cluster {chosen.get('cluster')}: server is not set")
-    if "exec" in user or "auth-provider" in user:
-        field = "exec" if "exec" in user else "auth-provider"
-        hint = "`kubectl get --raw` can make the same request"
-        raise KubeconfigError(f"{user_file}: user {chosen.get('user')}: {field} is not supported here; {hint}")
-    return Access(
+    where = f"{user_file}: user {chosen.get('user')}"
+    if "auth-provider" in user:
+        raise KubeconfigError(f"{where}: auth-provider is not supported; use an exec plugin instead")
+    access = Access(
         server=str(cluster["server"]).rstrip("/"),
         namespace=str(chosen.get("namespace") or "default"),
         server_name=str(cluster.get("tls-server-name") or ""),
@@ -84,6 +90,29 @@ def read_access(files: Sequence[Path], context: str = "") -> Access:
         cluster=str(chosen.get("cluster", "")),
         masters=tuple(_masters(dict(configs)[cluster_file], chosen, cluster)),
     )
+    # As with kubectl, a credential in the file comes first.
+    if not user.get("exec") or access.token or access.certificate:
+        return access
+    from kybern.client.exec_plugin import Plugin, PluginError  # noqa: PLC0415 - few kubeconfigs need it
+
+    try:
+        plugin = Plugin(user["exec"], user_file.parent, _for_plugins(access, cluster))
+        given = plugin.credential()
+    except PluginError as error:
+        raise KubeconfigError(f"{where}: exec: {error}") from error
+    return replace(access, token=given.token, certificate=given.certificate, key=given.key, plugin=plugin)
+
+
+def _for_plugins(access: Access, cluster: Mapping[str, Any]) -> dict[str, Any]:
+    """A cluster as an ExecCredential describes it."""
+    fields = {
+        "server": access.server,
+        "tls-server-name": access.server_name,
+        "insecure-skip-tls-verify": access.insecure,
+        "certificate-authority-data": base64.b64encode(access.authority).decode(),
+        "config": dict(_entries(cluster, "extensions", "extension")).get("client.authentication.k8s.io/exec"),
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def _masters(

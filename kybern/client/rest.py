@@ -12,6 +12,7 @@ import os
 import ssl
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Self
 
@@ -19,6 +20,7 @@ import aiohttp
 from yarl import URL
 
 from kybern.api import errors
+from kybern.client.exec_plugin import Credential, PluginError
 from kybern.client.http_proxy import proxy_for
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.linux import memory_file
@@ -168,6 +170,7 @@ class Api:
         Raises:
             StatusError: the API refuses, or cannot be reached (503).
         """
+        await self._log_in()
         access, url = self._access, URL(self.server + path).with_query(query)
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=_CONNECT_TIMEOUT)) as session:
             try:
@@ -193,6 +196,20 @@ class Api:
             async with socket:
                 yield socket
 
+    async def _log_in(self) -> Credential | None:
+        """Take on the current credential of the kubeconfig's plugin, if it has one."""
+        if (plugin := self._access.plugin) is None:
+            return None
+        try:
+            new = await asyncio.to_thread(plugin.credential)
+            access = replace(self._access, token=new.token, certificate=new.certificate, key=new.key)
+            if access.certificate != self._access.certificate:
+                self._context = context_of(access)
+        except (PluginError, KubeconfigError) as error:
+            raise errors.unauthorized(f"the kubeconfig's exec plugin gives no new credential: {error}") from error
+        self._access = access
+        return new
+
     async def _request(
         self,
         method: str,
@@ -208,6 +225,33 @@ class Api:
 
     @contextlib.asynccontextmanager
     async def _answer(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        body: bytes | AsyncIterable[bytes] | None,
+        media_type: str,
+        timeout: aiohttp.ClientTimeout,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """The successful answer. A plugin's credential that is refused is replaced, once."""
+        async with contextlib.AsyncExitStack() as stack:
+            # A stream that has been read cannot be sent again.
+            for is_last in (isinstance(body, AsyncIterable), True):
+                credential = await self._log_in()
+                try:
+                    asking = self._first_answer(method, path, query, body, media_type, timeout)
+                    answer = await stack.enter_async_context(asking)
+                    break
+                except errors.StatusError as error:
+                    if error.code != 401 or credential is None or self._access.plugin is None:
+                        raise
+                    self._access.plugin.forget(credential)
+                    if is_last:
+                        raise
+            yield answer
+
+    @contextlib.asynccontextmanager
+    async def _first_answer(
         self,
         method: str,
         path: str,

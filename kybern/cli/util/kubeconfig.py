@@ -62,7 +62,7 @@ def load_access(kubeconfig: Path | None, context: str, folder: Path) -> Access:
         access = dataclasses.replace(access, direct=True)
     # A CI job's kubeconfig is a copy of a secret, so a renewal there would only end the warning about that secret.
     is_attended = access.token and sys.stdin.isatty() and sys.stderr.isatty() and not os.environ.get("CI")
-    if is_attended and _renew_if_due(access, files):
+    if is_attended and access.plugin is None and _renew_if_due(access, files):
         return access
     return dataclasses.replace(access, on_warning=_tell_of_expiry)
 

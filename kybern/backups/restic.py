@@ -73,7 +73,7 @@ _SSH_OPTIONS = (
 
 
 class Confinement(Protocol):
-    """A mount namespace in which a directory's links lead nowhere (`node/volumes/fs/confinement.py`)."""
+    """A mount namespace in which a directory's links lead nowhere (`kybern/backups/confinement.py`)."""
 
     path: Path
     # The namespace's descriptor.

@@ -7,7 +7,7 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Mapping
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from aiohttp import web
@@ -42,6 +42,8 @@ class _Asked(msgspec.Struct, forbid_unknown_fields=True):
     namespace: str
     claim: str
     backup: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?$")] = ""
+    # Only tells whether the export would begin.
+    check: Literal["", "true"] = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +98,9 @@ class ExportHandler:
             async with self._sessions.hold(request, None):
                 try:
                     export = await (self._of_backup(info.user, asked) if asked.backup else self._of_claim(asked))
+                    if asked.check:
+                        await self._check(export)
+                        return web.Response()
                 except BackupError as error:
                     raise errors.bad_request(str(error)) from error
                 await response.prepare(request)
@@ -105,6 +110,14 @@ class ExportHandler:
         if not response.prepared:
             raise errors.unavailable("this master is stopping")
         return response
+
+    async def _check(self, export: _Export) -> None:
+        """Raise BackupError unless the node begins to send. No hook runs, and no pod is paused."""
+        from master.controllers.backups import agents  # noqa: PLC0415
+
+        del export.step.hooks[:]
+        async with contextlib.aclosing(agents.export_from(self._dialer, export.node, export.step)) as responses:
+            await anext(responses, None)
 
     async def _of_claim(self, asked: _Asked) -> _Export:
         from master.controllers.backups.hooks import hooks_of, uses, warnings_of, would_pause  # noqa: PLC0415

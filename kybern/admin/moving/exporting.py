@@ -48,6 +48,10 @@ async def export(
     own = objects.chosen(snapshot.objects, snapshot.namespace.name)
     if stop is not None:
         stopping.check(snapshot.objects, own)
+        left_out = {*skip, *(index.skipped if index else ()), *snapshot.unreadable}
+        for one in own:
+            if one.plural == objects.CLAIMS and objects.has_data(one) and one.name not in left_out:
+                await origin.check_claim(one.name)
     if index is None:
         index = _begin(path, snapshot, own, skip, stops=stop is not None)
     else:
@@ -102,7 +106,7 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
         id=secrets.token_hex(8), namespace=name, origin=snapshot.origin, time=datetime.now(UTC).replace(microsecond=0),
         stopped=stops, volumes=volumes, skipped=sorted(skip), managers=managers,
         images=[Image(replace(image, user="", unused=None)) for image in images],
-        notes=[*objects.needs(own), *objects.left_out(snapshot.objects, name), *snapshot.notes],
+        notes=[*objects.needs(own), *stopping.at_rest(own), *objects.left_out(snapshot.objects, name), *snapshot.notes],
     )  # fmt: skip
     index.notes += (_WAY_BACK + command for command in stopping.way_back(own) if stops)
     staging = Path(tempfile.mkdtemp(prefix=f"{path.name[:100]}{targets.PARTIAL}", dir=path.parent))

@@ -84,7 +84,7 @@ class Importer:
             raise UserError(f"{self._source} has an unfinished export", "repeat `kybern namespace export` to finish it")
         self._is_kybern = await discovery.is_kybern(self._api)
         namespace, own = await self._read_objects()
-        notes = await self._map_classes(own)
+        notes = [*stopping.at_rest(own), *await self._map_classes(own)]
         await self._check_target(own)
         images = await self._images_to_push(own, notes)
         claims = {one.name: one for one in own if one.plural == CLAIMS and one.name in index.volumes}

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import sys
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterable
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -32,6 +33,7 @@ from kybern.api.resources import Resource
 from kybern.backups import archives as saved_archives
 from kybern.backups import namespace_objects
 from kybern.backups.cluster_state import IMAGES_TAG, Stored, unreadable
+from kybern.backups.confinement import confine
 from kybern.backups.destination import IMAGES
 from kybern.backups.restic import Restic
 from kybern.client.objects import ObjectsClient
@@ -57,11 +59,19 @@ class Snapshot:
     notes: list[str] = field(default_factory=list)
 
 
+class _UnusedError(Exception):
+    """No pod has used a claim, so it has no files."""
+
+
 class Origin(Protocol):
     """A source of an export."""
 
     async def look(self) -> Snapshot:
         """Read the objects. This comes first."""
+        ...
+
+    async def check_claim(self, claim: str) -> None:
+        """Raise what would keep a claim from being read even with its pods gone. Changes nothing."""
         ...
 
     async def read_claim(self, claim: str, receiver: Receiver) -> bool:
@@ -139,18 +149,11 @@ class Cluster:
 
     async def read_claim(self, claim: str, receiver: Receiver) -> bool:
         """See `Origin`."""
-        if self._is_kybern:
-            try:
-                await receiver.take_all(exports.read(self._api, self._namespace, claim))
-            except NoExportsError:
-                pass
-            except StatusError as error:
-                if error.message == UNUSED.format(claim):
-                    return False
-                if error.message != NOT_BUILT_IN.format(claim):
-                    raise
-            else:
+        try:
+            if await self._by_node(claim, lambda: receiver.take_all(exports.read(self._api, self._namespace, claim))):
                 return True
+        except _UnusedError:
+            return False
         await self._refuse_writers(claim)
         (_, like), *_ = objects.groups(self._objects, [claim])
         starting = tar_pods.running(
@@ -158,6 +161,29 @@ class Cluster:
         )
         async with starting as pod:
             await pod.read(claim, receiver, lambda: self._refuse_writers(claim))
+        return True
+
+    async def check_claim(self, claim: str) -> None:
+        """See `Origin`."""
+        with contextlib.suppress(_UnusedError):
+            if not await self._by_node(claim, lambda: exports.check(self._api, self._namespace, claim)):
+                (_, like), *_ = objects.groups(self._objects, [claim])
+                await tar_pods.check(self._api, self._namespace, claim, like, self._image)
+
+    async def _by_node(self, claim: str, ask: Callable[[], Awaitable[None]]) -> bool:
+        """Ask Kybern for a claim's files. Return False if they must pass through a pod."""
+        if not self._is_kybern:
+            return False
+        try:
+            await ask()
+        except NoExportsError:
+            return False
+        except StatusError as error:
+            if error.message == UNUSED.format(claim):
+                raise _UnusedError from error
+            if error.message != NOT_BUILT_IN.format(claim):
+                raise
+            return False
         return True
 
     async def _refuse_writers(self, claim: str) -> None:
@@ -206,9 +232,12 @@ class Saved:
         for claim in claims:
             if claim.name not in self._backups:
                 snapshot.unreadable[claim.name] = "it has no backup"
-            elif os.geteuid() != 0:
-                snapshot.unreadable[claim.name] = "only root can restore its files here with their owners"
+            elif os.geteuid() != 0 or sys.platform != "linux":
+                snapshot.unreadable[claim.name] = "only root on Linux can restore its files here with their owners"
         return snapshot
+
+    async def check_claim(self, claim: str) -> None:
+        """See `Origin`. `look` has found the claims without a backup."""
 
     async def read_claim(self, claim: str, receiver: Receiver) -> bool:
         """See `Origin`. `restic dump` would lose holes, hard links, and the owner of the volume's own folder."""
@@ -219,10 +248,10 @@ class Saved:
         atomic_file.make_directories(self._scratch, mode=0o700)
         staging = Path(tempfile.mkdtemp(prefix=f"restored{targets.PARTIAL}", dir=self._scratch)).resolve()  # noqa: ASYNC240
         try:
-            await restic.run(
-                "restore", "--json", "--sparse", f"--target={staging}", "--", backup, lock=False,
-                progress=lambda each: self._output.progress(f"restoring {claim}", each.done, each.total),
-            )  # fmt: skip
+            # Whoever could write to the repository has chosen the names and links that restic writes here as root.
+            with contextlib.closing(confine(staging, writable=True)) as inside:
+                title = f"restoring {claim}"
+                await restic.restore(backup, inside, lambda each: self._output.progress(title, each.done, each.total))
             restored = staging / original.lstrip("/")
             # A link in the snapshot must not lead to a folder of this machine.
             if restored.resolve() != restored or not restored.is_dir():

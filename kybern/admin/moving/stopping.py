@@ -37,6 +37,15 @@ def _running(own: Sequence[Stored]) -> list[Stored]:
     return [*(one for one in own if one.plural == "cronjobs" and not one.spec.get("suspend")), *scaled]
 
 
+def at_rest(own: Sequence[Stored]) -> list[str]:
+    """Warnings about the workloads whose manifests start nothing. Nothing says whether `stop` has done that. Pure."""
+    idle = [str(one) for one in own if one.plural in _SCALED and one.spec.get("replicas") == 0]
+    suspended = [str(one) for one in own if one.plural == "cronjobs" and one.spec.get("suspend")]
+    advice = "If an earlier export with --stop did that, its REPORT.txt has the commands that undo it"
+    states = (("0 replicas", idle), ("`suspend: true`", suspended))
+    return [f"warning: exported with {state}: {', '.join(names)}. {advice}" for state, names in states if names]
+
+
 def way_back(own: Sequence[Stored]) -> list[str]:
     """The commands that undo `stop`. Pure."""
     return [

@@ -12,6 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import msgspec
+
 from kybern.admin.moving import discovery
 from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.objects import POD_PREFIX
@@ -20,7 +22,7 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.resources import PODS, SERVICE_ACCOUNTS
 from kybern.client import remote_command
-from kybern.client.objects import ObjectsClient
+from kybern.client.objects import ObjectsClient, path
 from kybern.client.remote_command import Streams
 from kybern.document import Document
 from kybern.errors import UserError
@@ -102,6 +104,17 @@ def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, wr
     if affinity := (like.get("affinity") or {}).get("nodeAffinity"):
         spec["affinity"] = {"nodeAffinity": affinity}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+
+
+async def check(api: ObjectsClient, namespace: str, claim: str, like: Document, image: str) -> None:
+    """Raise the refusal that the pod for reading a claim would meet, without creating it."""
+    pod = manifest(f"{POD_PREFIX}check", image, [claim], like, writable=False)
+    try:
+        await api.ask("POST", path(PODS, namespace), {"dryRun": "All"}, msgspec.json.encode(pod))
+    except StatusError as error:
+        # The workloads make room when they stop.
+        if "exceeded quota" not in error.message:
+            raise
 
 
 @contextlib.asynccontextmanager

@@ -36,7 +36,20 @@ async def read(api: Api, namespace: str, claim: str, backup: str = "") -> Parts:
         StatusError: when the API refuses, or the answer breaks off.
         UserError: when the master cannot export.
     """
-    reader, query = FrameReader(), {"namespace": namespace, "claim": claim, **({"backup": backup} if backup else {})}
+    query = {"namespace": namespace, "claim": claim, **({"backup": backup} if backup else {})}
+    async with contextlib.aclosing(_parts(api, query)) as parts:
+        async for part in parts:
+            yield part
+
+
+async def check(api: Api, namespace: str, claim: str) -> None:
+    """Raise what `read` would raise before the first byte, without touching the claim's pods."""
+    async for _ in _parts(api, {"namespace": namespace, "claim": claim, "check": "true"}):
+        pass
+
+
+async def _parts(api: Api, query: dict[str, str]) -> Parts:
+    reader = FrameReader()
     try:
         async with contextlib.aclosing(api.stream(EXPORT_PATH, query, _SILENCE_TIMEOUT)) as chunks:
             async for chunk in chunks:

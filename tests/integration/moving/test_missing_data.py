@@ -13,14 +13,17 @@ import pytest
 from kybern.admin.moving import exporting, folder, sources, stopping
 from kybern.admin.moving.importing import Importer, Options
 from kybern.api import resources
+from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import recovery
 from kybern.api.helpers.backups.volume_transfers import hold_for, new_claim
 from kybern.api.helpers.imports import IMPORTED_FROM
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
+from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.errors import UserError
 from tests.integration.logs.site import make
 from tests.integration.moving.other_cluster import OtherNodes, Said
 from tests.integration.moving.rig import Site
+from tests.integration.ui.cluster import token
 
 pytestmark = [pytest.mark.needs("namespaces"), pytest.mark.slow]
 
@@ -36,9 +39,9 @@ async def shop(site: Site) -> Site:
     return site
 
 
-async def export(site: Site, path: Path, *, stop: bool = False, skip: Collection[str] = ()) -> str:
+async def export(site: Site, path: Path, *, stop: bool = False, skip: Collection[str] = (), bearer: str = "") -> str:
     said = Said()
-    async with site.api() as api:
+    async with site.api(bearer) as api:
         stopper = (lambda own: stopping.stop(api, "shop", own, said)) if stop else None
         await exporting.export(sources.Cluster(api, "shop", "tar", said), path, said, skip=skip, stop=stopper)
     return said.text
@@ -73,6 +76,36 @@ async def test_a_claim_whose_data_is_missing_is_not_exported_as_an_empty_one(sho
         await export(shop, out / "shop", stop=True)
     assert (replicas(shop), list(out.iterdir())) == (1, [])
     assert "must supply the claim lost" in await export(shop, out / "shop", skip=["lost"])
+
+
+@pytest.mark.parametrize("is_kybern", [True, False])
+async def test_stop_changes_nothing_for_a_user_who_may_not_read_the_files(
+    shop: Site, out: Path, monkeypatch: pytest.MonkeyPatch, is_kybern: bool
+) -> None:
+    if not is_kybern:
+        OtherNodes(shop.folder / "volumes").install(monkeypatch)
+    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "patch"]}
+    await make(shop.world, CLUSTER_ROLES, {"metadata": {"name": "stopper"}, "rules": [rule]})
+    with pytest.raises(StatusError, match="forbidden"):
+        await export(shop, out / "shop", stop=True, bearer=await token(shop.world, "stopper", "stopper"))
+    assert (replicas(shop), list(out.iterdir())) == (1, [])
+
+
+async def test_stop_changes_nothing_while_a_node_cannot_send_the_files(shop: Site, out: Path) -> None:
+    await shop.agent.stop(0)
+    with pytest.raises((StatusError, UserError), match="on node n1"):
+        await export(shop, out / "shop", stop=True)
+    assert (replicas(shop), list(out.iterdir())) == (1, [])
+
+
+async def test_both_commands_name_the_workloads_that_an_earlier_export_has_stopped(shop: Site, out: Path) -> None:
+    warning = "exported with 0 replicas: deployment/db"
+    assert warning not in await export(shop, out / "first", stop=True)
+    assert warning in await export(shop, out / "second")
+    assert warning in (out / "second" / folder.REPORT).read_text()
+    async with shop.api() as api:
+        await Importer(api, out / "second", Options("copy", dry_run=True), said := Said()).run()
+    assert warning in said.text
 
 
 async def test_stop_names_the_pods_that_go_on_writing(shop: Site, out: Path) -> None:

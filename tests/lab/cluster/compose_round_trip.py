@@ -1,9 +1,11 @@
 """A Compose project moves in from Docker, gets rows, moves out, and runs under Docker Compose with all of them."""
 
 import os
+import shutil
 import subprocess
 
 import pytest
+import yaml
 
 from tests.lab.cluster.commands import shell
 
@@ -21,21 +23,39 @@ services:
 volumes: {named: }
 """
 PLACES = "/folder /named /anonymous"
+# Stands in for the `docker` command, and kills its caller while that fills a volume.
+KILLER = """#!/bin/sh
+case "$*" in "cp - "*:/data) kill -9 $PPID; exit;; esac
+exec DOCKER "$@"
+"""
+
+
+def kubeconfig_without_pods(cluster, path):
+    """Write the kubeconfig of a user who may stop the project, but not read its files."""
+    cluster.kubectl("create", "serviceaccount", "stopper")
+    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "watch", "patch", "update", "delete"]}
+    role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "stopper"}}
+    cluster.kubectl("create", "-f", "-", stdin=yaml.safe_dump(role | {"rules": [rule]}))
+    cluster.kubectl("create", "rolebinding", "stopper", "--role=stopper", "--serviceaccount=default:stopper")
+    config = yaml.safe_load(cluster.lab.kubeconfig.read_text())
+    config["users"][0]["user"] = {"token": cluster.kubectl("create", "token", "stopper").strip()}
+    path.write_text(yaml.safe_dump(config))
+    return path
 
 
 def test_a_project_moves_in_and_out_with_all_its_rows(cluster, tmp_path):
     (tmp_path / "compose.yaml").write_text(PROJECT)
     engine = f"unix://{cluster.lab.run_folder / 'n1' / 'docker.sock'}"
 
-    def kybern(line, **options):
-        return shell(cluster, f"cd {tmp_path} && DOCKER_HOST={engine} kybern compose {line}", **options)
+    def kybern(line, variables="", **options):
+        return shell(cluster, f"cd {tmp_path} && DOCKER_HOST={engine} {variables} kybern compose {line}", **options)
 
-    def compose(line):
+    def compose(line, *, fails=False):
         variables = os.environ | {"DOCKER_HOST": engine}
         done = subprocess.run(
             ["sh", "-c", f"docker-compose {line}"], cwd=tmp_path, env=variables, capture_output=True, check=False
         )
-        assert done.returncode == 0, done.stderr
+        assert bool(done.returncode) == fails, done.stderr
         return done.stdout.decode()
 
     def add(row):
@@ -52,11 +72,25 @@ def test_a_project_moves_in_and_out_with_all_its_rows(cluster, tmp_path):
         assert "docker compose down" in kybern("move-out", check=False).stderr
         compose("down")
         assert "--set-aside" in kybern("move-out", check=False).stderr
-        kybern("move-out --set-aside")
+
+        limited = kubeconfig_without_pods(cluster, tmp_path / "kubeconfig")
+        refusal = kybern("move-out --set-aside", f"KUBECONFIG={limited}", check=False).stderr
+        assert "nothing was changed" in refusal
+        assert "forbidden" in refusal
+        kybern("exec -T db true")
+
+        (killer := tmp_path / "bin/docker").parent.mkdir()
+        killer.write_text(KILLER.replace("DOCKER", str(shutil.which("docker"))))
+        killer.chmod(0o755)
+        assert kybern("move-out --set-aside", f"PATH={killer.parent}:$PATH", check=False).returncode in (-9, 137)
+        compose("up -d", fails=True)
+        assert "removed Docker's volume diary_named-before-" in kybern("move-out --set-aside").stdout
         compose("up -d")
         read = f"exec -T db sh -c 'for d in {PLACES}; do cat $d/rows; stat -c %u:%g:%a $d; stat -c %u $d/rows; done'"
         assert compose(read) == "docker\nkybern\n70:71:700\n70\n" * 3
-        assert [path.read_text() for path in tmp_path.glob("folder.before-*/rows")] == ["docker\n"]
+        aside = sorted(path.read_text() for path in tmp_path.glob("folder.before-*/rows"))
+        assert aside == ["docker\n", "docker\nkybern\n"]
     finally:
         compose("down --volumes")
         kybern("down --volumes --all-data")
+        cluster.kubectl("delete", "serviceaccount,role,rolebinding", "stopper", "--ignore-not-found")

@@ -5,18 +5,22 @@ from __future__ import annotations
 import contextlib
 import io
 import tarfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from typing_extensions import override
 
 from kybern.admin.compose.storage import local_docker
-from kybern.admin.compose.storage.local_docker import DockerError, docker
+from kybern.admin.compose.storage.local_docker import Container, DockerError, docker
 from kybern.admin.compose.storage.model import DockerVolume
 from kybern.admin.volumes.targets import Pipe
 from kybern.formats.tar import END_OF_ARCHIVE
 
+# Between the name of a volume and the time at which it was set aside.
+ASIDE = "-before-"
 # An archive begins with its top folder, whose headers fit in so many bytes.
 _HEAD_BYTES = 256 << 10
+# On the container through which a volume is filled, with the volume's name. It stays if the command is killed.
+_FILLS = "io.kybern.fills"
 
 
 class NewVolume:
@@ -45,7 +49,7 @@ class NewVolume:
         docker("volume", "create", *_options(self._labels), "--", self._name)
         self._undo.callback(local_docker.remove, "volume", self._name)
         self._container = self._helpers.enter_context(
-            local_docker.idle_container(f"--volume={self._name}:/data:nocopy")
+            local_docker.idle_container(f"--volume={self._name}:/data:nocopy", f"--label={_FILLS}={self._name}")
         )
         self._copying, self._head = Pipe(["docker", "cp", "-", f"{self._container}:/data"]), b""
         self._helpers.callback(self._copying.close)
@@ -62,6 +66,8 @@ class NewVolume:
             self._copying.finish()
         # Docker passes over the archive's top folder, whose owner and mode a database needs.
         docker("cp", "-", f"{self._container}:/", stdin=_top_as("data", self._head))
+        # While the container is there, the volume counts as unfinished.
+        docker("rm", self._container)
         self._undo.pop_all()
         return ()
 
@@ -69,6 +75,19 @@ class NewVolume:
         """Remove the helpers, and the volume unless it is finished."""
         self._helpers.close()
         self._undo.close()
+
+
+def unfinished(names: Collection[str], containers: Sequence[Container]) -> dict[str, Container]:
+    """Which of these volumes and their set-aside copies a killed command was filling, and through what. Pure."""
+    filling = {name: container for container in containers if (name := (container.labels or {}).get(_FILLS))}
+    return {name: each for name, each in filling.items() if name in names or name.rpartition(ASIDE)[0] in names}
+
+
+def discard(name: str, container: Container) -> None:
+    """Remove an unfinished volume, and the container through which it was filled."""
+    docker("rm", "--", container.name.lstrip("/"))
+    docker("volume", "rm", "--", name)
+    local_docker.remove("image", container.image_id)
 
 
 def _top_as(name: str, head: bytes) -> bytes:

@@ -196,11 +196,11 @@ def empty_image() -> str:
 
 
 @contextlib.contextmanager
-def idle_container(mount: str) -> Iterator[str]:
-    """Yield the id of a container with the option `mount`, which is never started. Raises DockerError."""
+def idle_container(*options: str) -> Iterator[str]:
+    """Yield the id of a container with these options, which is never started. Raises DockerError."""
     with contextlib.ExitStack() as stack:
         stack.callback(remove, "image", image := empty_image())
-        stack.callback(remove, "container", container := docker("create", mount, image, "never-started").strip())
+        stack.callback(remove, "container", container := docker("create", *options, image, "never-started").strip())
         yield container
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -15,7 +15,8 @@ from kybern.admin.compose.applying.objects import ProjectClient
 from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.project import Project
-from kybern.admin.compose.storage import claim_names, docker_volumes, local_docker
+from kybern.admin.compose.storage import blockers, claim_names, docker_volumes, local_docker
+from kybern.admin.compose.storage.local_docker import Container
 from kybern.admin.compose.verbs import homes
 from kybern.admin.compose.verbs.homes import Homes, PathHome
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
@@ -35,9 +36,13 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     if not state.owned:
         raise UserError(f"there is no project {client.project} in namespace {client.namespace}")
     plan = homes.plan(project, state)
-    present = _check(plan, project, set_aside=set_aside)
+    containers = local_docker.containers() if has_docker() else []
+    unfinished = docker_volumes.unfinished({volume.name for volume in plan.volumes}, containers)
+    present = _check(plan, project, containers, unfinished, set_aside=set_aside)
+    for claim in dict.fromkeys([*(home.claim for home in plan.paths), *(home.claim for home in plan.volumes)]):
+        await _check_export(client, claim)
     await Lifecycle(client, output).stop(Scope())
-    suffix = f"before-{datetime.now(UTC):%Y%m%d-%H%M%S}"
+    now = f"{datetime.now(UTC):%Y%m%d-%H%M%S}"
 
     real = _real_paths(plan)
 
@@ -47,22 +52,21 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
             output.line(f"warning: {claim}: {warning}")
 
     with _unfinished():
+        _block(project, containers, unfinished, output)
         for home in plan.paths:
             if home.path.resolve() != real[home.path]:
                 raise UserError(f"{home.path} leads through a link that a service has made")
             with _staging(home.path) as staged:
                 await copy(home.claim, targets.Folder(staged))
-                _put(home, staged, suffix, output)
+                _put(home, staged, f"before-{now}", output)
         for volume in plan.volumes:
             if volume.name in present:
                 output.progress(f"setting {volume.name} aside")
-                docker_volumes.rename(volume.name, f"{volume.name}-{suffix}")
-                output.line(f"Docker's volume {volume.name} is set aside as {volume.name}-{suffix}")
+                docker_volumes.rename(volume.name, aside := volume.name + docker_volumes.ASIDE + now)
+                output.line(f"Docker's volume {volume.name} is set aside as {aside}")
             await copy(volume.claim, docker_volumes.NewVolume(volume.name, volume.labels))
             output.line(f"copied {volume.claim} to Docker's volume {volume.name}")
-        for heir in plan.heirs:
-            docker_volumes.leave_container(heir.name, heir.labels, heir.volumes)
-            output.line(f"created the container {heir.name}, whose anonymous volumes Compose takes over")
+        _hand_over(project, plan, output)
     for note in plan.notes:
         output.line(f"warning: {note}")
     if plan.left:
@@ -71,11 +75,40 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     output.line(f"`docker compose up` runs {client.project} here. The cluster keeps it stopped, with its data.")
 
 
-def _check(plan: Homes, project: Project, *, set_aside: bool) -> set[str]:
-    """Raise UserError if anything is in the way. Return the names of the volumes that Docker has already."""
+def _block(project: Project, every: Sequence[Container], unfinished: Mapping[str, Container], output: Output) -> None:
+    """Keep Compose from starting the project, and remove the volumes that a killed run has left."""
+    if has_docker():
+        blockers.block(project, every)
+    for name, container in unfinished.items():
+        docker_volumes.discard(name, container)
+        output.line(f"removed Docker's volume {name}, which an interrupted run had not finished")
+
+
+def _hand_over(project: Project, plan: Homes, output: Output) -> None:
+    """Let Compose start the project, whose data is all here."""
+    for heir in plan.heirs:
+        blockers.release(project, [heir.name])
+        docker_volumes.leave_container(heir.name, heir.labels, heir.volumes)
+        output.line(f"created the container {heir.name}, whose anonymous volumes Compose takes over")
+    if has_docker():
+        blockers.release(project)
+
+
+async def _check_export(client: ProjectClient, claim: str) -> None:
+    try:
+        await exports.check(client.api, client.namespace, claim)
+    except (UserError, StatusError) as error:
+        hint = error.hint if isinstance(error, UserError) else ""
+        raise UserError(f"nothing was changed: claim {claim} cannot be copied: {error}", hint) from error
+
+
+def _check(
+    plan: Homes, project: Project, every: Sequence[Container], unfinished: Mapping[str, Container], *, set_aside: bool
+) -> set[str]:
+    """Raise UserError if anything is in the way. Return the names of the whole volumes that Docker has already."""
     if plan.volumes and not has_docker():
         raise UserError("nothing was changed: the project has volumes, and there is no `docker` command")
-    containers = local_docker.containers() if has_docker() else []
+    containers = [container for container in every if container not in unfinished.values()]
     if plan.paths and has_docker() and local_docker.is_on_another_machine():
         problem = f"{local_docker.engine_name()} runs on another machine, and does not see this computer's folders"
         raise UserError(f"nothing was changed: {problem}", "run this command there")
@@ -89,7 +122,7 @@ def _check(plan: Homes, project: Project, *, set_aside: bool) -> set[str]:
         raise UserError(
             f"nothing was changed: {problem}", "`docker compose down` removes them, and keeps their volumes"
         )
-    present = names & local_docker.volume_names() if names else set()
+    present = (names & local_docker.volume_names()) - unfinished.keys() if names else set()
     taken = [*(str(home.path) for home in plan.paths if _is_taken(home.path)), *sorted(present)]
     if taken and not set_aside:
         hint = "--set-aside keeps them under other names"
@@ -144,7 +177,7 @@ def _put(home: PathHome, staged: Path, suffix: str, output: Output) -> None:
 @contextlib.contextmanager
 def _unfinished() -> Iterator[None]:
     """Say in an error of the block how to go on."""
-    hint = "do not start it in Docker yet: repeat this with --set-aside, or go back with `kybern compose start`"
+    hint = "Docker cannot start it yet: repeat this with --set-aside, or go back with `kybern compose start`"
     try:
         yield
     except (UserError, StatusError, OSError) as error:

@@ -285,10 +285,10 @@ SUITES = (
     ),
     Suite(
         "moving",
-        "a Helm release with its volumes moves from Kubernetes into Kybern, and out again",
+        "a namespace moves from Kubernetes into Kybern and out again, also from a backup in S3",
         full="python -m tests.compare.moving",
         purposes=_LAB_WITH_TOOLS,
-        programs=("helm", "micromamba"),
+        programs=("helm", "micromamba", "minio"),
     ),
     Suite(
         "reboots",

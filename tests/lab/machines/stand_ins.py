@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import tarfile
 from pathlib import Path
+from typing import Any
 
 from kybern.formats.image_archive import image_archive
 
@@ -31,22 +32,31 @@ _USERS = "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/:/bin/sh\nnobody:x:65534:6
 def write_archives(folder: Path) -> list[Path]:
     """Write both images, for `docker load`."""
     busybox = shutil.which("busybox") or "busybox"
-    home = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parents[1]
     archives = {
         "busybox.tar": image_archive(["docker.io/library/busybox:musl"], _layer({"bin/busybox": busybox}), {}),
-        "postgres.tar": image_archive(
-            ["docker.io/library/postgres:17"],
-            _postgres_layer(home, busybox),
-            {
-                "Entrypoint": ["/entrypoint"],
-                "Cmd": ["postgres"],
-                "Env": [f"PATH={home}/bin:/usr/local/bin:/usr/bin:/bin"],
-            },
-        ),
+        "postgres.tar": postgres(),
     }
     for name, data in archives.items():
         (folder / name).write_bytes(data)
     return [folder / name for name in archives]
+
+
+def postgres() -> bytes:
+    """The archive of `postgres:17`."""
+    return _from_postgres("postgres:17", {}, {"Cmd": ["postgres"]})
+
+
+def guest_book() -> bytes:
+    """The archive of `guestbook:1`, as the tutorial's Dockerfile builds it."""
+    command = ["sh", "-c", "trap 'exit 0' TERM; busybox httpd -f -p 8080 -h /www & wait"]
+    www = Path(__file__).parents[3] / "examples/tutorial/www"
+    return _from_postgres("guestbook:1", {"www": str(www)}, {"Cmd": command, "User": "65534"}, "VERSION=1")
+
+
+def _from_postgres(name: str, files: dict[str, str], config: dict[str, Any], *variables: str) -> bytes:
+    home = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parents[1]
+    base = {"Entrypoint": ["/entrypoint"], "Env": [f"PATH={home}/bin:/usr/local/bin:/usr/bin:/bin", *variables]}
+    return image_archive([f"docker.io/library/{name}"], _postgres_layer(home, files), base | config)
 
 
 def build_of(name: str, size: int) -> bytes:
@@ -56,7 +66,8 @@ def build_of(name: str, size: int) -> bytes:
     return image_archive([f"docker.io/library/{name}"], layer, {"Cmd": ["httpd", "-f", "-p", "8080", "-h", "/www"]})
 
 
-def _postgres_layer(home: Path, busybox: str) -> bytes:
+def _postgres_layer(home: Path, more: dict[str, str]) -> bytes:
+    busybox = shutil.which("busybox") or "busybox"
     programs = [*(home / "bin" / name for name in ("postgres", "initdb", "psql")), Path("/usr/bin/setpriv")]
     programs += [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
     listed = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
@@ -66,7 +77,7 @@ def _postgres_layer(home: Path, busybox: str) -> bytes:
         f"/usr/share/postgresql/{home.name}",
         "/usr/share/zoneinfo/UTC",
     ]
-    files = {str(path).lstrip("/"): str(path) for path in paths} | {"bin/busybox": busybox}
+    files = {str(path).lstrip("/"): str(path) for path in paths} | {"bin/busybox": busybox} | more
     texts = {"entrypoint": _ENTRYPOINT, "etc/passwd": _USERS}
     return _layer(files, texts, ("sh", "head", "mkdir", "chown", "chmod", "sleep"))
 

@@ -12,14 +12,13 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import os
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.lab import s3
 from tests.lab.machines import earlier, packages, stand_ins
 from tests.lab.machines.from_laptop import kill, next_version, output_of, start
 from tests.lab.machines.hosts import CHECKOUT, Host, admit, hosts, make_key, wait_for
@@ -271,17 +270,9 @@ def world() -> Iterator[Team]:
             yield team
 
 
-@contextlib.contextmanager
-def s3_server(beside: Host, folder: Path) -> Iterator[None]:
+def s3_server(beside: Host, folder: Path) -> contextlib.AbstractContextManager[None]:
     """MinIO, on the hosts' bridge."""
-    variables = {"PATH": os.environ["PATH"], "HOME": str(folder), "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
-    variables |= {"MINIO_ROOT_USER": "team", "MINIO_ROOT_PASSWORD": "team-secret"}
-    command = ["minio", "server", "--quiet", f"--address={ADDRESSES['outside']}:9000", str(folder / "buckets")]
-    with subprocess.Popen(beside.outside(*command), env=variables) as server:
-        try:
-            yield
-        finally:
-            server.kill()
+    return s3.server(f"{ADDRESSES['outside']}:9000", folder, beside.outside())
 
 
 def main() -> None:

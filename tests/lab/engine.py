@@ -50,6 +50,8 @@ class Engine:
         self.socket = folder / "docker.sock"
         self.endpoint = f"unix://{self.socket}"
         self._namespace = namespace
+        # More for daemon.json, from the next start on.
+        self.settings: dict[str, Any] = {}
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -58,7 +60,7 @@ class Engine:
         (self.folder / "pid").unlink(missing_ok=True)
         # Not the machine's settings: on a node, they keep containers running while the engine is down.
         # Engines without a network namespace of their own would take each other's bridge and rules.
-        settings = {**NO_NETWORK, **chosen_settings(), **({} if self._namespace else NO_NETWORK)}
+        settings = {**NO_NETWORK, **chosen_settings(), **({} if self._namespace else NO_NETWORK), **self.settings}
         (self.folder / "daemon.json").write_text(json.dumps(settings))
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(

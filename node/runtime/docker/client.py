@@ -29,6 +29,7 @@ from node.runtime.interface import (
 
 T = TypeVar("T")
 
+_ANNOTATIONS_API = (1, 43)
 _RECURSIVE_API = (1, 44)
 _RECURSIVE_KERNEL = (5, 12)
 
@@ -67,6 +68,11 @@ class EngineClient:
     def cgroup_parent(self) -> str:
         """The control group above all pods."""
         return self._config.cgroup_parent or pod_cgroups.default_parent(systemd=self._systemd_cgroups)
+
+    @property
+    def has_annotations(self) -> bool:
+        """Whether it passes a container's annotations to containerd, as it does since Engine 24."""
+        return convert.version_tuple(self._api) >= _ANNOTATIONS_API
 
     @property
     def recursive_read_only(self) -> bool:

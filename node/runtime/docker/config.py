@@ -44,6 +44,10 @@ POD_CGROUP = "pod-cgroup"
 # Entries with a value, as `NAME=VALUE`.
 USERS = "users"
 HANDLER = "handler"
+SHIM = "shim"
+
+# containerd gives one shim to all containers that have the same value here.
+_SHIM_GROUP = "io.containerd.runc.v2.group"
 
 # A sandbox goes last when memory is short: its end is the end of every container in it.
 SANDBOX_OOM_SCORE = -998
@@ -99,15 +103,20 @@ def pod_labels(pod: PodIdentity, attempt: int) -> dict[str, str]:
     return {POD_UID: pod.uid, POD_NAME: pod.name, POD_NAMESPACE: pod.namespace, ATTEMPT: str(attempt)}
 
 
-def sandbox_body(config: SandboxConfig, cgroup_parent: str, lowest_oom_score: int) -> dict[str, Any]:
-    """The body of POST /containers/create for a sandbox.
+def sandbox_body(
+    config: SandboxConfig, cgroup_parent: str, lowest_oom_score: int, *, annotations: bool = False
+) -> dict[str, Any]:
+    """The body of POST /containers/create for a sandbox. `annotations`: whether the engine passes those on.
 
     Two choices make it cheap (see docs/design/runtime.md for figures). `NetworkDisabled` gives it an empty network
     namespace made by runc itself; network mode `none` would have the engine run a copy of its own binary as a hook.
     And no seccomp filter is compiled for a program of ours that makes four system calls.
     """
     shared = shares(config)
-    host = {
+    # Another runtime's shim may give the annotation another meaning.
+    if annotations and not shared_value(shared, HANDLER):
+        shared |= {f"{SHIM}={config.pod.uid}.{config.attempt}"}
+    host: dict[str, Any] = {
         "NetworkMode": "host" if HOST_NETWORK in shared else "none",
         "IpcMode": "host" if HOST_IPC in shared else "shareable",
         "PidMode": "host" if HOST_PID in shared else "",
@@ -121,9 +130,8 @@ def sandbox_body(config: SandboxConfig, cgroup_parent: str, lowest_oom_score: in
         "OomScoreAdj": max(SANDBOX_OOM_SCORE, lowest_oom_score),
         "LogConfig": _NO_LOG,
         "RestartPolicy": {"Name": "no"},
+        **_runtime_options(shared),
     }
-    if handler := shared_value(shared, HANDLER):
-        host["Runtime"] = handler
     if config.sysctls:
         host["Sysctls"] = dict(config.sysctls)
     labels = pod_labels(config.pod, config.attempt) | {KIND: KIND_SANDBOX, SHARES: ",".join(sorted(shared))}
@@ -136,6 +144,18 @@ def sandbox_body(config: SandboxConfig, cgroup_parent: str, lowest_oom_score: in
         "Labels": labels,
         "HostConfig": host,
     }
+
+
+def _runtime_options(shared: frozenset[str]) -> dict[str, Any]:
+    """What runs a sandbox and its containers.
+
+    Containers share a shim only with their sandbox. A shim exits with its last container, and would fail the start of
+    one that joins at that moment.
+    """
+    handler, shim = shared_value(shared, HANDLER), shared_value(shared, SHIM)
+    if handler:
+        return {"Runtime": handler}
+    return {"Annotations": {_SHIM_GROUP: shim}} if shim else {}
 
 
 def trial_body(cgroup_parent: str, oom_score: int) -> dict[str, Any]:
@@ -220,9 +240,8 @@ def _host_config(
         "OomScoreAdj": max(limits.oom_score_adj, engine.lowest_oom_score),
         "LogConfig": LOG_CONFIG,
         "RestartPolicy": {"Name": "no"},
+        **_runtime_options(shared),
     }
-    if handler := shared_value(shared, HANDLER):
-        host["Runtime"] = handler
     if config.devices:
         host["Devices"] = [
             {

@@ -115,8 +115,9 @@ class DockerRuntime(Runtime):
         if config.first_host_id:
             text = "Docker has no per-pod user namespaces (hostUsers: false); use a node with containerd 2 or CRI-O"
             raise ContainerRuntimeError(text, reason="CreatePodSandboxError")
+        group = self._cgroup_of(config.pod, docker_config.shares(config))
         body = docker_config.sandbox_body(
-            config, self._cgroup_of(config.pod, docker_config.shares(config)), self._lowest_oom_score
+            config, group, self._lowest_oom_score, annotations=self._client.has_annotations
         )
         name = docker_config.sandbox_name(config)
         with with_reason("CreatePodSandboxError"):

@@ -91,6 +91,7 @@ async def measure_waits(arguments: argparse.Namespace) -> None:
             await asyncio.gather(*map(scenarios.settle, sides))
             await interleave({side.name: partial(scenarios.restart, side) for side in sides}, rounds)
             await asyncio.gather(*(side.remove() for side in sides))
+            await asyncio.gather(*(side.cleaned_up() for side in sides))
         if "alone" in parts:
             labs = {f"{side.name}_alone": side.lab for side in sides if side.name in KNOWN_RUNTIMES}
             for lab in labs.values():

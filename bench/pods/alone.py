@@ -26,7 +26,7 @@ def stop_agents(lab: Lab) -> None:
 
 
 async def start_and_remove(lab: Lab, replicas: int) -> dict[str, float]:
-    """The seconds until the pods run and until they are gone, with as many at a time as an agent starts."""
+    """The seconds until the pods run and until they are cleaned up, with as many at a time as an agent starts."""
     configs = [load(lab.etc(node) / "node.yaml", NodeConfig) for node in lab.file.nodes]
     runtimes = [runtime_of(config, SystemClock()) for config in configs]
     workers = runtimes * configs[0].parallel_starts
@@ -55,7 +55,7 @@ async def start_and_remove(lab: Lab, replicas: int) -> dict[str, float]:
         await asyncio.sleep(1)
         began = time.perf_counter()
         await asyncio.gather(*map(remove, workers, started))
-        return {f"start_{replicas}": running, f"remove_{replicas}": time.perf_counter() - began}
+        return {f"start_{replicas}": running, f"clean_up_{replicas}": time.perf_counter() - began}
     finally:
         for runtime in runtimes:
             await runtime.close()

@@ -7,19 +7,24 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from unittest import mock
 
-from bench.pods.side import IMAGE, NAME, NEXT_IMAGE, TIMEOUT, UPDATED_AT_ONCE
+from bench.pods.side import IMAGE, NAME, NEXT_IMAGE, TIMEOUT, UPDATED_AT_ONCE, until
 from kybern.api import resources
 from kybern.api.types import Pod
 from kybern.client.grpc import GrpcClient
 from kybern.client.informer import Informer
 from kybern.client.kinds import PODS
-from kybern.config.models import Tls
+from kybern.clock import SystemClock
+from kybern.config.loading import load
+from kybern.config.models import NodeConfig, Tls
 from lab.cluster import faults, lifecycle
 from lab.cluster.state import Lab
 from lab.host.names import Names
 from lab.progress import Progress
+from node.main import runtime_of
+from node.runtime.interface import Runtime
 
 
 def client_of(lab: Lab) -> GrpcClient:
@@ -89,11 +94,20 @@ class Kybern:
         return time.perf_counter() - began
 
     async def remove(self) -> float:
-        """See `Side`. An agent deletes a pod's object after it has removed the containers."""
+        """See `Side`. An agent deletes a pod's object when it has released the address and the volumes."""
         began = time.perf_counter()
         await self.client.delete(resources.DEPLOYMENTS, NAME, "default")
         await self._until(lambda pods: not pods)
         return time.perf_counter() - began
+
+    async def cleaned_up(self) -> None:
+        """See `Side`. A sandbox is removed after its containers. A kubelet's do not count."""
+        for node in self.lab.file.nodes:
+            runtime = runtime_of(load(self.lab.etc(node) / "node.yaml", NodeConfig), SystemClock())
+            try:
+                await until(partial(_is_empty, runtime))
+            finally:
+                await runtime.close()
 
     async def addresses(self, node: str) -> set[str]:
         """See `Side`."""
@@ -115,6 +129,10 @@ class Kybern:
             while not done(list(self._pods.all())):
                 self._changed.clear()
                 await self._changed.wait()
+
+
+async def _is_empty(runtime: Runtime) -> bool:
+    return not await runtime.sandboxes()
 
 
 def _runs(pod: Pod) -> bool:

@@ -34,11 +34,14 @@ async def settle(side: Side) -> None:
 
 
 async def start_and_remove(side: Side, replicas: int, node: str = "") -> dict[str, float]:
-    """The seconds until the pods run and until they are gone, and our daemons' CPU time for each pod's whole life."""
+    """The seconds until the pods run, are gone and are cleaned up, and our daemons' CPU time for each pod's life."""
     before = daemons_cpu(side.lab)
     figures = {f"start_{replicas}": await side.create(replicas, node)}
     await settle(side)
+    began = time.perf_counter()
     figures[f"remove_{replicas}"] = await side.remove()
+    await side.cleaned_up()
+    figures[f"clean_up_{replicas}"] = time.perf_counter() - began
     await settle(side)
     used = {kind: seconds - before[kind] for kind, seconds in daemons_cpu(side.lab).items() if seconds}
     return figures | {f"cpu_per_pod_{replicas}_{kind}": seconds / replicas for kind, seconds in used.items()}
@@ -51,6 +54,7 @@ async def update(side: Side) -> dict[str, float]:
     seconds = await side.update(_UPDATED_REPLICAS)
     await settle(side)
     await side.remove()
+    await side.cleaned_up()
     await settle(side)
     return {f"update_{_UPDATED_REPLICAS}": seconds}
 

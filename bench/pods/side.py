@@ -35,7 +35,11 @@ class Side(Protocol):
         ...
 
     async def remove(self) -> float:
-        """Delete the workload, and wait until its containers are removed."""
+        """Delete the workload, and wait until its replicas have ended and given their addresses back."""
+        ...
+
+    async def cleaned_up(self) -> None:
+        """Wait until the nodes' runtimes have no containers left."""
         ...
 
     async def addresses(self, node: str) -> set[str]:

@@ -100,14 +100,21 @@ class Swarm:
 
     async def remove(self) -> float:
         """See `Side`."""
-
-        def are_gone() -> bool:
-            return not any(self._engines[node].api.containers(all=True, limit=1) for node in self.lab.file.nodes)
-
         began = time.perf_counter()
         await asyncio.to_thread(self._service.remove)
-        await until(lambda: asyncio.to_thread(are_gone))
+        await self._until_none({"status": "running"})
         return time.perf_counter() - began
+
+    async def cleaned_up(self) -> None:
+        """See `Side`."""
+        await self._until_none({})
+
+    async def _until_none(self, filters: dict[str, str]) -> None:
+        def are_gone() -> bool:
+            engines = (self._engines[node].api for node in self.lab.file.nodes)
+            return not any(engine.containers(all=True, limit=1, filters=filters) for engine in engines)
+
+        await until(lambda: asyncio.to_thread(are_gone))
 
     async def addresses(self, node: str) -> set[str]:
         """See `Side`."""

@@ -55,7 +55,7 @@ from node.agent.prober.worker import Prober
 from node.agent.replication import AgentReplication
 from node.agent.runtime_health import RuntimeHealth
 from node.agent.shutdown import stop_pods
-from node.agent.slots import Slots
+from node.agent.slots import Cleanups, Slots
 from node.agent.state.model import SANDBOX
 from node.agent.state.resize import allocation_without
 from node.agent.staticpods.file_source import StaticPodSource, is_static
@@ -260,6 +260,7 @@ class Agent:
             blocking=dependencies.blocking,
             starts=starts,
             sandbox_slots=Slots(config.parallel_starts),
+            cleanups=Cleanups(config.parallel_starts),
             read=sources.document,
             room=lambda pod: allocation_without(pod, self.pods.all(), resources_of(config, capacity)[1], margin),
         )
@@ -466,7 +467,7 @@ class Agent:
         return self._eviction_manager.low | ({thresholds.NODE_DISK} if self._disk_full else set())
 
     def _unfinished_pods(self) -> list[Pod]:
-        return [worker.pod for worker in self.workers if not worker.pod.finished and not worker.ended.is_set()]
+        return [worker.pod for worker in self.workers if not worker.pod.finished and not worker.released]
 
     def _sandboxes_fail(self) -> bool:
         failures = (worker.failures.get(SANDBOX) for worker in self.workers)

@@ -22,7 +22,7 @@ from node.agent.pleg import PLEG
 from node.agent.prober.pauses import Pauses
 from node.agent.prober.prober import NetworkProber
 from node.agent.prober.worker import Prober
-from node.agent.slots import Slots
+from node.agent.slots import Cleanups, Slots
 from node.agent.state.model import NodeAllocation
 from node.agent.status.manager import StatusManager
 from node.network.interface import PodNetwork
@@ -58,6 +58,7 @@ class NodeContext:
     starts: Slots
     # Sandboxes queue here before they queue for `starts`, so that containers do not wait behind all of them.
     sandbox_slots: Slots
+    cleanups: Cleanups
     # Gets an object that pods refer to: plural, name, namespace.
     read: Read
     # What there is for a pod that wants to grow.

@@ -94,12 +94,20 @@ class LogKeeper(Holder):
                     await self._new_pods.wait()
             await asyncio.sleep(_DEBOUNCE)
 
+    async def note(self, uid: str) -> None:
+        """Call it before a pod's object goes, if its containers are removed later. A failure is reported."""
+        try:
+            async with asyncio.timeout(_API_TIMEOUT + _DISK_TIMEOUT):
+                await self._note_pod(uid)
+        except OSError as error:
+            self._report(error)
+
     async def keep(self, containers: Iterable[Container]) -> None:
         """Call it before containers are removed. A failure is reported, not raised: the pod must go all the same."""
         try:
             for container in containers:
                 async with asyncio.timeout(_API_TIMEOUT + _DISK_TIMEOUT):
-                    await self._note([pod for pod in self._pods.all() if pod.uid_on_node == container.pod.uid])
+                    await self._note_pod(container.pod.uid)
                     await self._blocking(partial(self.archive.keep, container, self._clock.now()))
         except OSError as error:
             self._report(error)
@@ -131,6 +139,10 @@ class LogKeeper(Holder):
         if self._pods.has_synced and not self._pleg.problem:
             gone = noted - {pod.uid_on_node for pod in self._pods.all()} - self._pleg.pods().keys()
             await self._blocking(partial(self.archive.forget, gone))
+
+    async def _note_pod(self, uid: str) -> None:
+        if pods := [pod for pod in self._pods.all() if pod.uid_on_node == uid]:
+            await self._note(pods)
 
     async def _note(self, pods: Collection[Pod]) -> None:
         noted = await self._blocking(self.archive.noted)

@@ -173,7 +173,7 @@ class PLEG:
             if self._unanswered_since is None:
                 self._unanswered_since = asyncio.get_running_loop().time()
             try:
-                await (self._read_all() if _ALL in stale or len(stale) > _MAX_SINGLE_READS else self._read_some(stale))
+                await (self._read_all() if _ALL in stale else self._read_some(stale))
             except ContainerRuntimeError as failure:
                 if not self.problem:
                     log.warning("the container runtime does not answer: %s", failure)
@@ -196,7 +196,12 @@ class PLEG:
         return await self._runtime.sandboxes(uid), containers
 
     async def _read_some(self, uids: set[str]) -> None:
+        """The addresses are not read: the kernel would answer only after it has wired or unwired the waiting pods."""
         pods: dict[str, RuntimePod] = {}
+        if len(uids) > _MAX_SINGLE_READS:
+            pods = _by_pod(*await self._read(_ALL))
+            self._update(self._pods.keys() | pods.keys(), pods, set())
+            return
         for sandboxes, containers in await asyncio.gather(*(self._read(uid) for uid in sorted(uids))):
             pods |= _by_pod(sandboxes, containers)
         self._update(uids, pods, set())

@@ -1,13 +1,17 @@
-"""Limits how many starts or probes run at once, without letting one that hangs hold up the others."""
+"""Limits how many starts, probes or cleanups run at once, without letting one that hangs hold up the others."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 # Seconds after which the work goes on without its slot. The runtime may hang on an image's files or on a mount.
 SLOT_TIMEOUT = 10.0
+# The most seconds for which a cleanup lets other work go first.
+MAX_CLEANUP_DELAY = 10.0
+# A pod's next action follows within moments, so a shorter gap does not mean that the node has nothing to do.
+_LULL = 0.25
 
 
 class Slots:
@@ -38,3 +42,40 @@ class Slots:
         finally:
             timer.cancel()
             release()
+
+
+class Cleanups:
+    """Runs the removals that nobody waits for when the node has no other work on pods, or else after a delay."""
+
+    def __init__(self, count: int) -> None:
+        self._slots = Slots(count)
+        self._holders = 0
+        self._no_holders = asyncio.Event()
+        self._no_holders.set()
+        self._last_held = 0.0
+
+    @asynccontextmanager
+    async def held(self) -> AsyncIterator[None]:
+        """Keep further cleanups from beginning during the block."""
+        self._holders += 1
+        self._no_holders.clear()
+        try:
+            yield
+        finally:
+            self._holders -= 1
+            self._last_held = asyncio.get_running_loop().time()
+            if not self._holders:
+                self._no_holders.set()
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Wait until a cleanup may run in the block."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + MAX_CLEANUP_DELAY
+        async with self._slots.slot():
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    while self._holders or loop.time() < self._last_held + _LULL:
+                        await self._no_holders.wait()
+                        await asyncio.sleep(_LULL)
+            yield

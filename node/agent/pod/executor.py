@@ -40,6 +40,7 @@ from node.agent.state.model import (
     STOPPED_FOR_FAILURE,
     Action,
     AttachNetwork,
+    ReleaseSandbox,
     RemoveContainer,
     RemoveSandbox,
     ResizeContainer,
@@ -79,6 +80,7 @@ class ActionExecutor:
         self._pod = pod
         self.volumes: dict[str, Path] | None = None
         self.torn_down = False
+        self.released_sandboxes: set[str] = set()
         # Keys of the actions that can safely be cancelled right now.
         self.interruptible: set[str] = set()
         self._pre_stop_done: set[str] = set()
@@ -110,7 +112,7 @@ class ActionExecutor:
                 await self._node.volumes.refresh(self._pod())
                 self._refreshed_at = began
 
-    async def do(self, action: Action) -> None:
+    async def do(self, action: Action) -> None:  # noqa: C901 - one case for each action
         """Do one action to its end."""
         match action:
             case RunSandbox():
@@ -130,11 +132,10 @@ class ActionExecutor:
             case StopSandbox():
                 await self._detach(action.sandbox)
                 await self._node.runtime.stop_sandbox(action.sandbox.id)
+            case ReleaseSandbox():
+                await self._release(action)
             case RemoveSandbox():
-                await self._detach(action.sandbox)
-                containers = self._node.pleg.seen(self._pod().uid).containers
-                await self._keep_logs([c for c in containers if c.sandbox_id == action.sandbox.id])
-                await self._node.runtime.remove_sandbox(action.sandbox.id)
+                await self._remove_sandbox(action)
             case RemoveContainer():
                 await self._keep_logs([action.container])
                 await self._node.runtime.remove_container(action.container.id)
@@ -204,6 +205,22 @@ class ActionExecutor:
         if not self._pod().spec.host_network:
             await self._node.network.detach(sandbox.id)
             self._node.pleg.set_address(sandbox.id, "")
+
+    async def _release(self, action: ReleaseSandbox) -> None:
+        await self._detach(action.sandbox)
+        if action.stop:
+            await self._node.runtime.stop_sandbox(action.sandbox.id)
+        if self._node.log_keeper is not None:
+            # The logs are copied when the pod's object is gone, and only that says whose they are.
+            await self._node.log_keeper.note(self._pod().uid)
+        self.released_sandboxes.add(action.sandbox.id)
+
+    async def _remove_sandbox(self, action: RemoveSandbox) -> None:
+        if not action.deferred:
+            await self._detach(action.sandbox)
+        containers = self._node.pleg.seen(self._pod().uid).containers
+        await self._keep_logs([c for c in containers if c.sandbox_id == action.sandbox.id])
+        await self._node.runtime.remove_sandbox(action.sandbox.id)
 
     # --- containers
 

@@ -22,6 +22,7 @@ from node.agent.state.model import (
     AttachNetwork,
     PodActions,
     PodFacts,
+    ReleaseSandbox,
     RemoveContainer,
     RemoveSandbox,
     ResumeContainer,
@@ -61,6 +62,8 @@ ORPHAN_GRACE = 2.0
 # What those get that end last, when the others have used up the pod's grace period.
 MIN_GRACE = 2.0
 _RESIZE_RETRY_INTERVAL = 10.0
+# The annotations of a pod to which a plugin such as Multus gives further interfaces.
+_FURTHER_NETWORKS = "k8s.v1.cni.cncf.io/"
 
 
 def decide(facts: PodFacts) -> PodActions:
@@ -69,11 +72,17 @@ def decide(facts: PodFacts) -> PodActions:
     termination = termination_of(facts)
     if termination is not None:
         actions = tuple(_terminate(facts, termination))
-        ended = termination.removes and not actions and not facts.busy
+        released = termination.removes and _is_released(facts)
+        ended = released and not actions and not facts.busy
         status = None if facts.gone or _reported_status_is_final(facts) else build_status(facts, termination)
-        grace = termination.grace_seconds
         return PodActions(
-            _not_in_backoff(facts, actions), status, _next_retry(facts), ending=True, grace_seconds=grace, ended=ended
+            _not_in_backoff(facts, actions),
+            status,
+            _next_retry(facts),
+            ending=True,
+            grace_seconds=termination.grace_seconds,
+            released=released,
+            ended=ended,
         )
     if facts.closing is not None:
         grace = min(facts.closing, float(facts.pod.spec.termination_grace_period_seconds))
@@ -131,12 +140,20 @@ def _terminate(facts: PodFacts, termination: Termination) -> Iterator[Action]:
     if live:
         yield from _stop(facts, live, termination)
         return
-    if any(key != VOLUMES for key in facts.busy):
+    if _busy_beyond_cleanup(facts) - {VOLUMES}:
         # A start may be in progress; the next decision sees its result.
         return
-    # The layers and logs of an evicted pod hold the disk space that it was evicted for.
-    if termination.removes or (facts.pod.finished and facts.pod.status.reason == EVICTED):
-        yield from _remove(facts)
+    if facts.pod.finished and facts.pod.status.reason == EVICTED and not facts.released_sandboxes:
+        # The layers and logs of an evicted pod hold the disk space that it was evicted for.
+        yield from (RemoveSandbox(s) for s in facts.sandboxes)
+        yield from map(RemoveContainer, _without_sandbox(facts))
+    elif termination.removes:
+        for sandbox in facts.sandboxes:
+            if sandbox.id in facts.released_sandboxes:
+                yield RemoveSandbox(sandbox, deferred=True)
+            else:
+                yield ReleaseSandbox(sandbox, stop=not _holds_only_address(facts, sandbox))
+        yield from map(RemoveContainer, _without_sandbox(facts))
     else:
         # The containers stay, for their logs.
         yield from (StopSandbox(s) for s in facts.sandboxes if s.ready)
@@ -168,10 +185,48 @@ def _remaining_grace(facts: PodFacts, grace: float) -> float:
     return max(min(grace, MIN_GRACE), grace - max(0.0, (facts.now - facts.ending_since).total_seconds()))
 
 
-def _remove(facts: PodFacts) -> Iterator[Action]:
+def _without_sandbox(facts: PodFacts) -> list[Container]:
     sandbox_ids = {s.id for s in facts.sandboxes}
-    yield from (RemoveSandbox(s) for s in facts.sandboxes)
-    yield from (RemoveContainer(c) for c in facts.containers if c.sandbox_id not in sandbox_ids)
+    return [c for c in facts.containers if c.sandbox_id not in sandbox_ids]
+
+
+def _busy_beyond_cleanup(facts: PodFacts) -> frozenset[str]:
+    """The keys of the actions in progress, except the removals of released sandboxes."""
+    return facts.busy - {RemoveSandbox(s).key for s in facts.sandboxes if s.id in facts.released_sandboxes}
+
+
+def _is_released(facts: PodFacts) -> bool:
+    """Whether all that is left of the pod are released sandboxes, with containers in which nothing runs."""
+    return (
+        facts.torn_down
+        and all(s.id in facts.released_sandboxes for s in facts.sandboxes)
+        and not (any(map(is_live, facts.containers)) or _without_sandbox(facts) or _busy_beyond_cleanup(facts))
+    )
+
+
+def _holds_only_address(facts: PodFacts, sandbox: Sandbox) -> bool:
+    """Whether a sandbox is no more than a process that waits, once the agent has taken its address.
+
+    Stopping it costs as much as stopping a container, so such a one is left to the cleanup.
+    """
+    spec = facts.pod.spec
+    containers = (*spec.init_containers, *spec.containers)
+    return not (
+        # The pod's spec may be unknown.
+        facts.gone
+        # The runtime's own network plugin gives addresses back at the stop, also those of a sandbox that has died.
+        or sandbox.address
+        or not sandbox.ready
+        or any(key.startswith(_FURTHER_NETWORKS) for key in facts.pod.metadata.annotations)
+        # It may be a virtual machine that has the volumes open, or hold processes or user ids of the pod.
+        or spec.runtime_class_name
+        or spec.share_process_namespace
+        or spec.host_users is False
+        # Devices are in use for as long as the sandbox runs.
+        or any("/" in name for container in containers for name in container.resources.limits)
+        # A created container has its mounts on some runtimes, and a start whose answer was lost may yet happen.
+        or any(c.state is not ContainerState.EXITED for c in facts.containers)
+    )
 
 
 def _reported_status_is_final(facts: PodFacts) -> bool:

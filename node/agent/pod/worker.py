@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -36,6 +36,7 @@ from node.agent.state.model import (
     Eviction,
     PodActions,
     PodFacts,
+    ReleaseSandbox,
     RemoveContainer,
     RemoveSandbox,
     ResizeContainer,
@@ -62,12 +63,16 @@ log = logging.getLogger(__name__)
 REFRESH_INTERVAL = 45.0
 # A shorter grace period than the one that is running takes its place.
 _MIN_GRACE_REDUCTION = 0.5
+_Ending = StopContainer | StopSandbox | ReleaseSandbox | RemoveSandbox | RemoveContainer
 
 
 class PodWorker:
     """Runs one pod, known by its uid, until nothing of it is left on the node (`ended`)."""
 
-    def __init__(self, node: NodeContext, pod: Pod, *, gone: bool = False) -> None:
+    def __init__(
+        self, node: NodeContext, pod: Pod, *, gone: bool = False, on_released: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_released = on_released
         self._node = node
         self._pod = pod
         self._gone = gone
@@ -95,6 +100,8 @@ class PodWorker:
         self._probes = ProbeManager(node.prober, node.pauses, node.clock, self.wake, self._probe_failed)
         # Whether the pod has finished and nothing is left to stop or remove.
         self.cleaned_up = False
+        # Whether the pod was deleted, and what is left of it is in no other pod's way.
+        self.released = False
         # Set once nothing of the pod is left here.
         self.ended = asyncio.Event()
 
@@ -198,23 +205,8 @@ class PodWorker:
             facts = self._facts()
         decision = decide(facts)
         self._held = resize.held_back(facts)
-        if decision.status is not None and not self._gone:
-            where = f"{self._pod.name}_{self._pod.namespace}({self._pod.uid})"
-            for name, text in newly_waiting(self._last_status, decision.status, where):
-                self._executor.report("BackOff", text, warning=True, container=name)
-            for reason, text, warning in newly_resized(
-                self._last_status or reported_resize(self._pod), decision.status
-            ):
-                self._executor.report(reason, text, warning=warning)
-            if decision.status.get("reason") == "DeadlineExceeded" != facts.pod.status.reason:
-                self._executor.report("DeadlineExceeded", decision.status["message"])
-            self._last_status = decision.status
-            # The runtime's event about a first start may come before its answer.
-            passing = any(c.attempt == 0 and container_key(c.name) in facts.busy for c in facts.containers)
-            self._node.statuses.set(self._pod, decision.status, passing=passing)
-        elif self._last_status is not None and not (self._gone or self._pod.finished):
-            # The final status, which the API does not have yet, or has lost in a restore.
-            self._node.statuses.set(self._pod, self._last_status)
+        if not (self._gone or self.released):
+            self._report(facts, decision.status)
         if decision.ending:
             if self._ending is None or self._ending[1] != decision.grace_seconds:
                 self._ending = (facts.now, decision.grace_seconds)
@@ -224,10 +216,29 @@ class PodWorker:
             self._begin(group, action)
         if not decision.ending and self._refresh_due():
             self._tasks[VOLUMES] = group.create_task(self._refresh(), name=f"{self._pod.key}-refresh")
+        if decision.released and not self.released:
+            self._release()
         if decision.ended:
-            self._end()
+            self.ended.set()
             return None
         return self._wait(decision)
+
+    def _report(self, facts: PodFacts, status: dict[str, Any] | None) -> None:
+        if status is not None:
+            where = f"{self._pod.name}_{self._pod.namespace}({self._pod.uid})"
+            for name, text in newly_waiting(self._last_status, status, where):
+                self._executor.report("BackOff", text, warning=True, container=name)
+            for reason, text, warning in newly_resized(self._last_status or reported_resize(self._pod), status):
+                self._executor.report(reason, text, warning=warning)
+            if status.get("reason") == "DeadlineExceeded" != facts.pod.status.reason:
+                self._executor.report("DeadlineExceeded", status["message"])
+            self._last_status = status
+            # The runtime's event about a first start may come before its answer.
+            passing = any(c.attempt == 0 and container_key(c.name) in facts.busy for c in facts.containers)
+            self._node.statuses.set(self._pod, status, passing=passing)
+        elif self._last_status is not None and not self._pod.finished:
+            # The final status, which the API does not have yet, or has lost in a restore.
+            self._node.statuses.set(self._pod, self._last_status)
 
     def _wait(self, decision: PodActions) -> float | None:
         waits = []
@@ -238,10 +249,11 @@ class PodWorker:
             waits.append(max(0.1, self._refresh_at - self._node.clock.monotonic()))
         return min(waits, default=None)
 
-    def _end(self) -> None:
+    def _release(self) -> None:
+        self.released = True
         if not self._gone:
             self._node.statuses.finish(self._pod)
-        self.ended.set()
+        self._on_released()
 
     # --- observing
 
@@ -267,6 +279,7 @@ class PodWorker:
             messages=self._messages,
             resized=self._resized,
             torn_down=self._executor.torn_down,
+            released_sandboxes=frozenset(self._executor.released_sandboxes),
             eviction=self._eviction,
             closing=self._closing,
             ending_since=self._ending[0] if self._ending is not None else None,
@@ -343,11 +356,13 @@ class PodWorker:
 
     async def _execute(self, action: Action) -> None:
         key = action.key
-        changes_runtime = key != VOLUMES
+        changes_runtime = action.stop if isinstance(action, ReleaseSandbox) else key != VOLUMES
+        is_deferred = isinstance(action, RemoveSandbox) and action.deferred
         try:
             try:
-                with self._node.pleg.acting_on(self._pod.uid) if changes_runtime else nullcontext():
-                    await self._executor.do(action)
+                async with self._node.cleanups.turn() if is_deferred else self._node.cleanups.held():
+                    with self._node.pleg.acting_on(self._pod.uid) if changes_runtime else nullcontext():
+                        await self._executor.do(action)
             except asyncio.CancelledError:
                 task = asyncio.current_task()
                 if key not in self._cancelled or task is None:
@@ -392,7 +407,7 @@ class PodWorker:
             self._executor.report("Failed", f"Error: {failure.reason}", warning=True, container=action.spec.name)
         elif key == TEAR_DOWN:
             self._executor.report("FailedUnMount", str(error), warning=True)
-        elif isinstance(action, StopContainer | StopSandbox | RemoveSandbox | RemoveContainer) and failure.count > 1:
+        elif isinstance(action, _Ending) and failure.count > 1:
             # A single failure is often a container that exits by itself at that moment.
             self._executor.report("FailedKillPod", f"Cannot stop or remove a container: {error}", warning=True)
 

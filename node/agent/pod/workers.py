@@ -40,6 +40,8 @@ class _WorkerEntry:
     worker: PodWorker
     key: Key
     gone: bool
+    # A namesake waits for it. It outlives a worker that crashes.
+    released: asyncio.Event
     static: bool = False
     task: asyncio.Task[None] | None = None
 
@@ -169,8 +171,9 @@ class PodWorkers:
         self, pod: Pod, *, gone: bool, node: NodeContext | None = None, predecessor: _WorkerEntry | None = None
     ) -> None:
         assert self._group is not None  # noqa: S101 - only called while running
-        worker = PodWorker(node or self._node, pod, gone=gone)
-        entry = _WorkerEntry(worker, pod.key, gone, static=node is not None)
+        released = asyncio.Event()
+        worker = PodWorker(node or self._node, pod, gone=gone, on_released=released.set)
+        entry = _WorkerEntry(worker, pod.key, gone, released, static=node is not None)
         self._members[pod.uid] = entry
         entry.task = self._group.create_task(self._work(pod.uid, entry, predecessor), name=f"pod-{pod.key}")
 
@@ -184,12 +187,12 @@ class PodWorkers:
                 await asyncio.wait([predecessor.task])
             finally:
                 # A namesake may be waiting for it.
-                predecessor.worker.ended.set()
+                predecessor.released.set()
         backoff = Backoff(base=1.0, cap=60.0)
         for other in [m for u, m in self._members.items() if m.key == entry.key and u != uid]:
             # A namesake that is on its way out: two pods of one name never run at the same time.
             if other.gone:
-                await other.worker.ended.wait()
+                await other.released.wait()
         while True:
             try:
                 await entry.worker.run()
@@ -205,7 +208,9 @@ class PodWorkers:
                 await asyncio.sleep(wait)
                 pod = entry.worker.pod
                 node = self._static_context if entry.static else self._node
-                entry.worker = PodWorker(node, pod, gone=entry.gone and not entry.static)
+                entry.worker = PodWorker(
+                    node, pod, gone=entry.gone and not entry.static, on_released=entry.released.set
+                )
         if entry.gone:
             self._remove(uid)
 

@@ -125,6 +125,8 @@ class PodFacts:
     room: NodeAllocation | None = None
     # Whether nothing of the pod is left on the node but containers in the runtime.
     torn_down: bool = False
+    # Ids of the sandboxes that hold nothing any more that another pod could need.
+    released_sandboxes: frozenset[str] = frozenset()
     # Set when the pod has to go for the node's sake.
     eviction: Eviction | None = None
     # During host shutdown, the seconds that containers get to stop. They restart after the reboot.
@@ -300,10 +302,25 @@ class StopSandbox:
 
 
 @dataclass(frozen=True, slots=True)
+class ReleaseSandbox:
+    """Take from a deleted pod's sandbox what other pods may need: its address, and with `stop` all that it holds."""
+
+    sandbox: Sandbox
+    stop: bool
+
+    @property
+    def key(self) -> str:
+        """Actions with the same key never run concurrently."""
+        return f"sandbox/{self.sandbox.id}"
+
+
+@dataclass(frozen=True, slots=True)
 class RemoveSandbox:
     """Remove a sandbox with its containers."""
 
     sandbox: Sandbox
+    # Whether it has been released, so that nobody waits for its removal.
+    deferred: bool = False
 
     @property
     def key(self) -> str:
@@ -343,6 +360,7 @@ Action: TypeAlias = (
     | StopContainer
     | ResizeContainer
     | StopSandbox
+    | ReleaseSandbox
     | RemoveSandbox
     | RemoveContainer
     | TearDown
@@ -371,7 +389,9 @@ class PodActions:
     ending: bool = False
     # And in how many seconds, from when that was decided.
     grace_seconds: float = 0.0
-    # Whether nothing of the pod is left on the node, so that its object may go.
+    # Whether its containers have ended and its address and volumes are free, so that its object may go.
+    released: bool = False
+    # Whether nothing of the pod is left on the node.
     ended: bool = False
 
 

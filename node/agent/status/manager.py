@@ -88,7 +88,7 @@ class StatusManager:
             self._batch.clear()
 
     def finish(self, pod: Pod) -> None:
-        """Nothing of the pod is left on the node: send the last status, then delete the object."""
+        """The pod holds nothing on the node any more: send the last status, then delete the object."""
         entry = self._entries.setdefault(pod.uid, _Entry(pod, None))
         entry.update_pod(pod)
         entry.delete = True

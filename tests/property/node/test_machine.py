@@ -28,6 +28,7 @@ from node.agent.state.model import (
     PodActions,
     PodFacts,
     ProbeState,
+    ReleaseSandbox,
     RemoveContainer,
     RemoveSandbox,
     ResumeContainer,
@@ -64,6 +65,7 @@ class World:
     addresses: set[str] = field(default_factory=set)
     volumes: bool = False
     torn_down: bool = False
+    released: set[str] = field(default_factory=set)
     gone: bool = False
     failures: dict[str, ActionFailure] = field(default_factory=dict)
     busy: dict[str, Action] = field(default_factory=dict)
@@ -81,6 +83,7 @@ class World:
             probes=self.probes,
             failures=self.failures,
             torn_down=self.torn_down,
+            released_sandboxes=frozenset(self.released),
             gone=self.gone,
             host_ip="192.168.7.11",
         )
@@ -89,6 +92,10 @@ class World:
 
     def decide(self) -> PodActions:
         decision = decide(self.facts())
+        if decision.released:
+            assert not any(is_live(c) for c in self.containers.values()), "released while it runs"
+            assert not self.addresses & self.sandboxes.keys(), "released with its address"
+            assert not self.volumes, "released with its volumes"
         if decision.status is not None:
             self.pod = replaced(self.pod, status=msgspec.convert(decision.status, PodStatus))
         for action in decision.actions:
@@ -111,7 +118,7 @@ class World:
         self.failures.pop(key, None)
         self._do(action, code)
 
-    def _do(self, action: Action, code: int) -> None:
+    def _do(self, action: Action, code: int) -> None:  # noqa: C901, PLR0912 - one case for each action
         match action:
             case RunSandbox():
                 assert not any(s.ready for s in self.sandboxes.values()), "two sandboxes"
@@ -136,6 +143,11 @@ class World:
                 self.end(action.container.id, code, {STOPPED_LABEL: action.again})
             case StopSandbox():
                 self.sandbox_dies(action.sandbox.id)
+            case ReleaseSandbox():
+                self.addresses.discard(action.sandbox.id)
+                self.released.add(action.sandbox.id)
+                if action.stop:
+                    self.sandbox_dies(action.sandbox.id)
             case RemoveSandbox():
                 self.sandboxes.pop(action.sandbox.id, None)
                 self.containers = {k: c for k, c in self.containers.items() if c.sandbox_id != action.sandbox.id}
@@ -267,6 +279,7 @@ def wreak(rng: Random, world: World) -> None:
         world.busy.clear()
         world.failures.clear()
         world.probes.clear()
+        world.released.clear()
         world.volumes = False
 
 

@@ -138,12 +138,12 @@ ON_FAILURE = pod(restartPolicy="OnFailure")
         # What fails is tried again later; that volumes could not be set up delays no end
         (facts(pod(), running(labels={HASH_LABEL: "another"}), failures={"stop/main-0": failure(3)}), []),
         (facts(pod(metadata=DELETED), running(), failures={"stop/main-0": failure(3)}), []),
-        (facts(pod(metadata=DELETED), exited(), failures={TEAR_DOWN: failure(3)}), ["RemoveSandbox"]),
-        (facts(pod(metadata=DELETED), exited(), failures={TEAR_DOWN: failure(0)}), ["RemoveSandbox", "TearDown"]),
-        (facts(pod(metadata=DELETED), exited(), failures={"volumes": failure(3)}), ["RemoveSandbox", "TearDown"]),
+        (facts(pod(metadata=DELETED), exited(), failures={TEAR_DOWN: failure(3)}), ["ReleaseSandbox"]),
+        (facts(pod(metadata=DELETED), exited(), failures={TEAR_DOWN: failure(0)}), ["ReleaseSandbox", "TearDown"]),
+        (facts(pod(metadata=DELETED), exited(), failures={"volumes": failure(3)}), ["ReleaseSandbox", "TearDown"]),
         # Ends
         (facts(pod(metadata=DELETED), running()), ["stop main 7"]),
-        (facts(pod(metadata=DELETED), exited()), ["RemoveSandbox", "TearDown"]),
+        (facts(pod(metadata=DELETED), exited()), ["ReleaseSandbox", "TearDown"]),
         (facts(pod(metadata=DELETED), sandboxes=(), torn_down=True), []),
         (facts(pod(metadata=DELETED), busy=frozenset({"container/main"})), []),
         (facts(pod(), running(), gone=True), [f"stop main {ORPHAN_GRACE:g}"]),

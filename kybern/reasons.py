@@ -126,6 +126,8 @@ ORIGINAL_MACHINE = _reason("OriginalMachine")
 OPEN_NETWORK = _reason("OpenNetwork")
 # `max_token_ttl` sets no maximum, so whoever may request a token can have it last for a century.
 TOKENS_UNLIMITED = _reason("TokensUnlimited", NEVER_ALERTS)
+# Pods on containerd or CRI-O get no seccomp filter unless they name one, because `pod_confinement` is not set.
+PODS_UNCONFINED = _reason("PodsUnconfined", NEVER_ALERTS)
 # A controller keeps failing on some objects.
 RECONCILE_FAILS = _reason("ReconcileFails")
 # A controller or the scheduler keeps crashing.

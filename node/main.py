@@ -29,7 +29,7 @@ from kybern.config.models import CriRuntime as CriConfig
 from kybern.config.models import DockerRuntime as DockerConfig
 from kybern.config.models import NodeConfig
 from kybern.config.rules import thresholds
-from kybern.config.settings import KEY, MASTERS_ONLY, NODE_RESTART, configz
+from kybern.config.settings import KEY, MASTERS_ONLY, NODE_RESTART, configz, with_cluster_file
 from kybern.daemon import StartupError
 from kybern.key import Key
 from kybern.rpc.revocations import RevokedCertificates
@@ -82,6 +82,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command:
             daemon.require_root("removing containers")
             return asyncio.run(clear_host(config))
+        config = replace(config, cluster=with_cluster_file(config.cluster, options.config.with_name("cluster.yaml")))
         check(config)
     except StartupError as error:
         return daemon.fail(NAME, error)
@@ -193,6 +194,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
                 images=images,
                 pauses=pauses,
                 trash=trash,
+                settings=settings,
             )
             speak_for(client, agent)
             client.on_tunnel = tunnels.open

@@ -13,9 +13,9 @@ from kybern.config.models import NodeConfig
 from lab.cluster import faults
 from lab.cluster.state import Lab
 from node.main import runtime_of
-from node.runtime.interface import ContainerConfig, ContainerSecurityContext, PodIdentity, Runtime, SandboxConfig
+from node.runtime.interface import ContainerConfig, PodIdentity, Runtime, SandboxConfig
 
-_CONTAINER = ContainerConfig("main", IMAGE, security=ContainerSecurityContext(seccomp_unset=True))
+_CONTAINER = ContainerConfig("main", IMAGE)
 _GRACE_SECONDS = 30
 
 

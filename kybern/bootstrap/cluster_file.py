@@ -285,6 +285,7 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
         "trusted_networks": [],
         "volume_backup_pause": "auto",
         "tenant_placement": "strict",
+        "pod_confinement": "docker",
         "max_token_ttl": 365 * 86_400.0,
         "image_keep_last": NEW_IMAGE_KEEP_LAST,
         "leftover_days": NEW_LEFTOVER_DAYS,

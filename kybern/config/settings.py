@@ -6,6 +6,7 @@ The ConfigMap holds only what was set. Each daemon lays it over the `cluster` se
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ from kybern.config import changes, paths, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import Cluster
 from kybern.config.validation import check_cluster
+from kybern.daemon import StartupError
 from kybern.document import Document
 from kybern.struct import replace
 
@@ -51,6 +53,8 @@ MASTERS_ONLY = (
     "public_addresses",
     "public_address_of",
 )
+# Settings that a new cluster has and nodes use. node.yaml lacks them too, and agents take them from cluster.yaml.
+FROM_CLUSTER_FILE = ("pod_confinement",)
 
 
 def parse(text: str) -> Document:
@@ -132,8 +136,29 @@ def differences(one: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:
 
 def for_nodes(cluster: Cluster) -> Cluster:
     """The settings for a node's file."""
-    plain: Cluster = replace(cluster, **{name: getattr(Cluster(), name) for name in MASTERS_ONLY})
+    left_out = (*MASTERS_ONLY, *FROM_CLUSTER_FILE)
+    plain: Cluster = replace(cluster, **{name: getattr(Cluster(), name) for name in left_out})
     return plain
+
+
+def with_cluster_file(own: Cluster, path: Path) -> Cluster:
+    """A node's settings, completed with those that only the host's cluster.yaml has. A host need not have that file.
+
+    Raises:
+        StartupError: when it is there and cannot be used.
+    """
+    try:
+        common = msgspec.convert(yaml_file.parse(path.read_bytes()), _ClusterFile).cluster
+        unset = (name for name in FROM_CLUSTER_FILE if getattr(own, name) == getattr(Cluster(), name))
+        return overlay(own, {name: common[name] for name in unset if name in common})
+    except FileNotFoundError:
+        return own
+    except (OSError, ValueError, msgspec.ValidationError) as error:
+        raise StartupError(f"cannot read the cluster's settings in {path}: {error}") from error
+
+
+class _ClusterFile(msgspec.Struct):
+    cluster: dict[str, Any] = {}
 
 
 def configz(base: Cluster, current: Cluster, *, without: Collection[str] = ()) -> bytes:

@@ -529,18 +529,23 @@ def _is_clock_synchronized() -> bool | None:
     return {"yes": True, "no": False}.get(_output_of("timedatectl", "show", "--property=NTPSynchronized", "--value"))
 
 
-def cri_endpoint() -> str:
-    """The socket of this host's CRI runtime; empty if it has none, or has Docker."""
+def cri_endpoint(*, new_cluster: bool = False) -> str:
+    """The socket of this host's CRI runtime; empty if it has none, or has Docker.
+
+    For a `new_cluster`, a host without any runtime is to get containerd, which needs less memory. A cluster that exists
+    may rely on what Docker gives its pods.
+    """
     if _DOCKER_SOCKET.exists() or shutil.which("dockerd", path=ADMIN_PATH):
         return ""
-    return next((f"unix://{socket}" for socket in _CRI_SOCKETS if socket.exists()), "")
+    otherwise = f"unix://{_CRI_SOCKETS[0]}" if new_cluster else ""
+    return next((f"unix://{socket}" for socket in _CRI_SOCKETS if socket.exists()), otherwise)
 
 
-def runtime_in_use() -> str:
-    """The runtime of this host's node; before it is one, the runtime that joining would choose."""
+def runtime_in_use(*, new_cluster: bool = False) -> str:
+    """The runtime of this host's node; before it is one, the runtime of `cri_endpoint`."""
     if _NODE_SETTINGS.exists():
         return configured_runtime(_read(str(_NODE_SETTINGS)))
-    endpoint = cri_endpoint()
+    endpoint = cri_endpoint(new_cluster=new_cluster)
     return CONTAINERD if "containerd" in endpoint else CRI if endpoint else DOCKER
 
 

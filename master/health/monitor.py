@@ -219,7 +219,8 @@ class HealthMonitor:
         now = self._clock.now()
         facts = await self._node_facts()
         of_volumes = volumes.findings(self._replicated.kept.values(), {node.name for node in facts if node.ready})
-        return [*control_plane.findings(plane, now), *nodes.findings(facts, now), *of_volumes]
+        of_nodes = (*nodes.findings(facts, now), *nodes.unconfined(facts, self.settings))
+        return [*control_plane.findings(plane, now), *of_nodes, *of_volumes]
 
     async def _node_facts(self) -> list[NodeFacts]:
         """Refresh the summaries of nodes and replicated volumes from the watch cache, and return those of the nodes."""

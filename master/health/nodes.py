@@ -9,8 +9,10 @@ from datetime import datetime
 from kybern import reasons
 from kybern.api.types import Node
 from kybern.api.types.base import View, decode
+from kybern.config.models import Cluster
 from kybern.explain.kinds.nodes import is_lost, node_health, published
-from kybern.findings import MASTER, Finding, Ref, Severity, merged
+from kybern.findings import CLUSTER, MASTER, Finding, Next, Ref, Severity, merged
+from kybern.formatting import several
 from kybern.struct import replace
 from kybern.version import from_git_version
 
@@ -19,6 +21,7 @@ class _NodeInfo(View):
     """The part of a Node's `status.nodeInfo` that has the agent's version."""
 
     kubelet_version: str = ""
+    container_runtime_version: str = ""
 
 
 class _Status(View):
@@ -46,13 +49,15 @@ class NodeFacts:
     cordoned: bool
     revision: int
     troubled: Node | None
+    # The name of its container runtime.
+    runtime: str = ""
 
 
 def facts_of(raw: bytes, now: datetime) -> NodeFacts:
     """Decode a Node's JSON document into the summary that the health checks keep."""
-    node, version = decode(raw, Node), decode(raw, _NodeVersion).status.node_info.kubelet_version
+    node, info = decode(raw, Node), decode(raw, _NodeVersion).status.node_info
     troubled = node if published(node) or node_health(node, now).findings else None
-    version = from_git_version(version) if "+kybern" in version else ""
+    version = from_git_version(info.kubelet_version) if "+kybern" in info.kubelet_version else ""
     return NodeFacts(
         node.name,
         node.internal_ip,
@@ -62,7 +67,18 @@ def facts_of(raw: bytes, now: datetime) -> NodeFacts:
         node.spec.unschedulable,
         node.revision,
         troubled,
+        info.container_runtime_version.partition(":")[0],
     )
+
+
+def unconfined(nodes: Sequence[NodeFacts], cluster: Cluster) -> Iterator[Finding]:
+    """Legacy (0.3.0): offers `pod_confinement` to a cluster that it created, if that changes anything there."""
+    names = sorted(node.name for node in nodes if node.version and node.runtime in ("containerd", "cri-o"))
+    if names and cluster.pod_confinement == "undecided":
+        cause = f"On {several(names)}, a pod that names no seccomp profile runs without a filter for system calls."
+        text = "Confine new containers as Docker does. To keep things as they are, give the value `runtime`"
+        step = Next(text, "kybern config set pod_confinement=docker")
+        yield Finding(reasons.PODS_UNCONFINED, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def findings(nodes: Sequence[NodeFacts], now: datetime) -> Iterator[Finding]:

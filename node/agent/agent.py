@@ -14,6 +14,7 @@ from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informers
 from kybern.client.interface import Client
 from kybern.clock import Clock
+from kybern.config.live import LiveSettings
 from kybern.config.models import FakeRuntime, NodeConfig
 from kybern.config.rules import thresholds
 from kybern.config.rules.dualstack import ipv6_ranges
@@ -121,7 +122,9 @@ class Agent:
         images: ClusterImages | None = None,
         pauses: Pauses | None = None,
         trash: TrashKeeper | None = None,
+        settings: LiveSettings | None = None,
     ) -> None:
+        self._settings = settings or LiveSettings(config.cluster)
         self.trash = trash
         self.pauses = pauses or Pauses()
         dependencies = dependencies or AgentDependencies()
@@ -222,6 +225,7 @@ class Agent:
         return NodeContext(
             log_keeper=keeper,
             config=config,
+            settings=self._settings,
             clock=clock,
             runtime=runtime,
             network=network,

@@ -10,6 +10,7 @@ from kybern.api.types import Pod, Service
 from kybern.client.events import EventRecorder
 from kybern.client.informer import Informer
 from kybern.clock import Clock
+from kybern.config.live import LiveSettings
 from kybern.config.models import NodeConfig
 from node.agent.admission import PodAdmitter
 from node.agent.containers.env import EnvironmentBuilder
@@ -36,6 +37,7 @@ class NodeContext:
     """One node's parts."""
 
     config: NodeConfig
+    settings: LiveSettings
     clock: Clock
     runtime: Runtime
     network: PodNetwork

@@ -670,12 +670,12 @@
   reason: It needs neither, and a container's own `/dev/shm` has both flags too.
   lines: ['^sees\.\w+\.shared/a(/probe)?\.mount\./dev/shm: "rw,nosuid,nodev,(.*)" != "rw,\2"$']
 
-- subject: A pod that names no seccomp profile, on Docker
-  kybern: It gets Docker's default profile. `Unconfined` turns that off.
-  reason: That is safer than none, which is what it gets on containerd.
+- subject: A pod that names no seccomp profile, on Docker or with `pod_confinement=docker`
+  kybern: It gets the runtime's default profile, as with the kubelet's `seccompDefault`. `Unconfined` turns that off.
+  reason: That is safer than none.
   lines: ['^sees\.docker\.(?!capabilities/unconfined)[-\w/]+\.Seccomp: "2" != "0"$']
 
-- subject: Low ports and ping without privileges, on Docker
+- subject: Low ports and ping without privileges, on Docker or on containerd with `pod_confinement=docker`
   kybern: Both are allowed, unless the pod's `sysctls` say otherwise.
   reason: containerd allows them too from version 2 on; before, only if it is configured to.
   lines:

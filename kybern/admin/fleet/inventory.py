@@ -60,7 +60,7 @@ class Inventory(Frozen, forbid_unknown_fields=True, omit_defaults=True):
     network: str = ""
     # `https://HOST:PORT`, at which the API is reached from outside: a DNS name of all masters, or a load balancer.
     endpoint: str = ""
-    # The container runtime for new machines.
+    # The container runtime for new machines. If it is empty, `plan` chooses one for each.
     runtime: str = ""
     # The cluster settings, with the names and values that `kybern config set` takes.
     settings: dict[str, Any] = {}

@@ -115,6 +115,8 @@ class Step:
     api_address: str = ""
     # The first master creates the cluster with this endpoint; a node from outside joins through it.
     endpoint: str = ""
+    # The container runtime to install. Empty leaves the choice to the installer.
+    runtime: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -519,7 +521,7 @@ def plan(
         dataclasses.replace(step, endpoint=endpoint)
         if step.action is Action.INIT or step.machine.name in outsiders
         else step
-        for step in _steps(machines, addresses)
+        for step in _steps(machines, addresses, _default_runtime(inventory, machines, stored))
     ]
     return Plan(steps, addresses, settings, notes)
 
@@ -644,9 +646,26 @@ def _route_conflicts(machine: Machine, ranges: Sequence[str]) -> Iterator[Refusa
             return
 
 
-def _steps(machines: Sequence[Machine], addresses: Mapping[str, str]) -> list[Step]:
+def _default_runtime(inventory: Inventory, machines: Sequence[Machine], stored: Mapping[str, Any] | None) -> str:
+    """Return the runtime for a machine without Docker.
+
+    That is containerd, which needs less memory, unless it would confine pods less, or all nodes run Docker.
+    """
+    own = own_cluster(inventory, machines)
+    of_file = {"pod_confinement": "docker"} if own is None else own.settings
+    is_confined = {**of_file, **(stored or {}), **inventory.settings}.get("pod_confinement") == "docker"
+    configs = (m.facts.files["node.yaml"] for m in machines if m.member and "node.yaml" in m.facts.files)
+    in_use = {installer.configured_runtime(config.decode(errors="replace")) for config in configs}
+    return installer.CONTAINERD if is_confined and in_use != {installer.DOCKER} else ""
+
+
+def _steps(machines: Sequence[Machine], addresses: Mapping[str, str], runtime: str) -> list[Step]:
     """Return the ordered steps that install, start, initialize and join the machines."""
-    steps = [Step(Action.INSTALL, machine) for machine in machines if machine.member is None]
+    steps = [
+        Step(Action.INSTALL, machine, runtime="" if machine.facts.flags & {"dockerd", "docker_snap"} else runtime)
+        for machine in machines
+        if machine.member is None
+    ]
     steps += [Step(Action.START, m) for m in machines if m.member and m.member.stopped and not m.moves]
     for machine in (machine for machine in machines if machine.member and machine.member.lost_api_address):
         if (front := front_address(machine.facts)) != addresses[machine.name]:

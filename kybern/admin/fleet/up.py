@@ -341,7 +341,7 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.I
         if step.api_address:
             place.append(f"--api-address={step.api_address}")
     if step.action is Action.INSTALL:
-        runtime = [f"--runtime={wanted.runtime}"] if wanted.runtime else []
+        runtime = [f"--runtime={chosen}"] if (chosen := wanted.runtime or step.runtime) else []
         command = ["bash", "deploy/install.sh", "--node", *runtime, wheel]
     elif invitation is None:
         settings = (f"--set={assignment}" for assignment in wanted.assignments())

@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
+# What Docker gives a container with its own network: low ports and ping without root. Docker's range of groups is
+# wider, which the kernel refuses on a node that runs in a user namespace.
+DOCKER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 65535"}
 # Sysctls that affect only the pod, with the minor version of Kubernetes 1 from which Pod Security allows each.
 SAFE_SINCE: Mapping[str, int] = {
     "kernel.shm_rmid_forced": 0,

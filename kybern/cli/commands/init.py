@@ -84,7 +84,7 @@ def init(
     file = ClusterFile(endpoint or f"https://{address}:{ports.rest}", members, cluster, ports, cluster.virtual_address)
     membership.init(file, name, layout, utc_now(), force=forced)
     typer.echo(f"{layout.folder}: created the cluster {cluster.name} with {name} as its first master.")
-    daemons = set_up_master(layout, node=node, api_address=api_address)
+    daemons = set_up_master(layout, node=node, api_address=api_address, new_cluster=before is None)
     if len(members) % 2 == 0:
         typer.echo(f"Note: {len(members)} masters survive no more losses than {len(members) - 1}; use an odd number.")
     if can_start_alone(layout, members):

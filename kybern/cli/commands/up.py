@@ -55,10 +55,11 @@ def up(
     require_root("bringing a cluster up")
     started = time.monotonic()
     layout = Layout(folder.absolute(), data.absolute())
+    is_new = uses_units(layout) and not (layout.folder / "cluster.yaml").exists()
     if uses_units(layout):
-        install_host(node=True, runtime="" if docker else installer.runtime_in_use())
+        install_host(node=True, runtime="" if docker else installer.runtime_in_use(new_cluster=is_new))
     if not (layout.folder / "node.yaml").exists():
-        cri = "" if docker else installer.cri_endpoint()
+        cri = "" if docker else installer.cri_endpoint(new_cluster=is_new)
         options = NodeOptions(docker, cgroup_parent, cri=cri)
         configure_machine(layout, name or host_name(), address, options, typer.echo)
     node = load_config(layout.folder / "node.yaml", NodeConfig)

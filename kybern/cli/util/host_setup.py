@@ -91,7 +91,7 @@ def host_layout(context: typer.Context, folder: Path, data: Path, *, force: bool
     return layout, Force(typer.echo)
 
 
-def set_up_master(layout: Layout, *, node: bool, api_address: str = "") -> list[str]:
+def set_up_master(layout: Layout, *, node: bool, api_address: str = "", new_cluster: bool = False) -> list[str]:
     """Do what remains once a master has its files, however it got them; returns its daemons, in the order of starting.
 
     With `node` it becomes a node too, for the runtime that it has; an existing node keeps its settings.
@@ -104,7 +104,8 @@ def set_up_master(layout: Layout, *, node: bool, api_address: str = "") -> list[
         # Only this host knows those addresses, so no bundle's certificate names them.
         membership.renew(layout.folder, utc_now())
     if node and not (layout.folder / "node.yaml").exists():
-        membership.add_local_node(layout, NodeOptions(cri=installer.cri_endpoint()), utc_now())
+        cri = installer.cri_endpoint(new_cluster=new_cluster and uses_units(layout))
+        membership.add_local_node(layout, NodeOptions(cri=cri), utc_now())
     complete_installation(layout)
     daemons = ["kybern-store", "kybern-master"]
     return [*daemons, "kybern-node"] if (layout.folder / "node.yaml").exists() else daemons

@@ -54,7 +54,12 @@ EndpointOption = Annotated[
     typer.Option(metavar="https://HOST:PORT", help="A DNS name of all masters, or a load balancer in front of them."),
 ]
 RuntimeOption = Annotated[
-    str, typer.Option(metavar="docker|containerd|cri", help="What runs the containers. Default: Docker.")
+    str,
+    typer.Option(
+        metavar="docker|containerd|cri",
+        help="What runs the containers. "
+        "Default: Docker where it is installed, and containerd elsewhere in a new cluster.",
+    ),
 ]
 IdentityOption = Annotated[str, typer.Option("--identity", "-i", metavar="FILE", help="The key for ssh.")]
 

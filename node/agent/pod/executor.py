@@ -21,7 +21,7 @@ from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import EphemeralContainer
 from kybern.client.events import NORMAL, WARNING
-from node.agent.containers import dns, files, omissions, user_namespaces
+from node.agent.containers import dns, docker_defaults, files, omissions, user_namespaces
 from node.agent.containers.config import RunContainerOptions, container_config, sandbox_config
 from node.agent.containers.env import service_variables
 from node.agent.containers.qos import limits_of
@@ -187,8 +187,10 @@ class ActionExecutor:
         first_id = 0
         if pod.spec.host_users is False:
             first_id = await self._node.blocking(lambda: user_namespaces.allocate(self._node.volumes.pod_dir(pod.uid)))
+        config = sandbox_config(pod, attempt, hostname, handler, first_id)
+        config = docker_defaults.for_sandbox(config, self._node.settings.current, self._node.runtime_version)
         async with self._node.sandbox_slots.slot(), self._node.starts.slot():
-            sandbox = await self._node.runtime.run_sandbox(sandbox_config(pod, attempt, hostname, handler, first_id))
+            sandbox = await self._node.runtime.run_sandbox(config)
         # Outside the slots: it may wait for the network policies of the pod's namespace.
         await self._attach(sandbox)
 
@@ -301,13 +303,14 @@ class ActionExecutor:
             await self._verify_volumes()
             prepared = await self._like_docker.prepare(spec, image, self.volumes or {})
             spec = prepared.spec
+            security = security_of(pod, spec, image, node.config.data_dir / "seccomp")
             options = RunContainerOptions(
                 env=devices.environment(env),
                 volumes=prepared.volumes,
                 files=await self._files(pod, address),
                 message_file=await self._message_file(pod, spec, action.attempt),
                 limits=limits_of(pod.spec, spec, capacity=node.host.memory_bytes),
-                security=security_of(pod, spec, image, node.config.data_dir / "seccomp"),
+                security=docker_defaults.for_container(security, node.settings.current),
                 pin=partial(node.volumes.pin, pod.uid, spec.name),
                 recursive_read_only=node.runtime_version.recursive_read_only,
                 hostname=self._kernel_hostname(pod),

@@ -97,6 +97,8 @@ def two_nodes(kubelet: Path, *, spare: bool = False) -> Iterator[tuple[Node, Nod
         lab = lifecycle.up(lab_names, 1, 3 if spare else 2, progress, runtime=CONTAINERD)
         # A kubelet renews its Lease every 10 s, and both agents are killed now and then.
         provision.kybern("config", "set", "node_grace_period=600", "--kubeconfig", str(lab.kubeconfig))
+        # The kubelet leaves seccomp and low ports to the runtime.
+        provision.kybern("config", "set", "pod_confinement=runtime", "--kubeconfig", str(lab.kubeconfig))
         ours, theirs = Node(lab, KYBERN, []), Node(lab, KUBELET, [])
         for node in (ours, theirs):
             node.kill_agent()

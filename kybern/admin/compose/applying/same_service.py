@@ -12,8 +12,8 @@ from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ObjectName, 
 from kybern.admin.compose.converting import Workload
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
-from kybern.admin.compose.service.workload import DOCKER_SYSCTLS
 from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
 from kybern.struct import replace
 
 Objects = Mapping[ObjectName, Document]

@@ -10,6 +10,7 @@ from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.service import anonymous, placement, serving
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
 from kybern.document import Document
 
 _CONDITIONS = {
@@ -20,8 +21,6 @@ _CONDITIONS = {
 }
 # A Job's retry limit if none is given.
 _UNLIMITED_RETRIES = 1_000_000
-# Docker lets every user of a container listen on low ports, and ping. Pod Security allows both sysctls.
-DOCKER_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 65535"}
 
 
 def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:

@@ -156,10 +156,23 @@ def test_a_host_keeps_the_runtime_that_it_has_until_a_node_names_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, endpoint: str, runtime: str
 ) -> None:
     monkeypatch.setattr(installer, "_NODE_SETTINGS", tmp_path / "node.yaml")
-    monkeypatch.setattr(installer, "cri_endpoint", lambda: endpoint)
+    monkeypatch.setattr(installer, "cri_endpoint", lambda **_: endpoint)
     assert installer.runtime_in_use() == runtime
     (tmp_path / "node.yaml").write_text("runtime:\n  kind: docker\n")
     assert installer.runtime_in_use() == "docker"
+
+
+def test_a_host_without_a_runtime_gets_containerd_only_for_a_new_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("_NODE_SETTINGS", "_DOCKER_SOCKET"):
+        monkeypatch.setattr(installer, name, tmp_path / name)
+    monkeypatch.setattr(installer, "_CRI_SOCKETS", (tmp_path / "containerd.sock",))
+    monkeypatch.setattr(installer, "ADMIN_PATH", str(tmp_path))
+    assert (installer.runtime_in_use(new_cluster=True), installer.runtime_in_use()) == ("containerd", "docker")
+    assert installer.cri_endpoint(new_cluster=True) == f"unix://{tmp_path}/containerd.sock"
+    (tmp_path / "dockerd").touch(0o755)
+    assert installer.runtime_in_use(new_cluster=True) == "docker"
 
 
 def test_a_failed_installation_has_the_reasons_of_dpkg_and_of_the_update(tmp_path, monkeypatch) -> None:

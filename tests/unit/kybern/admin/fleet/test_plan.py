@@ -30,6 +30,35 @@ def test_three_bare_machines_become_masters_on_their_private_network() -> None:
     assert [step.api_address for step in result.steps[3:]] == ["203.0.113.1", "203.0.113.2", "203.0.113.3"]
 
 
+_CONFINED = {"pod_confinement": "docker"}
+_WITH_DOCKER = frozenset({"systemd", "apt", "dockerd"})
+
+
+def _first(runtime: str, settings: dict[str, str]) -> Facts:
+    node_yaml = "runtime:\n  kind: cri\n  endpoint: unix:///run/containerd/containerd.sock" if runtime == "cri" else ""
+    return replace(member(1, masters={"m1": "10.0.0.1"}, settings=settings), files={"node.yaml": node_yaml.encode()})
+
+
+@pytest.mark.parametrize(
+    ("machines", "wanted", "option"),
+    [
+        ([bare(1)], Inventory(), ["--runtime=containerd"]),
+        ([bare(1, flags=_WITH_DOCKER)], Inventory(), []),
+        ([bare(1)], Inventory(runtime="docker"), ["--runtime=docker"]),
+        ([bare(1)], Inventory(settings={"pod_confinement": "runtime"}), []),
+        ([_first("cri", _CONFINED), bare(2)], Inventory(), ["--runtime=containerd"]),
+        ([_first("docker", _CONFINED), bare(2)], Inventory(), []),
+        ([_first("cri", {}), bare(2)], Inventory(), []),
+    ],
+)
+def test_a_machine_without_docker_gets_containerd_unless_the_cluster_relies_on_docker(
+    machines: list[Facts], wanted: Inventory, option: list[str]
+) -> None:
+    install = planned(*machines, wanted=wanted).steps[0]
+    assert install.action is Action.INSTALL
+    assert [word for word in up.script(install, wanted, "k.whl").split() if word.startswith("--runtime")] == option
+
+
 @pytest.mark.parametrize(("count", "masters"), [(1, 1), (2, 1), (3, 3), (4, 3), (6, 3)])
 def test_the_number_of_masters_is_odd(count: int, masters: int) -> None:
     actions = [step.action for step in planned(*map(bare, range(1, count + 1))).steps]

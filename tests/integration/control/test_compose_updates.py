@@ -16,10 +16,10 @@ from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
 from kybern.admin.compose.applying import rollout
 from kybern.admin.compose.applying.state import read_state, record_object
 from kybern.admin.compose.project import LoadOptions, load
-from kybern.admin.compose.service import workload
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import local_docker
 from kybern.api import resources
+from kybern.api.helpers import sysctls
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.main import run
@@ -125,7 +125,7 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
     (shop.folder / "conf").write_text("one")
     (shop.folder / "db.env").write_text("PASSWORD=one")
     await shop.apply(service, web % "one")
-    monkeypatch.setitem(workload.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies", "1")
+    monkeypatch.setitem(sysctls.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies", "1")
     for rules in ("1", "2"):
         monkeypatch.setattr("kybern.admin.compose.applying.unchanged.RULES", int(rules))
         await shop.apply(service, web % "one")
@@ -136,7 +136,7 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
         (shop.folder / file).write_text("PASSWORD=two")
         await shop.apply(service, web % "new2")
         assert "deployment/db changed" in shop.said
-    monkeypatch.delitem(workload.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies")
+    monkeypatch.delitem(sysctls.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies")
     await shop.apply(service, web % "new2", ApplyOptions(services=["db"], recreate=Recreate.ALWAYS))
     assert "syncookies" not in str(shop.read(resources.DEPLOYMENTS, "db"))
 

@@ -130,7 +130,7 @@ class Node:
         """Delete all pods and wait until nothing of them is left."""
         for document in self.client.all(resources.PODS):
             await self.client.delete(resources.PODS, document["metadata"]["name"], "default", grace_seconds=1)
-        await self.until(lambda: not self.client.all(resources.PODS))
+        await self.until(lambda: not self.client.all(resources.PODS) and not self.agent.workers)
 
 
 @pytest.fixture

@@ -128,8 +128,10 @@ def install(host: Host, source: str, options: argparse.Namespace) -> None:
     if options.python:
         shutil.copytree(options.python, host.root / "opt/python", symlinks=True)
         settings += "; export PYTHON=/opt/python/bin/python3"
+    if options.like_docker_29 or options.venv:
+        host("mkdir -p /var/lib/containerd && mount -t tmpfs tmpfs /var/lib/containerd")
     if options.like_docker_29:
-        host(f"""set -e; mkdir -p /etc/docker /var/lib/containerd; mount -t tmpfs tmpfs /var/lib/containerd
+        host(f"""set -e; mkdir -p /etc/docker
             echo '{json.dumps({"features": {"containerd-snapshotter": True}})}' >/etc/docker/daemon.json
             systemctl set-environment DOCKER_MIN_API_VERSION=1.44""")
     if options.venv:
@@ -143,10 +145,13 @@ def install(host: Host, source: str, options: argparse.Namespace) -> None:
     host.timed(hidden + script, timeout=1500)
 
 
-def run_the_example(host: Host, prefix: str) -> None:
+def run_the_example(host: Host, prefix: str, runtime: str) -> None:
     host.timed(f"{prefix}/bin/{typed('sudo kybern up').removeprefix('sudo ')}")
-    print(host(f"for p in {prefix}/bin/python docker iptables nft systemctl; do $p --version | head -n 1; done"))
-    print(host("docker info --format '{{.Driver}}'; docker version --format 'API from {{.Server.MinAPIVersion}}'"))
+    print(host(f"for p in {prefix}/bin/python {runtime} iptables nft systemctl; do $p --version | head -n 1; done"))
+    assert f"{runtime}://" in host(f"{KUBECTL} get nodes --output wide")
+    if runtime == "docker":
+        print(host("docker info --format '{{.Driver}}'; docker version --format 'API from {{.Server.MinAPIVersion}}'"))
+    host(f"{KUBECTL} exec deployment/hello -- grep 'Seccomp:.2' /proc/1/status")
     host.wait_until(ANSWERS_A_POD)
     host(f"{KUBECTL} logs deployment/hello && kybern why deployment/hello && kybern timeline deployment/hello")
     shutil.copy(ROOT / "examples/hello.yaml", host.root / "root")
@@ -197,7 +202,8 @@ def main() -> None:
         source = provide(given, options.source, (options.python or system / "usr") / "bin/python3")
         with hosts(Path(place), ADDRESSES, given, system) as by_name:
             install(by_name["m1"], source, options)
-            run_the_example(by_name["m1"], prefix)
+            # The script installs Docker. Without it, the machine has no runtime when its cluster is created.
+            run_the_example(by_name["m1"], prefix, "containerd" if options.venv else "docker")
             if options.idle:
                 measure(by_name["m1"])
             grow_behind_a_firewall(by_name["m1"], by_name["m2"], prefix)

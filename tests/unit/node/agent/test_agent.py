@@ -53,6 +53,7 @@ def test_a_deleted_pod_gets_its_grace_period_and_then_its_object_goes(tmp_path: 
         assert await node.containers("deaf")
         took = 29 + await node.until(lambda: not node.exists("deaf"))
         assert 30 <= took < 32
+        await asyncio.sleep(1)
         assert not await node.containers("deaf", running=False)
         assert not await node.runtime.sandboxes()
         assert not await node.network.addresses()

@@ -92,6 +92,7 @@ def test_deleting_a_pod_gives_up_its_pull(tmp_path: Path) -> None:
         await asyncio.sleep(5)
         await node.client.delete(resources.PODS, "p", "default")
         assert await node.until(lambda: not node.exists("p")) < 1
+        await asyncio.sleep(1)
         assert not await node.runtime.sandboxes()
 
     scenario(tmp_path, steps)

@@ -218,6 +218,7 @@ class Agent:
         size = (capacity.cpu_milli, capacity.memory_bytes, capacity.storage_bytes)
         facts = HostFacts(config.name, config.address, *size, ipv6_ranges(config.cluster), config.tls.ca)
         starts = Slots(config.parallel_starts)
+        statuses = StatusManager(client, busy=starts.locked)
         pleg = PLEG(runtime, network)
         devices = self._build_devices(config, pleg, dependencies.blocking)
         archive, mounter = self.log_archive, dependencies.mounter or LinuxMounter()
@@ -255,7 +256,7 @@ class Agent:
             images=self._images,
             environment=EnvironmentBuilder(sources, facts, dependencies.blocking),
             services=informers.of(kinds.SERVICES),
-            statuses=StatusManager(client, busy=starts.locked),
+            statuses=statuses,
             events=EventRecorder(client, "kubelet", clock, host=config.name, busy=starts.locked, batch=_EVENT_BATCH),
             prober=dependencies.prober or self._hooks,
             hooks=self._hooks,
@@ -264,7 +265,7 @@ class Agent:
             blocking=dependencies.blocking,
             starts=starts,
             sandbox_slots=Slots(config.parallel_starts),
-            cleanups=Cleanups(config.parallel_starts),
+            cleanups=Cleanups(config.parallel_starts, statuses.is_deleting),
             read=sources.document,
             room=lambda pod: allocation_without(pod, self.pods.all(), resources_of(config, capacity)[1], margin),
         )

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 # Seconds after which the work goes on without its slot. The runtime may hang on an image's files or on a mount.
 SLOT_TIMEOUT = 10.0
@@ -47,25 +47,22 @@ class Slots:
 class Cleanups:
     """Runs the removals that nobody waits for when the node has no other work on pods, or else after a delay."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, busy: Callable[[], bool]) -> None:
+        """`busy` tells of work that is not in a block of `held`."""
         self._slots = Slots(count)
+        self._busy = busy
         self._holders = 0
-        self._no_holders = asyncio.Event()
-        self._no_holders.set()
         self._last_held = 0.0
 
     @asynccontextmanager
     async def held(self) -> AsyncIterator[None]:
         """Keep further cleanups from beginning during the block."""
         self._holders += 1
-        self._no_holders.clear()
         try:
             yield
         finally:
             self._holders -= 1
             self._last_held = asyncio.get_running_loop().time()
-            if not self._holders:
-                self._no_holders.set()
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
@@ -73,9 +70,9 @@ class Cleanups:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + MAX_CLEANUP_DELAY
         async with self._slots.slot():
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
-                    while self._holders or loop.time() < self._last_held + _LULL:
-                        await self._no_holders.wait()
-                        await asyncio.sleep(_LULL)
+            while loop.time() < deadline and self._must_wait(loop.time()):  # noqa: ASYNC110 - a lull has no event
+                await asyncio.sleep(_LULL)
             yield
+
+    def _must_wait(self, now: float) -> bool:
+        return bool(self._holders) or now < self._last_held + _LULL or self._busy()

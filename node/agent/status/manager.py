@@ -94,6 +94,10 @@ class StatusManager:
         entry.delete = True
         self._queue.add(pod.uid)
 
+    def is_deleting(self) -> bool:
+        """Whether the object of a finished pod has yet to be deleted."""
+        return any(entry.delete for entry in self._entries.values())
+
     def forget(self, uid: str) -> None:
         """The object is gone, or the store has gone back and what was written may be lost."""
         self._entries.pop(uid, None)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import secrets
 import socket
 import struct
 import sys
@@ -27,6 +28,7 @@ from pyroute2.netlink.rtnl import (
     RTM_NEWADDR,
     RTM_NEWLINK,
     RTM_NEWROUTE,
+    RTM_SETLINK,
 )
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
@@ -292,6 +294,16 @@ class Links:
     def unwire(self, sandbox: str) -> None:
         """Remove the sandbox's veth pair, if it has one."""
         self.remove(port_name(sandbox))
+
+    def unwire_together(self, sandboxes: Iterable[str]) -> None:
+        """As `unwire` for each. The kernel waits tens of milliseconds for each deletion, but once for a group."""
+        # A new one each time, so that no other interface is in it, even after a crash between the two steps.
+        group = ("IFLA_GROUP", (1 << 30) + secrets.randbelow(1 << 30))
+        missing = frozenset({errno.ENODEV})
+        for name in map(port_name, sandboxes):
+            marked = message(ifinfmsg, {}, [("IFLA_IFNAME", name), group])
+            self._netlink.run(Request(f"grouping {name}", RTM_SETLINK, marked, ignore=missing))
+        self._netlink.run(Request("removing pods' links", RTM_DELLINK, message(ifinfmsg, {}, [group]), ignore=missing))
 
     def ports(self) -> list[Port]:
         """The host-side interfaces of all pods."""

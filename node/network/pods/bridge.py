@@ -7,6 +7,7 @@ for the kernel.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -52,6 +53,8 @@ class LinuxPodNetwork(Wiring):
     def __init__(self, settings: NetworkSettings) -> None:
         self._settings = settings
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="netlink")
+        # The sandboxes whose `detach` waits for the thread.
+        self._leaving: set[str] = set()
         # All of these belong to the thread.
         self._kernel: _Kernel | None = None
         self._range: IPv4Network | None = None
@@ -69,7 +72,11 @@ class LinuxPodNetwork(Wiring):
 
     @override
     async def detach(self, sandbox: str) -> None:
-        await self._run(lambda: self._detach(sandbox))
+        self._leaving.add(sandbox)
+        try:
+            await self._run(lambda: self._detach_with_others(sandbox))
+        finally:
+            self._leaving.discard(sandbox)
 
     @override
     async def addresses(self) -> Mapping[str, str]:
@@ -243,6 +250,16 @@ class LinuxPodNetwork(Wiring):
         except OSError as error:
             raise NetworkError(f"{sandbox}: cannot be taken off the network: {error.strerror}") from error
         self._wired.pop(sandbox, None)
+
+    def _detach_with_others(self, sandbox: str) -> None:
+        """Also removes the interfaces of those who wait behind it, who then find nothing left to wait for."""
+        leaving = self._leaving.copy()
+        if sandbox in leaving:
+            self._leaving.difference_update(leaving)
+            # If this fails, each one's own attempt says why.
+            with contextlib.suppress(OSError):
+                self._open().links.unwire_together(leaving)
+        self._detach(sandbox)
 
     def _detach_after_failure(self, sandbox: str) -> None:
         try:

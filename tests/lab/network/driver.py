@@ -122,6 +122,9 @@ class Driver:
     async def do_detach(self, sandbox: str) -> None:
         await self.stack.pod_network.detach(sandbox)
 
+    async def do_detach_together(self, sandboxes: list[str]) -> None:
+        await asyncio.gather(*map(self.stack.pod_network.detach, sandboxes))
+
     async def do_findings(self, pods: dict[str, str]) -> list[tuple[str, str]]:
         namespaces = [(Key("default", name), Path(path)) for name, path in pods.items()]
         found = [

@@ -268,6 +268,10 @@ class Node:
         """Take a pod off the network."""
         self._do("detach", sandbox=sandbox)
 
+    def detach_together(self, *sandboxes: str) -> None:
+        """Take several pods off the network at one moment."""
+        self._do("detach_together", sandboxes=sandboxes)
+
     def addresses(self) -> dict[str, str]:
         """What is wired."""
         by_name: dict[str, str] = self._do("addresses")

@@ -123,6 +123,17 @@ def test_ipam_releases_addresses_and_does_not_reuse_them_at_once(network: Lab) -
     assert len(set(given)) == 3
 
 
+def test_pods_that_leave_together_take_no_other_along(network: Lab) -> None:
+    n1 = network.nodes[0]
+    before = n1.addresses()
+    leaving = [f"sandbox-leaving{number}" for number in range(5)]
+    for sandbox in leaving:
+        n1.attach(sandbox, network.namespace(sandbox.removeprefix("sandbox-")))
+    address, _ = n1.attach("sandbox-staying", network.namespace("staying"))
+    n1.detach_together(*leaving, "sandbox-unknown")
+    assert n1.addresses() == {**before, "sandbox-staying": address}
+
+
 def test_a_pod_whose_namespace_is_gone_is_gone(network: Lab) -> None:
     n1 = network.nodes[0]
     namespace = network.namespace("dying")

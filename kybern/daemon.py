@@ -91,6 +91,11 @@ def unit_is_restarting(unit: str) -> bool:
     return "restart" in _systemctl("list-jobs", "--no-legend", unit)
 
 
+def unit_is_stopping(unit: str) -> bool:
+    """Whether systemd is stopping a unit that is to stay stopped."""
+    return "stop" in _systemctl("list-jobs", "--no-legend", unit)
+
+
 def _systemctl(*arguments: str, timeout: float = 5) -> list[str]:
     try:
         return command.run(["systemctl", *arguments], timeout=timeout, check=False).stdout.split()

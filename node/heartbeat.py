@@ -11,20 +11,10 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 
-import grpc
-import msgspec
-
-from kybern.api import resources
-from kybern.api.helpers import node_leases
-from kybern.api.helpers.node_claims import REGISTRATION, UNREGISTERED
-from kybern.clock import Clock, rfc3339_micro
+from kybern.api.helpers.node_claims import UNREGISTERED
+from kybern.clock import Clock
 from kybern.config.models import NodeConfig
-from kybern.daemon import StartupError
-from kybern.pb.v1 import objects_pb2 as pb
-from kybern.pb.v1 import objects_pb2_grpc
-from kybern.rpc.credentials import DIRECT_OPTIONS, channel_credentials
-from kybern.rpc.objects import resource_message
-from node.agent.nodestatus.lease import NAMESPACE
+from node.connection import lease_patch
 
 log = logging.getLogger(__name__)
 
@@ -65,28 +55,13 @@ class BackupHeartbeat:
             stalled = self._clock.monotonic() - since
             if not self._interval <= stalled <= MAX_STALL or self._registration() == UNREGISTERED:
                 continue
+            address, config = masters[attempt % len(masters)], self._config
+            grace, now = config.cluster.node_grace_period, self._clock.now()
             try:
-                self._renew(masters[attempt % len(masters)])
-            except (grpc.RpcError, StartupError) as error:
+                # The agent's own channels belong to the loop.
+                lease_patch.renew(
+                    address, config.tls, config.name, self._registration(), grace=grace, at=now, timeout=self._interval
+                )
+            except OSError as error:
                 log.warning("the agent has been busy for %.0f s and its lease could not be renewed: %s", stalled, error)
                 attempt += 1
-
-    def _renew(self, address: str) -> None:
-        now = rfc3339_micro(self._clock.now())
-        # Without it, the Lease's long duration would count as the grace period.
-        grace = node_leases.annotation(max(1, round(self._config.cluster.node_grace_period)), now)
-        patch = {"metadata": {"annotations": {node_leases.GRACE_PERIOD: grace}}, "spec": {"renewTime": now}}
-        request = pb.PatchRequest(
-            resource=resource_message(resources.LEASES),
-            namespace=NAMESPACE,
-            name=self._config.name,
-            type=pb.PATCH_TYPE_MERGE,
-            patch=msgspec.json.encode(patch),
-            options=pb.WriteOptions(field_manager="kybern-node"),
-            encoding=pb.ENCODING_JSON,
-        )
-        # The agent's own channels belong to the loop.
-        with grpc.secure_channel(address, channel_credentials(self._config.tls), options=DIRECT_OPTIONS) as channel:
-            objects_pb2_grpc.ObjectsStub(channel).Patch(
-                request, timeout=self._interval, metadata=((REGISTRATION, self._registration()),)
-            )

@@ -61,12 +61,14 @@ from node.serving.server import serving
 from node.serving.service import FollowedChange
 from node.serving.stats import Page
 from node.standby import agent_lock, handover
+from node.standby.extension import Caller
 from node.volumes.fs.prober import measuring
 from node.volumes.interface import run_in_thread
 from node.volumes.trash_gate import volumes_of
 from node.volumes.trash_keeper import TrashKeeper
 
 NAME = "kybern-node"
+_UNIT = "kybern-node.service"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -200,7 +202,7 @@ async def serve(config: NodeConfig, process: daemon.Daemon) -> None:
             client.on_tunnel = tunnels.open
             network.follow(agent.pods)
             network.report_to(agent.registration)
-            network.follow_claim(agent.claim)
+            network.follow_claim(agent.claim, config)
             network.follow_masters(client.failover)
             service.routes = network.routes
             service.log_archive = agent.log_archive
@@ -284,12 +286,14 @@ class Network:
                 stack.address_problem, stack.degraded, stack.proxy_problem
             )
 
-    def follow_claim(self, claim: Claimant) -> None:
-        """Keep a machine that is not the node from publishing a key or answering for load balancers."""
+    def follow_claim(self, claim: Claimant, config: NodeConfig) -> None:
+        """A machine that is not the node publishes no key, answers for no load balancer and asks for no time."""
 
         def changed() -> None:
             if self.stack is not None:
-                self.stack.set_claim(held=claim.standing is Standing.HOLDS, displaced=bool(claim.problem))
+                held = claim.standing is Standing.HOLDS
+                self.stack.set_claim(held=held, displaced=bool(claim.problem))
+                self.stack.sockets.set_caller(Caller.of(config, claim.registration) if held else None)
 
         claim.on_change(changed)
         changed()
@@ -317,7 +321,9 @@ class Network:
     async def hand_over(self) -> None:
         """Let another process serve what pods and visitors need of this one."""
         if self.stack is not None:
-            await self.stack.sockets.hand_over()
+            # Whoever stops the unit may want its ports on localhost for another program.
+            stopped = await asyncio.to_thread(daemon.unit_is_stopping, _UNIT)
+            await self.stack.sockets.hand_over(free_ports=stopped)
 
     async def run(self) -> None:
         """Run it until cancelled."""
@@ -376,7 +382,7 @@ class _Node:
                 daemon.notify(f"EXTEND_TIMEOUT_USEC={wait}")
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
             else:
-                restarting = await asyncio.to_thread(daemon.unit_is_restarting, "kybern-node.service")
+                restarting = await asyncio.to_thread(daemon.unit_is_restarting, _UNIT)
                 await asyncio.gather(self.agent.extend_lease(restarting=restarting), self.network.hand_over())
             for part in parts:
                 part.cancel()

@@ -63,6 +63,10 @@ class LoopbackPorts:
             self._serving.clear()
             await self._relaying.stop()
 
+    async def free(self) -> None:
+        """Close all ports and their connections. `run` must have ended."""
+        await self._relaying.close(self._relaying.stored())
+
     def _on_change(self, key: Key) -> None:
         if key in self._serving or key in self._reported or self._desired(key):
             self._changed.add(key)

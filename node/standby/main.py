@@ -14,6 +14,7 @@ import logging
 import os
 import socket
 import sys
+import threading
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import cast
@@ -33,7 +34,7 @@ from node.network.linux import fd_store
 from node.network.linux.fd_store import FdStore, ready
 from node.network.local_pods import LocalPods
 from node.proxy.relaying import LISTENER, Relaying
-from node.standby import agent_lock, records
+from node.standby import agent_lock, extension, records
 from node.standby.handover import SOCKET
 
 log = logging.getLogger(__name__)
@@ -71,8 +72,14 @@ async def serve(data_dir: Path, door: socket.socket, store: FdStore) -> None:
     async with asyncio.TaskGroup() as tasks:
         parts = [tasks.create_task(informers.run()), tasks.create_task(dns.run(informers.synced))]
         log.info("standing in for the agent, with the names and relays that it knew last")
+        replaced = threading.Event()
+        if caller := records.caller_in(tables):
+            arguments = caller, data_dir, SystemClock(), replaced
+            # A daemon thread, because a call in flight must not delay the handover.
+            threading.Thread(target=extension.ask_for_time, args=arguments, daemon=True).start()
         with door:
             agent = await _next_agent(data_dir, door)
+        replaced.set()
         dns.stop_listening()
         for relaying in relays:
             await relaying.stop()

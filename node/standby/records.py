@@ -1,4 +1,4 @@
-"""What the cluster DNS answers from, kept in a file in memory for the stand-in.
+"""What the cluster DNS answers from, and who the agent is, kept in a file in memory for the stand-in.
 
 Each line is a JSON array: a table, a key, and the object, or null if it is gone. The last line for a key counts, and
 one without its end does not. After an upgrade the next version reads the file, so fields may only be added.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
@@ -25,9 +25,11 @@ from kybern.key import Key
 from node.network.linux.fd_store import FdStore
 from node.network.local_pods import LocalPods
 from node.network.settings import NetworkSettings
+from node.standby.extension import Caller
 
 _STORED = ("records",)
 _SETTINGS = "settings"
+_CALLER = "caller"
 # The file is written anew when it has grown to twice its size, and by this much.
 _SLACK_BYTES = 1 << 20
 _KINDS: tuple[kinds.Kind[Any], ...] = (kinds.SERVICES, kinds.ENDPOINT_SLICES, kinds.NODES, kinds.NAMESPACES)
@@ -75,6 +77,7 @@ class Recorder:
         self._upstream_dns = list(upstream_dns)
         self._live = live
         self._pods = pods
+        self._caller: Caller | None = None
         self._informers = {str(kind): informers.of(kind) for kind in _KINDS}
         # The bytes that may still be appended; None while nothing is recorded.
         self._room: int | None = None
@@ -98,6 +101,11 @@ class Recorder:
         """Record nothing more."""
         self._room = None
 
+    def set_caller(self, caller: Caller | None) -> None:
+        """Say in whose name the stand-in asks the masters to wait; None if it must not."""
+        self._caller = caller
+        self._append(partial(_line, _CALLER, "", caller))
+
     async def follow_settings(self) -> None:
         """Record changes of the cluster's settings until cancelled."""
         while True:
@@ -107,6 +115,7 @@ class Recorder:
 
     def _lines(self) -> Iterator[bytes]:
         yield self._settings_line()
+        yield _line(_CALLER, "", self._caller)
         for table, informer in self._informers.items():
             yield from (_line(table, item.key, _essence(item)) for item in informer.all())
         yield from (self._pod_line(placed.pod.key) for placed in self._pods.all())
@@ -166,6 +175,11 @@ def read(store: FdStore) -> tuple[Settings, dict[str, list[bytes]]]:
     return msgspec.json.decode(settings, type=Settings), tables
 
 
+def caller_in(tables: Mapping[str, Sequence[bytes]]) -> Caller | None:
+    """The agent, if it was the node's when it ended and has not asked for time itself."""
+    return next((msgspec.json.decode(document, type=Caller) for document in tables.get(_CALLER, ())), None)
+
+
 def _essence(item: Object | None) -> Object | None:
     """Nodes are large and change often, and DNS reads only their addresses."""
     if isinstance(item, Node):
@@ -173,7 +187,7 @@ def _essence(item: Object | None) -> Object | None:
     return item
 
 
-def _line(table: str, key: Key | str, item: Object | Settings | None) -> bytes:
+def _line(table: str, key: Key | str, item: Object | Settings | Caller | None) -> bytes:
     return msgspec.json.encode((table, str(key), item)) + b"\n"
 
 

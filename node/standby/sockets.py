@@ -11,6 +11,7 @@ from kybern.tasks import supervise
 from node.dns.server import DnsServer
 from node.network.linux.fd_store import FdStore
 from node.proxy.loopback import LoopbackPorts
+from node.standby.extension import Caller
 from node.standby.handover import Handover
 from node.standby.records import Recorder
 
@@ -61,13 +62,23 @@ class AgentSockets:
             if self._handover is not None:
                 start("standby", partial(self._keep, self._handover))
 
-    async def hand_over(self) -> None:
-        """Let the stand-in serve, without a pause. For an agent that is about to end."""
+    def set_caller(self, caller: Caller | None) -> None:
+        """Say in whose name the stand-in asks the masters to wait if this process is killed."""
+        self._recorder.set_caller(caller)
+
+    async def hand_over(self, *, free_ports: bool = False) -> None:
+        """Let the stand-in serve, without a pause. For an agent that is about to end, and asks for time itself.
+
+        With `free_ports` the relays end here, and the stand-in gets only DNS.
+        """
+        self.set_caller(None)
         if self._handover is None or not await self._handover.wake():
             return
         for task in self._relaying:
             task.cancel()
         await asyncio.wait(self._relaying)
+        for ports in self._relays if free_ports else ():
+            await ports.free()
         self._dns.stop_listening()
         self.close()
         await self._dns.drain()

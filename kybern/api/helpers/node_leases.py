@@ -12,7 +12,10 @@ from datetime import datetime
 
 from kybern.api.types import Lease
 
+NAMESPACE = "kube-node-lease"
 GRACE_PERIOD = "kybern.io/grace-period"
+# Seconds that an agent has to come back after it was stopped or killed.
+STOPPED_SECONDS = 60.0
 
 
 def annotation(seconds: int, renew_time: str) -> str:

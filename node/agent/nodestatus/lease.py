@@ -21,10 +21,9 @@ from node.connection.client import NodeClient
 
 log = logging.getLogger(__name__)
 
-NAMESPACE = "kube-node-lease"
+NAMESPACE = node_leases.NAMESPACE
 _OPTIONS = WriteOptions(field_manager="kybern-node")
-# Seconds that a stopped agent has to come back. During a restart by systemd it is the unit's TimeoutStartSec.
-_STOP_LEASE_SECONDS = 60.0
+# Seconds that an agent has to come back during a restart by systemd, which is the unit's TimeoutStartSec.
 _RESTART_LEASE_SECONDS = 300.0
 # Seconds that a restarting agent keeps trying to extend its Lease.
 _EXTEND_TIMEOUT = 10.0
@@ -129,7 +128,7 @@ class NodeLease:
 
     async def extend(self, *, restarting: bool) -> None:
         """Ask for enough time to restart. On a busy machine the grace period is too short, and all pods would move."""
-        self._extension = max(self._extension, _RESTART_LEASE_SECONDS if restarting else _STOP_LEASE_SECONDS)
+        self._extension = max(self._extension, _RESTART_LEASE_SECONDS if restarting else node_leases.STOPPED_SECONDS)
         # A late renewal would write the short duration again.
         for attempt in self._attempts:
             attempt.cancel()

@@ -54,8 +54,8 @@ class WholeNode:
         self.machine.exchange = exchange
 
     async def kill_agent(self) -> None:
-        """It stays dead."""
-        await self.machine.must("systemctl kill -s KILL --kill-whom=main kybern-node; systemctl stop kybern-node")
+        """It stays dead, and leaves no stand-in that would ask the masters to wait."""
+        await self.machine.must("systemctl kill -s KILL kybern-node; systemctl stop kybern-node")
 
     async def start_agent(self) -> None:
         await self.machine.must("systemctl start --no-block kybern-node")

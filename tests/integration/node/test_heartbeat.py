@@ -16,8 +16,10 @@ from kybern.client.fake import FakeClient
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import LoopClock, SystemClock, run_virtual
 from kybern.config.models import Cluster, NodeConfig, Tls
+from kybern.struct import replace
 from node.agent.nodestatus.lease import NAMESPACE, NodeLease
 from node.heartbeat import BackupHeartbeat
+from node.standby import extension
 from tests.integration.apiserver.api import Api, read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
@@ -76,3 +78,20 @@ async def test_the_lease_is_renewed_while_the_agents_loop_is_blocked(tmp_path: P
 
     async with api_server(MemoryStore()) as api:
         await renewed(api)
+
+
+@pytest.mark.parametrize(("configured", "granted"), [(8, 60), (120, 120)])
+async def test_a_stand_in_asks_the_first_master_that_answers_for_time(tmp_path, configured, granted):
+    certificates = Certificates(tmp_path)
+    config = config_of(certificates.issue("system:node:n1", "system:nodes"), node_grace_period=configured)
+    admin = certificates.issue("kubernetes-admin", "system:masters")
+    async with (
+        api_server(MemoryStore()) as api,
+        serving(api, certificates) as server,
+        connected([server.address], admin) as client,
+    ):
+        await client.create(resources.NAMESPACES, {"metadata": {"name": NAMESPACE}})
+        await client.create(resources.LEASES, {"metadata": {"name": "n1"}, "spec": {}}, NAMESPACE)
+        caller = extension.Caller.of(replace(config, masters=[free_address(), server.address]), "")
+        await asyncio.to_thread(extension.ask_for_time, caller, tmp_path, SystemClock(), threading.Event())
+        assert node_leases.grace_period(decode(await client.get(resources.LEASES, "n1", NAMESPACE), Lease)) == granted

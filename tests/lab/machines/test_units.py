@@ -173,15 +173,23 @@ def test_the_ingress_proxy_guards_reloads_and_outlives_its_agent_under_the_unit(
     assert status("guarded.test") == "401"
 
 
-def test_a_slow_restart_of_an_agent_costs_no_pod(machines: Site) -> None:
+@pytest.mark.parametrize("verb", ["restart", "kill --kill-whom=main --signal=KILL"])
+def test_a_slow_restart_of_an_agent_costs_no_pod(machines: Site, verb: str) -> None:
     m1, n1 = machines["m1"], machines["n1"]
+    m1(ADMIN + "kubectl delete pod kept --ignore-not-found --now")
+    m1.wait_until(ADMIN + "kubectl --namespace kube-node-lease get lease n1 --output yaml | grep 'grace-period: 8s'")
     m1(ADMIN + """kubectl run kept --image=kybern/hello:1 --overrides='{"spec": {"nodeName": "n1"}}'""")
     wait_for(lambda: len(containers(n1, "kept")) == 2)
     before = containers(n1, "kept")
     # Longer than the grace period.
     n1("""set -e; d=/run/systemd/system/kybern-node.service.d; mkdir $d
         printf '[Service]\\nExecStartPre=/bin/sleep 12\\n' >$d/slow.conf; systemctl daemon-reload""")
-    n1("systemctl restart kybern-node")
+    agent = n1("systemctl show --value --property=MainPID kybern-node").strip()
+    ready_since = ADMIN + """kubectl get node n1 -o 'jsonpath={..conditions[?(@.type=="Ready")].lastTransitionTime}'"""
+    since = m1(ready_since)
+    n1(f"systemctl {verb} kybern-node")
+    n1.wait_until(f"! test -e /proc/{agent} && systemctl is-active kybern-node")
+    assert m1(ready_since) == since
     n1("rm -r /run/systemd/system/kybern-node.service.d; systemctl daemon-reload")
     assert m1(ADMIN + "kubectl get pod kept --output jsonpath={.metadata.deletionTimestamp}") == ""
     assert containers(n1, "kept") == before
@@ -196,6 +204,21 @@ def test_an_agent_that_is_stopped_asks_for_time_to_come_back(machines: Site) -> 
     seconds = m1(lease + " --output jsonpath={.spec.leaseDurationSeconds}")
     n1("systemctl start kybern-node")
     assert seconds == "60"
+
+
+def test_ports_on_localhost_outlast_a_restart_of_the_unit_and_are_free_after_its_stop(machines: Site) -> None:
+    m1, n1 = machines["m1"], machines["n1"]
+    ports = [{"containerPort": 8080, "hostPort": 8097, "hostIP": "127.0.0.1"}]
+    spec = {"nodeName": "n1", "containers": [{"name": "local", "image": "kybern/hello:1", "ports": ports}]}
+    m1(ADMIN + f"kubectl run local --image=kybern/hello:1 --overrides='{json.dumps({'spec': spec})}'")
+    socket = 'awk \'$2 == "0100007F:1FA1" && $4 == "0A" {print $10}\' /proc/net/tcp'
+    n1.wait_until(socket + " | grep .")
+    before = n1(socket)
+    n1("systemctl restart kybern-node")
+    assert n1(socket) == before
+    left = n1(f"systemctl stop kybern-node; {socket}; systemctl start kybern-node")
+    assert left == ""
+    n1.wait_until(socket + " | grep .")
 
 
 def test_the_helper_s_unit_holds_the_virtual_address(machines: Site) -> None:

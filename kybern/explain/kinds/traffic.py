@@ -6,12 +6,13 @@ from collections.abc import Iterator, Sequence
 
 from kybern import reasons
 from kybern.api.helpers.ingress_annotations import auth_host
+from kybern.api.kinds.apps import DAEMON_SETS, DEPLOYMENTS, STATEFUL_SETS
 from kybern.api.resources import PODS, SERVICES
 from kybern.api.types import Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.kinds.services import backends_of, explain_backend, login_service, selector_text
+from kybern.explain.kinds.services import backends_of, explain_backend, login_service, selected_workloads, selector_text
 from kybern.explain.model import Diagnosis, State, also
 from kybern.findings import Finding, Next
 from kybern.formatting import ago, count, kubectl, ref, sentence
@@ -26,6 +27,7 @@ MIN_DURATION = 120
 _LATELY = 60
 # How many of a site's Services are looked at.
 _MAX_SERVICES = 10
+_WORKLOADS = (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS)
 _ERROR_WORDS = ("error", "exception", "traceback", "fatal", "panic")
 
 
@@ -54,11 +56,11 @@ def _mostly_fail(counts: Counts) -> bool:
 
 
 def _failure(world: ClusterState, about: Object, kind: str, samples: Sequence[Sample]) -> Iterator[Finding]:
-    """There is none while a Service lacks ready pods: those are being replaced, or have a finding with the cause."""
-    pods = []
+    """There is none while a workload lacks ready pods. It is stopped or rolling out, or has a finding itself."""
+    pods, faults = [], list[Finding]()
     last_error = max(sample.at for sample in samples if sample.counts.server_errors)
     for service in _services(world, about):
-        if service is None or explain_backend(world, service).state is not State.FINE:
+        if service is None:
             return
         selected = (
             world.find(PODS, Pod, about.namespace, labels=selector_text(service)) if service.spec.selector else ()
@@ -67,9 +69,19 @@ def _failure(world: ClusterState, about: Object, kind: str, samples: Sequence[Sa
             pods.append(min(ready, key=_ready_since))
             if last_error < _ready_since(pods[-1]) + _LATELY:
                 return
+        elif any(not pod.finished for pod in selected) or (
+            service.spec.selector and selected_workloads(world, service, *_WORKLOADS)
+        ):
+            return
+        if (verdict := explain_backend(world, service)).state is not State.FINE:
+            faults += verdict.findings[:1]
     counts, site = total(sample.counts for sample in samples), ref(about, kind)
     share = f"{counts.server_errors} of {counts.requests} requests"
     cause = f"{share} to {site} in {RECENT // 60} minutes got a server error (5xx)"
+    # The fault of a Service is only a warning, since nobody may need that Service.
+    if faults:
+        yield Finding(reasons.SITE_FAILING, f"{cause}. {faults[0].cause}", faults[0].next)
+        return
     if not pods:
         step = Next("See where its requests go", kubectl(about.namespace, "describe", str(ref(about, kind))))
         yield Finding(reasons.SITE_FAILING, f"{cause}.{_login(about)}", step)

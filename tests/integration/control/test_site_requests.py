@@ -145,6 +145,34 @@ async def test_a_site_without_ready_pods_leaves_the_finding_to_them():
         assert "SiteFailing ingress/web" not in await visitors.come(90)
 
 
+@pytest.mark.parametrize(
+    ("change", "cause"),
+    [
+        ({"selector": {"app": "wep"}}, "has the labels app=wep"),
+        ({"ports": [{"port": 8080, "targetPort": "htp"}]}, "targets the port 'htp'"),
+    ],
+)
+@virtual
+async def test_a_site_whose_service_leads_nowhere_is_failing_although_the_service_has_only_a_warning(change, cause):
+    async with checked() as cluster:
+        visitors = Visitors(cluster)
+        await visitors.open_site()
+        await cluster.client.patch(resources.SERVICES, "web", {"spec": change}, NAMESPACE)
+        await visitors.come(180, BAD)
+        (finding,) = [found for found in await cluster.monitor.findings() if found.severity is Severity.CRITICAL]
+        assert finding.reason == "SiteFailing"
+        assert cause in finding.cause
+
+
+@virtual
+async def test_a_site_that_is_scaled_to_zero_is_not_failing():
+    async with checked() as cluster:
+        visitors = Visitors(cluster)
+        await visitors.open_site()
+        await cluster.client.patch(resources.DEPLOYMENTS, "web", {"spec": {"replicas": 0}}, NAMESPACE)
+        assert "SiteFailing ingress/web" not in await visitors.come(180, BAD)
+
+
 async def ask_first(cluster: Checked, url: str) -> None:
     annotations = {f"{NGINX}auth-url": url}
     await cluster.client.patch(resources.INGRESSES, "web", {"metadata": {"annotations": annotations}}, NAMESPACE)

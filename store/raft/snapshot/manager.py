@@ -8,7 +8,6 @@ half of its time for other work; files are written in a thread.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import sys
 import time
@@ -18,7 +17,7 @@ from typing import Protocol
 
 from kybern.config.models import StoreConfig
 from kybern.daemon import StartupError
-from kybern.tasks import spawn
+from kybern.tasks import spawn, stop
 from store.raft import failpoints, messages
 from store.raft.configuration import Configuration
 from store.raft.consensus.replication import HardenedRaft
@@ -242,9 +241,7 @@ class SnapshotManager:
         """No snapshot is being taken when this returns."""
         task = self._task
         if task is not None:
-            task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await task
+            await stop(task)
         # Work already handed to the thread outlives the task.
         await self._local.run(lambda: None)
 

@@ -185,12 +185,12 @@ def test_a_slow_restart_of_an_agent_costs_no_pod(machines: Site, verb: str) -> N
     n1("""set -e; d=/run/systemd/system/kybern-node.service.d; mkdir $d
         printf '[Service]\\nExecStartPre=/bin/sleep 12\\n' >$d/slow.conf; systemctl daemon-reload""")
     agent = n1("systemctl show --value --property=MainPID kybern-node").strip()
-    ready_since = ADMIN + """kubectl get node n1 -o 'jsonpath={..conditions[?(@.type=="Ready")].lastTransitionTime}'"""
-    since = m1(ready_since)
+    losses = ADMIN + "kubectl get events --field-selector reason=NodeNotReady --output jsonpath={..resourceVersion}"
+    lost = m1(losses)
     n1(f"systemctl {verb} kybern-node")
     n1.wait_until(f"! test -e /proc/{agent} && systemctl is-active kybern-node")
-    assert m1(ready_since) == since
     n1("rm -r /run/systemd/system/kybern-node.service.d; systemctl daemon-reload")
+    assert m1(losses) == lost
     assert m1(ADMIN + "kubectl get pod kept --output jsonpath={.metadata.deletionTimestamp}") == ""
     assert containers(n1, "kept") == before
 

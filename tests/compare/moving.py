@@ -121,9 +121,16 @@ class Side:
             database, web = (self.kubectl("get", "pods", f"-l=app={app}", *pods) for app in ("db", "guestbook"))
             self.node.run("sh", "-ec", f"echo {database} db | tee -a /var/lib/kubelet/pods/*/etc-hosts")
             url = f"http://{web}:8080/"
-        curl = "curl", "-fsS", "--noproxy", "*", "-H", "Host: guestbook.example.org", url
-        page = self.node.run(*curl, "--retry", "30", "--retry-delay", "1", "--retry-all-errors")
-        return (self.node.run(*curl, "-d", entry) if entry else page).splitlines()[1:]
+        page = self.fetch(url, "--retry", "30", "--retry-delay", "1", "--retry-all-errors")
+        return (self.fetch(url, "-d", entry) if entry else page)[1:]
+
+    def address(self, pod: str) -> str:
+        return self.kubectl("get", "pod", pod, "-o=jsonpath={.status.podIP}")
+
+    def fetch(self, url: str, *options: str) -> list[str]:
+        """The lines of a page, as the node gets them."""
+        host = "Host: guestbook.example.org"
+        return self.node.run("curl", "-fsS", "-m", "20", "--noproxy", "*", "-H", host, url, *options).splitlines()
 
     def digests(self) -> list[str]:
         """A line for each file of each claim, with its owner, mode, links and time, and one with its SHA-256."""
@@ -271,9 +278,9 @@ class Story:
             assert name == "saved"
             target.kubectl("scale", "statefulset/db", "--replicas=1")
         assert target.guest_book() == self.rows
-        rows = ["".join(f"notes-{n} {row}\n" for row in self.rows) for n in range(REPLICAS)]
+        rows = [[f"notes-{n} {row}" for row in self.rows] for n in range(REPLICAS)]
         target.upgrade(self.folder / "chart", f"after-{name}")
-        assert target.in_pods("wget -qO- http://$(hostname -i):8080/rows") == rows
+        assert [target.fetch(f"http://{target.address(f'notes-{n}')}:8080/rows") for n in range(REPLICAS)] == rows
         print(f"{name}: {len(digests)} lines of digests agree, all answer with {self.rows}, helm upgrades", flush=True)
 
 

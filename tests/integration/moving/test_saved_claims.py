@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tarfile
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -16,7 +15,7 @@ from kybern.backups import restic
 from kybern.clock import SystemClock
 from master.controllers.backups.repository import Destinations
 from tests.integration.moving.other_cluster import Said
-from tests.integration.moving.rig import Site
+from tests.integration.moving.rig import Site, fill, listing
 
 pytestmark = [pytest.mark.needs("namespaces"), pytest.mark.slow]
 
@@ -31,7 +30,7 @@ exec RESTIC "$@"
 
 async def test_restic_cannot_write_outside_its_folder(site: Site, out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     uid = (await site.namespace("shop"))["metadata"]["uid"]
-    ((await site.claim("shop", "data")) / "rows").write_text("saved")
+    fill(volume := await site.claim("shop", "data"))
     (backup,) = await site.back_up("shop", "data", uid)
     opener = Destinations(site.world.client, site.settings, SystemClock(), lambda _, step: site.steps.run(step))
     source: Any = Mock(destination=await opener.open(), cache=out / "cache")
@@ -42,8 +41,7 @@ async def test_restic_cannot_write_outside_its_folder(site: Site, out: Path, mon
     monkeypatch.setattr(restic, "_program", lambda: misled)
     saved = sources.Saved(source, "shop", "", out / "scratch", Said())
     saved._backups = {"data": backup.id}
-    with Receiver(targets.TarFile(out / "data.tar"), lambda *_: None) as receiver:
+    with Receiver(targets.Folder(out / "data"), lambda *_: None) as receiver:
         await saved.read_claim("data", receiver)
     assert victim.read_text() == "mine"
-    with tarfile.open(out / "data.tar") as archive:
-        assert "./rows" in archive.getnames()
+    assert listing(out / "data") == listing(volume)

@@ -34,9 +34,11 @@ def kubeconfig_without_pods(cluster, path):
     """Write the kubeconfig of a user who may stop the project, but not read its files."""
     cluster.kubectl("create", "serviceaccount", "stopper")
     rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "watch", "patch", "update", "delete"]}
-    role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "stopper"}}
+    role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "stopper"}}
     cluster.kubectl("create", "-f", "-", stdin=yaml.safe_dump(role | {"rules": [rule]}))
-    cluster.kubectl("create", "rolebinding", "stopper", "--role=stopper", "--serviceaccount=default:stopper")
+    cluster.kubectl(
+        "create", "clusterrolebinding", "stopper", "--clusterrole=stopper", "--serviceaccount=default:stopper"
+    )
     config = yaml.safe_load(cluster.lab.kubeconfig.read_text())
     config["users"][0]["user"] = {"token": cluster.kubectl("create", "token", "stopper").strip()}
     path.write_text(yaml.safe_dump(config))
@@ -93,4 +95,4 @@ def test_a_project_moves_in_and_out_with_all_its_rows(cluster, tmp_path):
     finally:
         compose("down --volumes")
         kybern("down --volumes --all-data")
-        cluster.kubectl("delete", "serviceaccount,role,rolebinding", "stopper", "--ignore-not-found")
+        cluster.kubectl("delete", "serviceaccount,clusterrole,clusterrolebinding", "stopper", "--ignore-not-found")

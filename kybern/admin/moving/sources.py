@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import sys
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
 from dataclasses import dataclass, field
@@ -232,8 +231,8 @@ class Saved:
         for claim in claims:
             if claim.name not in self._backups:
                 snapshot.unreadable[claim.name] = "it has no backup"
-            elif os.geteuid() != 0 or sys.platform != "linux":
-                snapshot.unreadable[claim.name] = "only root on Linux can restore its files here with their owners"
+            elif os.geteuid() != 0:
+                snapshot.unreadable[claim.name] = "only root can restore its files here with their owners"
         return snapshot
 
     async def check_claim(self, claim: str) -> None:

@@ -18,7 +18,7 @@ PROTO := $(shell find proto -name '*.proto')
 # Many container images set it. Each of the thousands of commands and daemons that tests start would compile its modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help up down test test-slow test-long conformance fault-store fmt lint check coverage docs site serve proto compare bench venv clean
+.PHONY: help up down test test-slow test-long conformance fault-store fmt lint check coverage docs site serve proto compare bench release venv clean
 
 help: ## List the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -121,5 +121,8 @@ conformance: $(VENV)/.dev ## Kubernetes' own suite and our newer tests on a lab 
 bench: $(VENV)/.dev ## Benchmarks: JSON lines with a ratio against a peer
 	@for file in bench/[a-z]*; do $(BIN)/python -m bench.$$(basename $$file .py) || exit 1; done
 
+release: ## The wheel, the source archive, an offline bundle and their checksums, in dist/ (ARGS=--no-bundle)
+	@deploy/release.sh $(ARGS) dist
+
 clean: down ## Take the cluster down, and remove what was built
-	@rm -rf $(VENV) .kybern .cache kybern/pb .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	@rm -rf $(VENV) dist .kybern .cache kybern/pb .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

@@ -49,18 +49,20 @@ def generate(root: Path = ROOT) -> list[Path]:
 
 
 class ProtoBuildHook(BuildHookInterface[Any]):
-    """Runs the generator before hatchling collects the files, and records the commit in the wheel."""
+    """Runs the generator before hatchling collects the files, and records the commit in the wheel or archive."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        generate(Path(self.root))
+        root, is_wheel = Path(self.root), self.target_name == "wheel"
+        if is_wheel:
+            generate(root)
         # An editable installation asks git each time, since the checkout moves on.
         if version != "editable":
             module = runpy.run_path(f"{self.root}/kybern/version.py")
             self._scratch = tempfile.TemporaryDirectory()
             stamp = Path(self._scratch.name, module["BUILD_FILE"])
-            stamp.write_text(module["build_of"](Path(self.root)))
+            stamp.write_text(module["build_of" if is_wheel else "archive_stamp"](root))
             stamp.chmod(0o644)
-            build_data["force_include"][str(stamp)] = f"kybern/{stamp.name}"
+            build_data["force_include"][str(stamp)] = f"kybern/{stamp.name}" if is_wheel else stamp.name
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         if version != "editable":

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 RELEASE = "0.3.0"
-# In a wheel, next to this module.
+# In a wheel, next to this module. In a source archive, at its top.
 BUILD_FILE = "BUILD"
 _PACKAGES = ("kybern", "store", "master", "node", "lab")
 # Changes to other files, such as examples and docs, leave the program as it is.
@@ -64,7 +64,7 @@ def build_of(checkout: Path) -> str:
     """The part of the version after the `+`.
 
     It is `gCOMMIT.TIME` with the commit's time in UTC, followed by `.dirty` if the program has uncommitted changes.
-    For sources without git it is `src.DIGEST`.
+    A source archive says which commit it is. For other sources without git, and an edited archive, it is `src.DIGEST`.
     """
 
     def git(*arguments: str) -> str:
@@ -78,8 +78,22 @@ def build_of(checkout: Path) -> str:
             seconds, commit = git("rev-list", "--timestamp", "--max-count=1", "HEAD").split()
             build = f"g{commit[:10]}.{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(seconds)))}"
             return f"{build}.dirty" if git("status", "--porcelain", "--untracked-files=no", "--", *_PROGRAM) else build
+    digest = _digest(checkout)
+    with contextlib.suppress(OSError, ValueError):
+        build, archived = (checkout / BUILD_FILE).read_text(encoding="ascii").split()
+        if archived == digest:
+            return build
+    return f"src.{digest}"
+
+
+def archive_stamp(checkout: Path) -> str:
+    """The text of `BUILD_FILE` for a source archive of the checkout."""
+    return f"{build_of(checkout)} {_digest(checkout)}\n"
+
+
+def _digest(checkout: Path) -> str:
     digest = hashlib.sha256()
     for path in sorted(path for package in _PACKAGES for path in (checkout / package).rglob("*.py")):
         if not path.is_relative_to(checkout / "kybern" / "pb"):
             digest.update(path.read_bytes())
-    return f"src.{digest.hexdigest()[:10]}"
+    return digest.hexdigest()[:10]

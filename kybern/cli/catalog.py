@@ -3,7 +3,7 @@
 # Each name is a function or a `typer.Typer` in the module of that name in `kybern.cli.commands`.
 SECTIONS = {
     "Set up a cluster": ("cluster", "up", "config", "user", "token", "encryption"),
-    "Run applications": ("compose", "image", "logs", "dashboard"),
+    "Run applications": ("compose", "image", "logs", "dashboard", "examples"),
     "Find out what is wrong": ("status", "why", "requests", "alert", "timeline", "simulate"),
     "Keep data safe": ("backup", "volume", "namespace", "store"),
     "On one machine of the cluster": ("install", "init", "join", "upgrade", "certs", "master", "reset"),

@@ -15,7 +15,7 @@ def units() -> Path:
 
 
 def example() -> Path:
-    """`examples/hello.yaml`."""
+    """`examples/hello.yaml`. The other examples lie beside it."""
     return _first_existing(_PACKAGE / "examples" / "hello.yaml", _CHECKOUT / "examples" / "hello.yaml")
 
 

@@ -53,6 +53,7 @@ EXAMPLES = {
     "image remove": ["shop:1"],
     "logs": ["deploy/web --since 1h", "deploy/web -n shop --follow"],
     "dashboard": ["--ttl 1h"],
+    "examples": [""],
     "status": ["", "--strict -o json", "--checklist"],
     "why": ["deploy/web", "pvc/data -n shop"],
     "alert test": [""],

@@ -68,6 +68,8 @@ def world(tmp_path_factory, equip):
         shutil.copy(f"{key}.pub", laptop.home / ".ssh")
         shutil.copy(wheel, laptop.home)
         laptop.install()
+        # The wheel is all that the user has.
+        laptop("rm -r examples")
         for host in site.values():
             admit(host, key)
         yield laptop, site
@@ -108,7 +110,7 @@ def make_the_cluster(laptop, site, settings):
 def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_cluster(world, equip, tmp_path):
     laptop, site = world
     m1 = site["m1"]
-    (build,) = session("docs/tutorial.md", "What you need")
+    build = " && ".join(session("docs/tutorial.md", "Install the client"))
     push, apply, write = session("docs/tutorial.md", "Run the application")
     with pebble_in(tmp_path, m1.outside(), ADDRESSES["outside"], site["m2"].address) as pebble:
 

@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[3]
 UNITS = sorted((ROOT / "deploy" / "systemd").glob("*.service"))
 # What runs once a day, or for one connection, is no daemon.
 DAEMONS = [unit for unit in UNITS if unit.stem not in ("kybern-renew", "kybern-address@", "kybern-reboot@")]
-SCRIPTS = [ROOT / "deploy" / "install.sh", ROOT / "deploy" / "uninstall.sh", *sorted(ROOT.glob("vagrant/*.sh"))]
+SCRIPTS = sorted([*ROOT.glob("deploy/*.sh"), *ROOT.glob("vagrant/*.sh")])
 
 
 def service(unit: Path) -> configparser.SectionProxy:
@@ -85,6 +85,6 @@ def test_scripts_are_programs_that_bash_can_read(script: Path) -> None:
 
 
 def test_scripts_refuse_options_that_they_do_not_know() -> None:
-    result = subprocess.run([SCRIPTS[1], "--everything"], capture_output=True, text=True, check=False)
+    result = subprocess.run([ROOT / "deploy/uninstall.sh", "--everything"], capture_output=True, text=True, check=False)
     assert result.returncode == 1
     assert result.stderr.startswith("uninstall.sh: ")

@@ -9,7 +9,7 @@ import pytest
 from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.cli.util.findings import table
 from kybern.explain.control_plane import version_skew
-from kybern.version import build_of, from_git_version, git_version, may_be_older, version
+from kybern.version import archive_stamp, build_of, from_git_version, git_version, may_be_older, version
 
 
 @pytest.fixture
@@ -26,6 +26,13 @@ def test_a_checkout_is_named_by_what_git_says_or_by_its_digest_if_git_is_missing
     (sources / "git").write_text("#!/bin/sh\necho 86400 1a2b3c4d5e6f\n")
     (sources / "git").chmod(0o755)
     assert build_of(sources) == "g1a2b3c4d5e.19700102000000.dirty"
+
+
+def test_a_source_archive_has_the_name_of_its_commit_until_it_is_edited(sources):
+    (sources / "BUILD").write_text(f"g1a2b3c4d5e.19700102000000 {archive_stamp(sources).split()[1]}")
+    assert build_of(sources) == "g1a2b3c4d5e.19700102000000"
+    (sources / "kybern/module.py").write_text("a = 2")
+    assert build_of(sources).startswith("src.")
 
 
 def test_a_busy_machine_gives_a_checkout_the_same_name(sources, monkeypatch):

@@ -113,8 +113,8 @@ def read_cluster(folder: Path) -> ClusterFile:
     if not path.exists():
         raise UserError(
             f"there is no {path}: this machine belongs to no cluster yet",
-            "if you have a cluster, run this on a master or on the node concerned. On a new server, `kybern init` "
-            "creates a cluster and `kybern join` joins one; --dir names another folder",
+            "`kybern cluster up root@HOST` creates a cluster from this computer. If you have one, give its kubeconfig "
+            "or run this on a machine of it; --dir names another folder",
         )
     try:
         return load(path, ClusterFile)

@@ -47,7 +47,16 @@ class _Group(_PlainHelp, TyperGroup):
     @override
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         _refuse(ctx, args[0])
+        if args[0] not in self.commands and not ctx.resilient_parsing and (found := _below(ctx, args[0])):
+            ctx.fail(f"No such command {args[0]!r}. Did you mean {' or '.join(found)}?")
         return super().resolve_command(ctx, args)
+
+
+def _below(ctx: Any, word: str) -> list[str]:
+    """The commands of that name in the groups of this one, for somebody who has left the group out."""
+    tree = rendering.walk(ctx.command)
+    paths = (path.split()[1:] for path, _ in tree)
+    return [repr(" ".join(path)) for path in paths if path[-1:] == [word]]
 
 
 def _without_flag_values(command: Any, args: list[str]) -> list[str]:

@@ -96,7 +96,7 @@ class JoiningService(joining_pb2_grpc.JoiningServicer):
         """The bundle of a host that calls from the address `caller`.
 
         Raises:
-            Refused: when the host may not join.
+            JoinRefusedError: when the host may not join.
             StatusError: when the API fails.
         """
         token, holder = await self._verify_token(request.token)

@@ -75,8 +75,8 @@ def parse_query(data: bytes) -> Query:
     """Read a packet.
 
     Raises:
-        Drop: when it is not even the beginning of a question, or is an answer itself.
-        Refusal: when it is not a question that can be answered.
+        NotAQueryError: when it is not even the beginning of a question, or is an answer itself.
+        BadQueryError: when it is not a question that can be answered.
     """
     if len(data) < _HEADER.size:
         raise NotAQueryError

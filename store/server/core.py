@@ -94,7 +94,7 @@ class Core:
         """Commit a command and return its outcome.
 
         Raises:
-            Refused: when the command is too large or beyond the quota, or its outcome is an error.
+            RequestError: when the command is too large or beyond the quota, or its outcome is an error.
             RaftUnavailableError: when it could not be committed, as far as this member knows.
         """
         encoded = command.SerializeToString()
@@ -130,7 +130,7 @@ def require(error: StoreError | None) -> None:
     """Refuse a call when something is wrong with it.
 
     Raises:
-        Refused: when there is an error.
+        RequestError: when there is an error.
     """
     if error is not None:
         raise RequestError(error)

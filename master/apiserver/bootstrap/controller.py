@@ -157,7 +157,7 @@ class BootstrapController:
 
         Raises:
             StatusError: when the API fails.
-            StoreUnavailable: when the store does not answer.
+            StoreUnavailableError: when the store does not answer.
         """
         # Asking for the revision costs a fraction of a list, and an idle cluster's stays the same.
         if (revision := await self._store.revision()) != self._revision:

@@ -77,7 +77,7 @@ async def list_masters(store: StoreClient) -> dict[str, str]:
     """The living masters' names, each with the `host:port` of its REST API.
 
     Raises:
-        StoreUnavailable: when the store does not answer.
+        StoreUnavailableError: when the store does not answer.
     """
     page = await store.range(keys.MASTERS, prefix_end(keys.MASTERS))
     return {

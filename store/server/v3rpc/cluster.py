@@ -70,7 +70,7 @@ async def with_etcd_errors(change: Awaitable[T]) -> T:
     """Wait for a membership change.
 
     Raises:
-        Refused: with etcd's error, when it was refused.
+        RequestError: with etcd's error, when it was refused.
     """
     try:
         return await change
@@ -126,7 +126,7 @@ def peer_address(urls: Sequence[str]) -> str:
     """The address in a member's peer URLs.
 
     Raises:
-        Refused: unless there is exactly one valid peer URL.
+        RequestError: unless there is exactly one valid peer URL.
     """
     if not urls:
         raise RequestError(BAD_URLS)

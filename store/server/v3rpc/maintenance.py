@@ -58,7 +58,7 @@ class MaintenanceService:
         """List, raise or clear alarms of the whole group.
 
         Raises:
-            Refused: for an unsupported alarm type.
+            RequestError: for an unsupported alarm type.
             RaftUnavailableError: when it could not be committed.
         """
         if request.action != pb.AlarmRequest.ACTIVATE and request.alarm == NOSPACE:
@@ -133,7 +133,7 @@ class MaintenanceService:
         """A dump (`store.mvcc.dump`), padded with zeros to whole blocks, and its SHA-256.
 
         Raises:
-            Refused: when it is read too slowly, or the state was replaced (`store.server.v3rpc.snapshot_stream`).
+            RequestError: when it is read too slowly, or the state was replaced (`store.server.v3rpc.snapshot_stream`).
         """
         seal = ChecksumTrailer()
         remaining = self._core.machine.keys.bytes
@@ -150,7 +150,7 @@ class MaintenanceService:
         """Transfer leadership; must be called on the leader.
 
         Raises:
-            Refused: this member does not lead, the other one cannot, or it did not take over in time.
+            RequestError: this member does not lead, the other one cannot, or it did not take over in time.
         """
         await with_etcd_errors(self._core.raft.transfer_leadership(request.targetID))
         return pb.MoveLeaderResponse(header=self._core.header())
@@ -159,7 +159,7 @@ class MaintenanceService:
         """Reject the request: downgrades are not supported.
 
         Raises:
-            Refused: always.
+            RequestError: always.
         """
         raise RequestError(_NO_DOWNGRADE)
 

@@ -41,7 +41,7 @@ async def encode(core: Core, outcome: RangeOutcome, header: kv_pb2.ResponseHeade
     """A `RangeResponse`, encoded.
 
     Raises:
-        Refused: when it is larger than a message can be.
+        RequestError: when it is larger than a message can be.
     """
     if len(outcome.records) <= _CHUNK_RECORDS:
         return encode_range(outcome, header)
@@ -56,7 +56,7 @@ async def encode_deletion(core: Core, outcome: DeleteOutcome, header: kv_pb2.Res
     """A `DeleteRangeResponse`, encoded.
 
     Raises:
-        Refused: when it is larger than a message can be; the keys are still deleted.
+        RequestError: when it is larger than a message can be; the keys are still deleted.
     """
     head = deletion_head(outcome, header)
     if len(outcome.previous) <= _CHUNK_RECORDS:
@@ -101,7 +101,7 @@ class _Joiner:
         """Add a part.
 
         Raises:
-            Refused: when all together are larger than a message can be.
+            RequestError: when all together are larger than a message can be.
         """
         self._parts.append(part)
         self._size += len(part)

@@ -47,7 +47,7 @@ class ClientDump:
         """The next chunk.
 
         Raises:
-            Refused: when it was given up, or the state was replaced.
+            RequestError: when it was given up, or the state was replaced.
         """
         if self._error is not None:
             raise RequestError(self._error)

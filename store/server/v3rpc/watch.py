@@ -143,7 +143,7 @@ class WatchStream:
         """End the stream when this member has had no leader for a while: another member may have one.
 
         Raises:
-            Refused: after some seconds without a leader.
+            RequestError: after some seconds without a leader.
         """
         missed = 0.0
         while True:

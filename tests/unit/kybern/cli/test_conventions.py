@@ -145,7 +145,7 @@ def test_a_script_that_runs_on_a_terminal_gets_no_new_question_either(monkeypatc
 
 def test_a_command_without_its_group_is_answered_with_the_whole_commands():
     done = subprocess.run(
-        [sys.executable, "-m", "kybern.cli.main", "restore"], capture_output=True, text=True, check=False
+        [Path(sys.executable).with_name("kybern"), "restore"], capture_output=True, text=True, check=False
     )
     assert done.returncode == 2
     assert "Did you mean 'cluster restore' or 'backup restore' or" in done.stderr

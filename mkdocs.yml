@@ -37,7 +37,6 @@ nav:
       - Create a cluster: cluster.md
       - Add or remove a node: cluster-changes.md
       - Work as a team: team.md
-      - Install by hand: install.md
       - Cloud and NAT: providers.md
       - Reboot: reboots.md
       - Upgrade: upgrade.md
@@ -102,6 +101,7 @@ nav:
       - Machines:
           - reference/install.md
           - reference/cluster.md
+          - reference/on-a-server.md
           - reference/reboots.md
           - reference/settings.md
           - reference/store.md

@@ -2,11 +2,23 @@
 
 # Each name is a function or a `typer.Typer` in the module of that name in `kybern.cli.commands`.
 SECTIONS = {
-    "Set up a cluster": ("cluster", "up", "config", "user", "token", "encryption"),
+    "Set up a cluster": ("cluster", "config", "user"),
     "Run applications": ("compose", "image", "logs", "dashboard", "examples"),
     "Find out what is wrong": ("status", "why", "requests", "alert", "timeline", "simulate"),
-    "Keep data safe": ("backup", "volume", "namespace", "store"),
-    "On one machine of the cluster": ("install", "init", "join", "upgrade", "certs", "master", "reset"),
+    "Keep data safe": ("backup", "volume", "namespace"),
+    "On a server, as root": (
+        "install",
+        "up",
+        "init",
+        "token",
+        "join",
+        "upgrade",
+        "certs",
+        "encryption",
+        "master",
+        "store",
+        "reset",
+    ),
 }
 # Released commands that help does not show, each with its module.
 HIDDEN = {"apply": "compose_legacy", "delete": "compose_legacy"}

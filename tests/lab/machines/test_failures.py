@@ -44,7 +44,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
 
 def test_kubectl_has_a_context_for_each_master(site: Site) -> None:
-    assert site["m3"](" && ".join(session("docs/install.md", "kubectl"))).count("\nn1 ") == 2
+    assert site["m3"](" && ".join(session("docs/reference/on-a-server.md", "kubectl"))).count("\nn1 ") == 2
 
 
 def test_every_service_answers_grpcurl(site: Site) -> None:
@@ -137,7 +137,7 @@ def test_one_master_continues_when_the_majority_is_lost(site: Site) -> None:
 def test_an_encrypted_backup_is_verified_and_restored(site: Site) -> None:
     m1 = site["m1"]
     m1(ADMIN + "kubectl create secret generic before-the-copy --from-literal=a=b")
-    enable, restart, rewrite = session("docs/security.md", "With one master")
+    enable, restart, rewrite = session("docs/reference/on-a-server.md", "Encrypt Secrets with one master")
     m1(f"{enable} && {restart}")
     until_serving(m1, 3)
     m1(rewrite)

@@ -33,7 +33,7 @@ def broken_links(page: Path) -> Iterator[str]:
 
 def test_relative_links_and_anchors_resolve() -> None:
     pages = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
-    assert ROOT / "docs/install.md" in pages
+    assert ROOT / "docs/tutorial.md" in pages
     assert [f"{page.relative_to(ROOT)}: {link}" for page in pages for link in broken_links(page)] == []
 
 

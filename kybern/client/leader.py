@@ -99,6 +99,8 @@ class LeaderElector:
         # Gap between stepping down and a takeover: covers in-flight requests and clock drift.
         self._margin = duration / 5
         self._seen: tuple[str, float] = ("", 0.0)
+        # The Lease as it was last read, and the store's revision before that.
+        self._last_read: tuple[int, Lease | None] | None = None
 
     async def run(self, lead: Callable[[Leadership], Awaitable[None]]) -> None:
         """Campaign forever; run `lead` while leading and cancel it when leadership is lost."""
@@ -188,14 +190,15 @@ class LeaderElector:
     async def _renew_once(self, now: float) -> bool:
         """Renew for the current duration; False if the Lease is gone."""
         if self._store is not None:
+            alive, revision = await _keep_alive_with_revision(self._store, self._store_lease)
             # Also after a restore from a backup that is older than this store lease.
-            if not await self._store.lease_keep_alive(self._store_lease):
+            if not alive:
                 return False
             if self._ttl != math.ceil(self._duration):
                 await self._prepare_store_lease()
             elif now < self._attached_at + _REWRITE_INTERVAL:
                 # Somebody may have edited or deleted it.
-                if (lease := await self._read()) is None:
+                if (lease := await self._read_at(revision)) is None:
                     return False
                 if lease.metadata.resource_version == self._version:
                     return True
@@ -213,7 +216,7 @@ class LeaderElector:
     async def _is_holder(self) -> bool:
         """After a conflict: an earlier renewal may have been stored although its answer was lost."""
         with contextlib.suppress(StatusError):
-            lease = await self._read()
+            lease = await self._get()
             if lease is None or lease.spec.holder_identity != self._identity:
                 return False
             if lease.spec.lease_transitions != self._transitions:
@@ -228,6 +231,15 @@ class LeaderElector:
                 await self._write(self._version, "", self._transitions)
 
     async def _read(self) -> Lease | None:
+        return await (self._get() if self._store is None else self._read_at(await self._store.revision()))
+
+    async def _read_at(self, revision: int) -> Lease | None:
+        """The Lease as of a revision that the store has just named, or later. An idle cluster's stays the same."""
+        if self._last_read is None or self._last_read[0] != revision:
+            self._last_read = revision, await self._get()
+        return self._last_read[1]
+
+    async def _get(self) -> Lease | None:
         try:
             return decode(await self._client.get(resources.LEASES, self._lease.name, self._lease.namespace), Lease)
         except StatusError as error:
@@ -262,3 +274,15 @@ class LeaderElector:
                 "leaseTransitions": transitions,
             },
         }
+
+
+async def _keep_alive_with_revision(store: StoreClient, lease: int) -> tuple[bool, int]:
+    """Renew a store lease and read the store's revision. Side by side, they take one message to the store."""
+    renewal = asyncio.ensure_future(store.lease_keep_alive(lease))
+    try:
+        revision = await store.revision()
+        return await renewal, revision
+    finally:
+        if not renewal.cancel() and not renewal.cancelled():
+            # Both have failed, perhaps, and one error says it all.
+            renewal.exception()

@@ -26,12 +26,13 @@ from store.server.core import Core, RequestError
 
 log = logging.getLogger(__name__)
 
-# Seconds between checks. A very late check means that the process was suspended.
-_INTERVAL = 0.5
+# Seconds between checks, which is the shortest TTL. The leader also checks at each deadline. A late check means
+# that the process was suspended.
+_INTERVAL = 1.0
 # A timer may fire this much before its time.
 _TIMER_SLACK = 0.002
 # Leases expired per check, matching etcd's leaseRevokeRate.
-_MAX_REVOKES_PER_CHECK = 500
+_MAX_REVOKES_PER_CHECK = 1000
 # A question to the leader: a lease, and whether to renew it. The answer: its remaining seconds.
 _QUESTION = struct.Struct(">q?")
 _ANSWER = struct.Struct(">q")
@@ -95,7 +96,7 @@ class LeaseClock(LeaseObserver):
         renewal could come.
         """
         now = self._clock.monotonic()
-        stopped = now - self._checked_at - (0.0 if self._core.raft.status().trouble else 2 * _INTERVAL)
+        stopped = now - self._checked_at - (0.0 if self._core.raft.status().trouble else _INTERVAL)
         self._checked_at = now
         if stopped > 0:
             self._deadlines = {lease: deadline + stopped for lease, deadline in self._deadlines.items()}

@@ -30,7 +30,8 @@ SERVICES = (kv.SERVICE, watch.SERVICE, lease.SERVICE, cluster.SERVICE, maintenan
 # Bytes of one message: a pipe's may hold several requests.
 _MAX_MESSAGE = 4 * 1024 * 1024
 _READY_INTERVAL = 0.1
-_HEALTH_INTERVAL = 0.5
+# Seconds between two looks for watchers of the health service. A check asks Raft itself.
+_HEALTH_INTERVAL = 1.0
 
 
 @dataclass(slots=True)
@@ -68,7 +69,7 @@ class StoreMember:
         guard = Guard()
         server.grpc.add_generic_rpc_handlers(
             (
-                pipe.pipe_handlers(core, guard),
+                pipe.pipe_handlers(core, lease_clock, guard),
                 kv.kv_handlers(core, guard),
                 watch.watch_handlers(core, hub, guard),
                 lease.lease_handlers(core, lease_clock, guard),
@@ -139,6 +140,7 @@ class StoreMember:
 
     async def _report_health(self) -> None:
         """Keep the health service up to date: serving while there is a leader."""
+        self.server.serving_only_while(lambda: self.core.raft.status().leader is not None)
         reported: bool | None = None
         while True:
             status = self.core.raft.status()
@@ -147,7 +149,7 @@ class StoreMember:
                 reported = leads
                 await self.server.serving(leads)
                 log.info("a leader is known" if leads else status.trouble or "there is no leader")
-            await asyncio.sleep(until_tick(_HEALTH_INTERVAL))
+            await asyncio.sleep(until_tick(_HEALTH_INTERVAL if leads else _HEALTH_INTERVAL / 2))
 
 
 def _backups(config: StoreConfig, core: Core, clock: Clock) -> Backups | None:

@@ -1,4 +1,4 @@
-"""Keep-alives of leases. Their streams are reused: opening one costs both ends more than the renewal does."""
+"""Keep-alives where the pipe does not take them. Streams are reused: opening one costs more than the renewal does."""
 
 from __future__ import annotations
 

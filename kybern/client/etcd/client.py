@@ -1,7 +1,8 @@
 """`StoreClient` over gRPC: etcd v3, plus the pipe if the store supports it.
 
 Writes go through the pipe, which makes retries safe. On a real etcd they are unary calls, and an unknown outcome raises
-`StoreUnavailableError`. Reads, leases and watches use etcd's calls on both.
+`StoreUnavailableError`. Keep-alives and reads of one key take the pipe too, where they share messages. All else uses
+etcd's calls on both.
 """
 
 from __future__ import annotations
@@ -82,13 +83,9 @@ class EtcdClient(StoreClient):
 
     @override
     async def revision(self) -> int:
-        # An in-flight request may have been answered before this call, so wait for the next one.
-        if self._revision_request is None or self._revision_request.done():
-            self._revision_request = asyncio.create_task(self._fetch_revision())
-            self._revision_request.add_done_callback(_retrieve)
-            return await asyncio.shield(self._revision_request)
+        # An in-flight request may have been answered before this call, so share only one that is yet to be made.
         if self._next_revision_request is None or self._next_revision_request.done():
-            self._next_revision_request = asyncio.create_task(self._ask_after(self._revision_request))
+            self._next_revision_request = asyncio.create_task(self._fetch_revision())
             self._next_revision_request.add_done_callback(_retrieve)
         return await asyncio.shield(self._next_revision_request)
 
@@ -157,7 +154,11 @@ class EtcdClient(StoreClient):
 
     @override
     async def lease_keep_alive(self, lease: int) -> bool:
-        return await self._attempts(partial(self._keep_alives.renew, lease), repeatable=True)
+        try:
+            return (await self._pipe.keep_alive(lease, self._timeout)).TTL > 0
+        except (PipeUnsupportedError, StoreRefusedError):
+            # etcd has no pipe, and that of a member up to 0.3.0 refuses keep-alives.
+            return await self._attempts(partial(self._keep_alives.renew, lease), repeatable=True)
 
     @override
     async def lease_revoke(self, lease: int) -> None:
@@ -223,13 +224,11 @@ class EtcdClient(StoreClient):
     # --- internals
 
     async def _fetch_revision(self) -> int:
-        return (await self._read(_REVISION)).header.revision
-
-    async def _ask_after(self, earlier: asyncio.Task[int]) -> int:
-        await asyncio.wait((earlier,))
+        if self._revision_request is not None and not self._revision_request.done():
+            await asyncio.wait((self._revision_request,))
         # Later callers need a new request.
         self._revision_request, self._next_revision_request = self._next_revision_request, None
-        return await self._fetch_revision()
+        return (await self._read(_REVISION)).header.revision
 
     async def _read(self, request: kv_pb2.RangeRequest) -> kv_pb2.RangeResponse:
         try:

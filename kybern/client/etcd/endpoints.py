@@ -31,6 +31,8 @@ T = TypeVar("T")
 CONNECT_TIMEOUT = 1.0
 PROBE_TIMEOUT = 1.0
 PROBE_INTERVAL = 1.0
+# Answers to a call that is made once in that interval may be this much further apart, and still save the probe.
+_PROBE_SLACK = 0.05
 
 _CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     # Lists and event batches can be large; the store limits request sizes.
@@ -136,7 +138,7 @@ class Endpoint:
 
     def heard(self) -> None:
         """Count a response as a successful probe."""
-        self._alive_until = asyncio.get_running_loop().time() + PROBE_INTERVAL
+        self._alive_until = asyncio.get_running_loop().time() + PROBE_INTERVAL + _PROBE_SLACK
 
     def fail(self) -> None:
         """Make all pending calls fail over; the next call reconnects."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +20,7 @@ from kybern.backoff import Backoff
 from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoints
 from kybern.client.etcd.errors import REQUIRE_LEADER, code_of, details, elsewhere, to_caller
 from kybern.client.store import StoreUnavailableError
-from kybern.pb.etcd import kv_pb2
+from kybern.pb.etcd import kv_pb2, lease_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
 from kybern.rpc.streams import send
 from kybern.tasks import spawn
@@ -78,6 +78,12 @@ class PipeClient:
         """Read keys; raises as `txn` does."""
         return (await self._call(pb.PipeCall(range=request), timeout)).range
 
+    async def keep_alive(self, lease: int, timeout: float) -> lease_pb2.LeaseKeepAliveResponse:
+        """Renew a lease, ahead of the calls that wait; raises as `txn` does."""
+        message = pb.PipeCall(keep_alive=lease_pb2.LeaseKeepAliveRequest(ID=lease))
+        # It takes no slot: the store keeps no outcome for it, and a flood of writes must not let a lease expire.
+        return (await self._exchange(message, timeout, self._enqueue_first)).keep_alive
+
     async def close(self) -> None:
         """Close the pipe and fail pending calls."""
         if self._runner is not None:
@@ -88,25 +94,36 @@ class PipeClient:
     # --- calls
 
     async def _call(self, message: pb.PipeCall, timeout: float) -> pb.PipeReply:
+        async with self._slots:
+            return await self._exchange(message, timeout, self._enqueue)
+
+    def _enqueue(self, call: _Call) -> None:
+        self._unsent.append(call)
+        self._wake.set()
+
+    def _enqueue_first(self, call: _Call) -> None:
+        self._unsent.appendleft(call)
+        # One iteration later, so that all that an idle master asks at a tick goes into one message.
+        asyncio.get_running_loop().call_soon(self._wake.set)
+
+    async def _exchange(self, message: pb.PipeCall, timeout: float, enqueue: Callable[[_Call], None]) -> pb.PipeReply:
         if self.unsupported:
             raise PipeUnsupportedError
-        async with self._slots:
-            message.id = self._next_id
-            self._next_id += 1
-            encoded = pb.PipeRequest(calls=(message,)).SerializeToString()
-            call = _Call(message.id, encoded, asyncio.get_running_loop().create_future())
-            self._waiting[call.id] = call
-            self._unsent.append(call)
-            self._wake.set()
-            if self._runner is None or self._runner.done():
-                self._runner = spawn(self._run(), name="store-pipe")
-            try:
-                async with asyncio.timeout(timeout):
-                    reply = await call.future
-            except TimeoutError:
-                raise StoreUnavailableError(f"no answer within {timeout:g} s: {call.trouble}") from None
-            finally:
-                self._waiting.pop(call.id, None)
+        message.id = self._next_id
+        self._next_id += 1
+        encoded = pb.PipeRequest(calls=(message,)).SerializeToString()
+        call = _Call(message.id, encoded, asyncio.get_running_loop().create_future())
+        self._waiting[call.id] = call
+        enqueue(call)
+        if self._runner is None or self._runner.done():
+            self._runner = spawn(self._run(), name="store-pipe")
+        try:
+            async with asyncio.timeout(timeout):
+                reply = await call.future
+        except TimeoutError:
+            raise StoreUnavailableError(f"no answer within {timeout:g} s: {call.trouble}") from None
+        finally:
+            self._waiting.pop(call.id, None)
         if reply.HasField("error"):
             raise to_caller(code_of(reply.error.code), reply.error.message)
         return reply

@@ -15,11 +15,12 @@ from kybern.client.etcd.endpoints import Endpoint, EndpointFailedError, Endpoint
 from kybern.client.etcd.errors import REQUIRE_LEADER, details, elsewhere, to_caller
 from kybern.client.etcd.messages import change
 from kybern.client.store import CompactedError, StoreUnavailableError, WatchBatch
+from kybern.clock import until_tick
 from kybern.pb.etcd import watch_pb2
 from kybern.rpc.streams import send
 from kybern.tasks import spawn
 
-# Seconds between the client's own requests for progress.
+# Seconds between requests for progress. The client asks, because etcd would send it only every ten minutes.
 _PROGRESS_INTERVAL = 5.0
 _Stream = grpc.aio.StreamStreamCall[watch_pb2.WatchRequest, watch_pb2.WatchResponse]
 
@@ -86,7 +87,6 @@ class Watching:
             range_end=self._end,
             start_revision=self._since + 1,
             prev_kv=True,
-            progress_notify=True,
         )
         asking: asyncio.Task[None] | None = None
         try:
@@ -129,7 +129,7 @@ class Watching:
         request = watch_pb2.WatchRequest(progress_request=watch_pb2.WatchProgressRequest())
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_PROGRESS_INTERVAL):
+                async with asyncio.timeout(until_tick(_PROGRESS_INTERVAL)):
                     await self._asked.wait()
             self._asked.clear()
             if not await send(call, request):

@@ -122,6 +122,7 @@ class TlsTransport:
         self._open: dict[str, Connection] = {}
         # Ordered, to keep simulations deterministic.
         self._all: dict[Connection, None] = {}
+        self._connected = asyncio.Event()
         self._listener: Listener | None = None
         self._server: asyncio.Server | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -213,6 +214,7 @@ class TlsTransport:
     def made(self, connection: Connection) -> None:
         """Track a new connection, or close it if this member stopped during the handshake."""
         self._all[connection] = None
+        self._connected.set()
         if self._stopped:
             connection.close()
 
@@ -374,7 +376,10 @@ class TlsTransport:
     async def _watch(self) -> None:
         """Ping all that are connected, and close dead connections."""
         while True:
-            await asyncio.sleep(until_tick(self._ping_every / 2 if self._all else self._ping_every))
+            if not self._all:
+                self._connected.clear()
+                await self._connected.wait()
+            await asyncio.sleep(until_tick(self._ping_every / 2))
             now = self._now()
             for connection in list(self._all):
                 if connection.peer:

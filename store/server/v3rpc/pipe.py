@@ -1,8 +1,8 @@
 """kybern.v1.StorePipe: transactions and reads in bulk.
 
 The transactions of one message become one command in the log (several, when it is long), as the client wrote them; its
-reads share one read barrier. Messages are processed concurrently, so a slow one does not block others; a client that
-stops reading gets backpressure.
+reads share one read barrier, and are answered in one message with its keep-alives. Messages are processed concurrently,
+so a slow one does not block others; a client that stops reading gets backpressure.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import DecodeError
 
-from kybern.pb.etcd import kv_pb2
+from kybern.pb.etcd import kv_pb2, lease_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
 from kybern.rpc.disconnects import is_client_disconnect
 from store.mvcc.alarms import txn_grows
@@ -24,6 +24,7 @@ from store.mvcc.outcomes import BatchOutcome, CallOutcome, PutOutcome, SwapOutco
 from store.mvcc.ranges import check_range
 from store.raft.interface import RaftUnavailableError
 from store.server.core import MAX_REQUEST, Context, Core, Guard, RequestError, ResponseWriter, handlers, unavailable
+from store.server.lease_expiry import LeaseClock
 from store.server.v3rpc.convert import txn_response
 from store.server.v3rpc.range_responses import encode, find
 from store.watch.events import key_value
@@ -44,16 +45,17 @@ _REPLY_TAG = bytes([pb.PipeResponse.REPLIES_FIELD_NUMBER << 3 | 2])
 _MAX_IN_FLIGHT = 64
 
 
-def pipe_handlers(core: Core, guard: Guard) -> Any:
+def pipe_handlers(core: Core, leases: LeaseClock, guard: Guard) -> Any:
     """The service, for adding to a server."""
-    return handlers(SERVICE, {"Pipe": guard.stream(PipeService(core).pipe, bytes)})
+    return handlers(SERVICE, {"Pipe": guard.stream(PipeService(core, leases).pipe, bytes)})
 
 
 class PipeService:
     """Serves any number of pipes."""
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, leases: LeaseClock) -> None:
         self._core = core
+        self._leases = leases
         self._replies = _ReplyEncoder()
 
     async def pipe(self, requests: AsyncIterable[bytes], context: Context) -> None:
@@ -80,6 +82,7 @@ class PipeService:
         work: list[Coroutine[Any, Any, bytes]] = []
         refused: list[pb.PipeReply] = []
         reads: list[pb.PipeCall] = []
+        renewals: list[Coroutine[Any, Any, bytes]] = []
         batch: list[pb.PipeCall] = []
         size = 0
         for call in calls:
@@ -90,6 +93,8 @@ class PipeService:
                 refused.append(_error(call.id, error))
             elif kind == "range":
                 reads.append(call)
+            elif kind == "keep_alive":
+                renewals.append(self._renew(call.id, call.keep_alive.ID))
             else:
                 if batch and (len(batch) >= _BATCH or size + length > _BATCH_BYTES):
                     work.append(self._write_calls(request, batch))
@@ -98,7 +103,9 @@ class PipeService:
                 size += length
         if batch:
             work.append(self._write_calls(request, batch))
-        if reads:
+        if renewals:
+            work.append(_joined([*renewals, self._read(reads)]))
+        elif reads:
             work.append(self._read(reads))
         if refused:
             work.append(_ready(refused))
@@ -141,6 +148,15 @@ class PipeService:
         except RaftUnavailableError as error:
             return _encode([_error(number, unavailable(error)) for number in numbers])
         return self._replies.encode(numbers, outcome.outcomes)
+
+    async def _renew(self, number: int, lease: int) -> bytes:
+        try:
+            ttl = await self._leases.renew(lease)
+        except RequestError as refused:
+            return _encode([_error(number, refused.error)])
+        except RaftUnavailableError as error:
+            return _encode([_error(number, unavailable(error))])
+        return _encode([pb.PipeReply(id=number, keep_alive=lease_pb2.LeaseKeepAliveResponse(ID=lease, TTL=ttl))])
 
     async def _read(self, calls: Sequence[pb.PipeCall]) -> bytes:
         if not all(call.range.serializable for call in calls):
@@ -242,6 +258,11 @@ class _Pipe:
             self._slots.release()
 
 
+async def _joined(parts: Sequence[Coroutine[Any, Any, bytes]]) -> bytes:
+    """The replies of jobs that run side by side, and so share a round of ReadIndex."""
+    return b"".join(await asyncio.gather(*parts))
+
+
 async def _ready(replies: list[pb.PipeReply]) -> bytes:
     return _encode(replies)
 
@@ -275,6 +296,8 @@ def _check(call: pb.PipeCall, kind: str | None, length: int) -> StoreError | Non
         return TOO_LARGE
     if kind in ("txn", "swap"):
         # The machine checks it, as it must anyway.
+        return None
+    if kind == "keep_alive":
         return None
     return check_range(call.range) if kind == "range" else EMPTY_KEY
 

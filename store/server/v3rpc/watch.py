@@ -19,7 +19,7 @@ SERVICE = "etcdserverpb.Watch"
 
 # Seconds between progress notifications, and between leader checks.
 PROGRESS_INTERVAL = 5.0
-_LEADER_INTERVAL = 0.5
+_LEADER_INTERVAL = 1.0
 # Seconds without a leader after which streams that require one are ended.
 _NO_LEADER_TIMEOUT = 3.0
 # About how large a response may grow, in bytes: well below what clients accept at most.
@@ -129,7 +129,7 @@ class WatchStream:
     async def report_progress(self) -> None:
         """Send progress to the watches that asked for it, when nothing else was sent meanwhile."""
         while True:
-            await asyncio.sleep(PROGRESS_INTERVAL)
+            await asyncio.sleep(until_tick(PROGRESS_INTERVAL))
             if self._controls:
                 # The client is not reading, so queue nothing more.
                 continue

@@ -157,3 +157,16 @@ def test_leader_starts_a_new_term_with_a_valid_fence_after_losing(what: str) -> 
         await election.api.create(resources.CONFIG_MAPS, config_map("one"), fence=election.terms[1][1].fence())
 
     run(scenario)
+
+
+def test_neither_leader_nor_candidate_reads_the_lease_while_the_store_is_unchanged(monkeypatch) -> None:
+    async def scenario(election: Election) -> None:
+        await election.join("m1")
+        await election.join("m2")
+        await asyncio.sleep(2)
+        with monkeypatch.context() as patched:
+            patched.setattr(LocalClient, "get", None)
+            await asyncio.sleep(60)
+        assert (election.leading, len(election.terms)) == ({"m1"}, 1)
+
+    run(scenario)

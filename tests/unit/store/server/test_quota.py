@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kybern.clock import SystemClock
 from kybern.pb.etcd.maintenance_pb2 import NOSPACE
 from kybern.pb.v1.store_pipe_pb2 import PipeCall, PipeRequest, PipeResponse, StoreCommand, Swap
 from store.mvcc.alarms import AT_QUOTA, as_shown
@@ -12,6 +13,7 @@ from store.mvcc.outcomes import DeleteOutcome, PutOutcome, TxnOutcome
 from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Member
 from store.server.core import Core, RequestError
+from store.server.lease_expiry import LeaseClock
 from store.server.v3rpc.pipe import PipeService
 from tests.local_raft import LocalRaft
 from tests.unit.store.driver import delete, put, txn
@@ -92,7 +94,7 @@ async def test_a_batch_at_the_quota_is_refused_call_by_call() -> None:
         PipeCall(id=4, swap=Swap(key=b"d", value=b"v" * 2000), reserve=True),
     ]
     request = PipeRequest(client=1, calls=calls)
-    (work,) = PipeService(core).work(request.SerializeToString(), request)
+    (work,) = PipeService(core, LeaseClock(core, SystemClock())).work(request.SerializeToString(), request)
     refused = {r.id: r.error.message for r in PipeResponse.FromString(await work).replies if r.HasField("error")}
     assert refused == dict.fromkeys((1, 3), f"{NO_SPACE.message}; quota_bytes is 1000")
     assert list(core.machine.keys.live) == [b"d"]

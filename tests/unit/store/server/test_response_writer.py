@@ -9,12 +9,14 @@ from typing import Any
 
 import pytest
 
+from kybern.clock import SystemClock
 from kybern.pb.etcd import watch_pb2
 from kybern.pb.v1 import store_pipe_pb2 as pb
 from store.mvcc.errors import NO_LEADER
 from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Member
 from store.server.core import Core, RequestError, ResponseWriter
+from store.server.lease_expiry import LeaseClock
 from store.server.v3rpc.pipe import PipeService
 from store.server.v3rpc.watch import WatchService, WatchStream
 from store.watch.hub import WatchHub
@@ -63,7 +65,7 @@ async def _stream(kind: str, context: Any) -> None:
     else:
         async with aclosing(pipe_requests()) as requests:
             with pytest.raises(RequestError, match="client number"):
-                await PipeService(core).pipe(requests, context)
+                await PipeService(core, LeaseClock(core, SystemClock())).pipe(requests, context)
 
 
 @pytest.mark.parametrize("kind", ["watch", "pipe"])

@@ -10,11 +10,13 @@ from typing import Any
 import grpc.aio
 import pytest
 
+from kybern.clock import SystemClock
 from kybern.pb.v1 import store_pipe_pb2 as pb
 from store.mvcc.outcomes import RangeOutcome
 from store.mvcc.state_machine import StoreMachine
 from store.raft.interface import Applied, Member
 from store.server.core import Core
+from store.server.lease_expiry import LeaseClock
 from store.server.v3rpc.convert import range_response
 from store.server.v3rpc.pipe import PipeService, varint
 from tests.local_raft import LocalRaft
@@ -39,7 +41,9 @@ class Served:
         self.machine = StoreMachine()
         # Of the last answer: the numbers and the first revision of each run of swaps.
         self.runs: list[tuple[list[int], int]] = []
-        self.service = PipeService(Core(self.raft, self.machine, "test"))
+        core = Core(self.raft, self.machine, "test")
+        self.machine.lease_observer = leases = LeaseClock(core, SystemClock())
+        self.service = PipeService(core, leases)
 
     async def ask(self, *calls: pb.PipeCall) -> dict[int, pb.PipeReply]:
         await self.raft.start(self.machine)

@@ -26,7 +26,7 @@ from pathlib import Path
 from kybern import clock_jumps, command
 from kybern.clock import SystemClock
 from kybern.process import logs, stalls
-from kybern.tasks import spawn
+from kybern.tasks import spawn, spawn_supervised
 
 log = logging.getLogger(__name__)
 
@@ -208,8 +208,12 @@ def thaw_gc() -> None:
 
 def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str, log_format: logs.LogFormat) -> int:
     """Run a daemon's coroutine on uvloop until it returns; the result is the process's exit code."""
-    from kybern.process.event_loop import EventLoop  # noqa: PLC0415 - commands import this module where there is no uvloop
+    # Commands import this module too, also where there is no uvloop.
+    from kybern.process import late_imports, memory  # noqa: PLC0415
+    from kybern.process.event_loop import EventLoop  # noqa: PLC0415
 
+    late_imports.pin()
+    memory.use_one_arena()
     journal = "JOURNAL_STREAM" in os.environ
     logs.setup(log_level, log_format, journal=journal)
     _raise_nofile_limit()
@@ -220,10 +224,12 @@ def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str,
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, daemon.stop)
         watching = spawn(clock_jumps.watch(SystemClock()), name="clock-jumps")
+        tidying = spawn_supervised(memory.keep_tidy, name="tidying memory")
         try:
             await main(daemon)
         finally:
             watching.cancel()
+            tidying.cancel()
 
     try:
         with asyncio.Runner(loop_factory=EventLoop) as runner:

@@ -131,6 +131,8 @@ class WatchOptions:
     send_initial_events: bool = False
     # Send only one of this many bookmarks; with 0, none.
     bookmark_every: int = 1
+    # Send them also while the revision stays the same. They tell a client across a network that its watch is alive.
+    repeat_bookmarks: bool = True
     # Of Nodes: leave out changes of nothing but the times of heartbeats.
     skip_heartbeats: bool = False
     # Is given a way to ask whether the watch's reader has taken every change that the watch cache has.

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from kybern.client.etcd import EtcdClient
 from kybern.client.store import StoreRefusedError, StoreUnavailableError
+from kybern.clock import until_tick
 
 log = logging.getLogger(__name__)
 
@@ -28,4 +29,4 @@ async def follow_members(store: EtcdClient, on_members: Callable[[Mapping[str, s
             log.debug("cannot list the members of the store: %s", error)
             await asyncio.sleep(_RETRY_INTERVAL)
         else:
-            await asyncio.sleep(_INTERVAL)
+            await asyncio.sleep(until_tick(_INTERVAL))

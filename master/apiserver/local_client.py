@@ -61,7 +61,9 @@ class LocalClient(Client):
     async def watch(
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncGenerator[Sequence[WatchEvent], None]:
-        options = WatchOptions(labels=labels, fields=fields, resource_version=str(since), bookmarks=True)
+        options = WatchOptions(
+            labels=labels, fields=fields, resource_version=str(since), bookmarks=True, repeat_bookmarks=False
+        )
         target = await self._read_target(resource, namespace)
         # Closed here, not whenever the garbage collector runs: an abandoned watch would be filled until then.
         async with aclosing(self._handlers.watch(self._user, target, options)) as batches:

@@ -206,6 +206,7 @@ class Reader:
             since = cacher.revision
             initial = list(cache.candidates(selection))
         watcher = cache.watch(selection, since, cacher.revision, skip_heartbeats=options.skip_heartbeats)
+        watcher.repeats_bookmarks = options.repeat_bookmarks
         # Watches that start together, as after a restart, must not get their rare bookmarks together.
         cache.send_bookmarks(watcher, options.bookmark_every, next(self._watches))
         if options.on_start is not None:

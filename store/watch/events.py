@@ -5,10 +5,11 @@ Concatenating encoded protobuf messages merges them, so a response is just its h
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from kybern.pb.etcd import mvcc_pb2, watch_pb2
+from kybern.process import memory
 from store.mvcc.records import Record
 
 # A change and the key's previous record, captured at dispatch because compaction cuts the chain.
@@ -45,6 +46,12 @@ class EventEncoder:
         # Reused, because new messages cost three times as much.
         self._forms = _forms()
         self._filled = 0
+        memory.register(self)
+
+    def tidy(self) -> Iterator[None]:
+        """Empty the cache, which also keeps records alive that have been compacted."""
+        self._cache, self._bytes = {}, 0
+        yield
 
     def encode(self, pair: Pair, *, with_previous: bool) -> bytes:
         """A `WatchResponse` with only this change, for concatenation."""

@@ -19,7 +19,7 @@ from kybern.clock import Clock, SystemClock, until_tick
 from master.storage import keys, paging
 from master.storage.cache import history
 from master.storage.cache.backfill import backfill
-from master.storage.cache.packed import PackedEntry
+from master.storage.cache.packed import PackedEvent
 from master.storage.cache.resource import Listener, ResourceCache
 from master.storage.entry import Entry, UnreadableError, from_store
 from master.storage.store import Storage
@@ -385,7 +385,7 @@ class Cacher:
 
     async def _bookmarks(self) -> None:
         while True:
-            await asyncio.sleep(BOOKMARK_INTERVAL)
+            await asyncio.sleep(until_tick(BOOKMARK_INTERVAL))
             for cache in self._caches.values():
                 for watcher in cache.bookmarked:
                     watcher.bookmark(self.revision)
@@ -424,7 +424,7 @@ def _entry(cache: ResourceCache, key: bytes, change: Change) -> Entry | None:
         log.error("%s", error)  # noqa: TRY400 - its text says all
         cache.set_unreadable(key, error)
         return None
-    return PackedEntry(entry) if entry is not None and cache.resource == EVENTS else entry
+    return PackedEvent(entry) if entry is not None and cache.resource == EVENTS else entry
 
 
 def _stale() -> StatusError:

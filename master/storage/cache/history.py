@@ -5,11 +5,13 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 
+from kybern.process import memory
+from master.storage.cache.packed import MAX_DICTIONARY_BYTES, PackedEntry
 from master.storage.cache.watcher import CacheEvent
 
-# The limits for one resource.
+# The limits for one resource. They count documents at their full size, also once they are compressed.
 RING_EVENTS = 10_000
 RING_BYTES = 16 * 1024 * 1024
 # The limit for all of them together: rollouts alone fill the rings of six resources.
@@ -26,6 +28,11 @@ class History:
         self.floor = floor
         self.events: deque[CacheEvent] = deque()
         self.size = 0
+        # Changes up to the first revision are compressed. The second was the newest at the last `tidy`.
+        self._packed_until = self._tidied_at = 0
+        # The objects of a resource are much alike, so the first serves to compress all.
+        self._dictionary = b""
+        memory.register(self)
 
     def append(self, event: CacheEvent) -> None:
         """Remember a change, and forget what exceeds the limits for one resource."""
@@ -41,6 +48,27 @@ class History:
         self.size -= size
         self.floor = dropped.revision
         return size
+
+    def tidy(self) -> Iterator[None]:
+        """Compress the versions that had been replaced by the last call. Watchers that keep up have had them."""
+        until, self._tidied_at = self._tidied_at, self.events[-1].revision if self.events else 0
+        if until <= self._packed_until:
+            return
+        # Each object's last change so far, whose new version is the old one of its next.
+        last: dict[bytes, CacheEvent] = {}
+        for event in list(takewhile(lambda event: event.revision <= until, self.events)):
+            old = event.old
+            event.forget_copies()
+            if old is not None and not isinstance(old, PackedEntry):
+                self._dictionary = self._dictionary or old.raw[:MAX_DICTIONARY_BYTES]
+                event.old = PackedEntry(old, self._dictionary)
+                if (earlier := last.get(old.key)) is not None and earlier.new is old:
+                    earlier.new = event.old
+                    earlier.forget_copies()
+                yield
+            if event.new is not None:
+                last[event.new.key] = event
+        self._packed_until = until
 
     def since(self, revision: int) -> Iterator[CacheEvent]:
         """The changes after a revision."""

@@ -1,4 +1,4 @@
-"""Events in the cache, compressed: they outnumber all other objects, are much alike, and are seldom read."""
+"""Compressed entries, for what is numerous, much alike and seldom read: Events, and replaced versions of objects."""
 
 from __future__ import annotations
 
@@ -21,28 +21,43 @@ _DICTIONARY = (
     b'"fieldPath":"spec.containers{}","kind":"Pod","name":"","resourceVersion":""},"lastTimestamp":"","message":"",'
     b'"reason":"","reportingComponent":"","reportingInstance":"","source":{"component":"","host":""},"type":"Normal"}'
 )
-# No header, and a small window: setting up the default one takes longer than compressing an event.
-_WINDOW = -11
+# zlib's largest window holds a dictionary of this size and as much of a document.
+MAX_DICTIONARY_BYTES = 16 << 10
+
+
+def _window(dictionary: bytes) -> int:
+    """No header, and no larger a window than needed: setting up the default one takes longer than compressing."""
+    return -min(max(len(dictionary).bit_length() + 1, 11), zlib.MAX_WBITS)
 
 
 class PackedEntry(Entry):
-    """An entry that unpacks its document and field values each time they are read."""
+    """An entry that unpacks its document each time it is read. `dictionary` is a text that resembles the document."""
 
-    __slots__ = ("_packed", "_values")
+    __slots__ = ("_dictionary", "_packed")
 
-    def __init__(self, entry: Entry) -> None:
+    def __init__(self, entry: Entry, dictionary: bytes) -> None:
+        self._dictionary = dictionary
         super().__init__(entry.key, entry.namespace, entry.name, entry.raw, entry.revision)
-        self._values = ""
 
     @property
     def raw(self) -> bytes:
         """The document."""
-        return zlib.decompressobj(_WINDOW, _DICTIONARY).decompress(self._packed)
+        return zlib.decompressobj(_window(self._dictionary), self._dictionary).decompress(self._packed)
 
     @raw.setter
     def raw(self, document: bytes) -> None:
-        compressor = zlib.compressobj(wbits=_WINDOW, memLevel=4, zdict=_DICTIONARY)
+        compressor = zlib.compressobj(wbits=_window(self._dictionary), memLevel=4, zdict=self._dictionary)
         self._packed = compressor.compress(document) + compressor.flush()
+
+
+class PackedEvent(PackedEntry):
+    """An Event, whose field values are packed too."""
+
+    __slots__ = ("_values",)
+
+    def __init__(self, entry: Entry) -> None:
+        super().__init__(entry, _DICTIONARY)
+        self._values = ""
 
     def fields(self, resource: Resource) -> Mapping[str, str]:
         """The values for field selectors. One `kubectl describe` asks every event, so no dictionary is kept."""

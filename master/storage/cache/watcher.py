@@ -58,6 +58,10 @@ class CacheEvent:
             self._gone = self.old.at(self.revision)
         return self._gone
 
+    def forget_copies(self) -> None:
+        """Drop the documents that are kept ready for watchers; they are made again for one that resumes."""
+        self._gone, self._unfiltered = b"", None
+
     def only_heartbeat(self) -> bool:
         """Whether a Node has changed in nothing but the times of its conditions' heartbeats and its findings."""
         if self._heartbeat is None:
@@ -94,8 +98,22 @@ class Watcher:
 
     # Together in memory: a change or a bookmark visits thousands of watchers.
     __slots__ = (
-        "_backlog", "_backlog_bytes", "_bookmark_due", "_bookmark_every", "_ended", "_namespace", "_revision", "_since",
-        "_skipped_bookmarks", "_unfiltered", "_unread_bookmarks", "_waiting", "_wake", "selection",
+        "_backlog",
+        "_backlog_bytes",
+        "_bookmark_due",
+        "_bookmark_every",
+        "_bookmarked",
+        "_ended",
+        "_namespace",
+        "_revision",
+        "_since",
+        "_skipped_bookmarks",
+        "_unfiltered",
+        "_unread_bookmarks",
+        "_waiting",
+        "_wake",
+        "repeats_bookmarks",
+        "selection",
     )  # fmt: skip
 
     def __init__(self, selection: Selection, since: int, revision: int) -> None:
@@ -111,6 +129,9 @@ class Watcher:
         # The client gets one of this many bookmarks.
         self._bookmark_every = 1
         self._skipped_bookmarks = 0
+        # Whether the client gets a bookmark for a revision again, as a sign of life; and the revision of its last.
+        self.repeats_bookmarks = True
+        self._bookmarked = -1
         self._wake = asyncio.Event()
         self._waiting = False
         self._ended: StatusError | None = None
@@ -141,8 +162,8 @@ class Watcher:
         """Schedule a bookmark: every change up to `revision` has been offered."""
         self._revision = revision
         self._skipped_bookmarks += 1
-        if self._skipped_bookmarks >= self._bookmark_every:
-            self._skipped_bookmarks = 0
+        if self._skipped_bookmarks >= self._bookmark_every and (self.repeats_bookmarks or revision != self._bookmarked):
+            self._skipped_bookmarks, self._bookmarked = 0, revision
             self._bookmark_due = True
             self._wake.set()
         if not self._wake.is_set():

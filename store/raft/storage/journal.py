@@ -15,12 +15,13 @@ import os
 import re
 import struct
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from kybern.atomic_file import sync_directory
 from kybern.daemon import StartupError
+from kybern.process import memory
 from store.raft import failpoints
 from store.raft.storage import segments
 from store.raft.storage.datadir import ADVICE
@@ -83,6 +84,9 @@ class Journal:
         self._lengths = array("I")
         self._cache: dict[int, bytes] = {}
         self._cache_bytes = 0
+        # The durable index at the last `tidy`.
+        self._tidied_at = 0
+        memory.register(self)
         # Entries up to here have been taken into a batch.
         self._taken = FIRST_BASE_INDEX
         self._writing: Batch | None = None
@@ -463,6 +467,14 @@ class Journal:
         ):
             raise CorruptJournalError(self._directory / _file_name(number), start, f"entry {index} fails its checksum")
         return payload
+
+    def tidy(self) -> Iterator[None]:
+        """Drop the payloads that were durable at the last call. Only a member that is far behind still needs them."""
+        # Raft looks at the last entry all the time.
+        before, self._tidied_at = min(self._tidied_at, self.durable_index), self.durable_index
+        self._cache = {index: payload for index, payload in self._cache.items() if index >= before}
+        self._cache_bytes = sum(map(len, self._cache.values()))
+        yield
 
     def _evict(self) -> None:
         while self._cache_bytes > self._cache_limit:

@@ -71,3 +71,16 @@ async def test_a_bookmark_is_not_older_than_the_change_before_it() -> None:
     watching.bookmark(1)
     put(cache, entry("a", 2))
     assert [(e.type, e.revision) for e in await watching.next()] == [(EventType.ADDED, 2), (EventType.BOOKMARK, 2)]
+
+
+async def test_watcher_that_needs_no_sign_of_life_gets_one_bookmark_for_a_revision() -> None:
+    watching = ResourceCache(resources.PODS).watch(PODS, 0, 0)
+    watching.repeats_bookmarks = False
+    watching.bookmark(3)
+    assert [event.revision for event in await watching.next()] == [3]
+    reading = asyncio.create_task(watching.next())
+    await asyncio.sleep(0)
+    watching.bookmark(3)
+    assert watching.is_current()
+    watching.bookmark(4)
+    assert [event.revision for event in await reading] == [4]

@@ -13,7 +13,7 @@ from kybern.api.errors import StatusError
 from kybern.client.interface import EventType
 from master.storage import keys
 from master.storage.cache import history
-from master.storage.cache.packed import PackedEntry
+from master.storage.cache.packed import PackedEvent
 from master.storage.cache.resource import ResourceCache
 from master.storage.cache.selection import Selection, select
 from master.storage.entry import Entry
@@ -105,7 +105,7 @@ def test_busy_resources_share_one_budget_and_leave_quiet_ones_their_history() ->
 
 def test_a_packed_event_reads_and_matches_like_a_plain_one() -> None:
     document = {"metadata": {"name": "e"}, "involvedObject": {"name": "web"}, "type": "Warning", "message": "ä" * 9000}
-    event = PackedEntry(Entry(b"key", "default", "e", msgspec.json.encode(document), 1))
+    event = PackedEvent(Entry(b"key", "default", "e", msgspec.json.encode(document), 1))
     assert event.document() == document
     selectors = ("type=Warning", "involvedObject.name=web,type!=Normal", "involvedObject.name=e", "reason=")
     assert [select(resources.EVENTS, "", "", text).matches(event) for text in selectors] == [True, True, False, True]

@@ -414,3 +414,16 @@ def _refusing_zeros(code: int) -> Callable[..., int]:
 
 def _full() -> int:
     raise OSError(28, "No space left on device")
+
+
+def test_tidying_keeps_only_the_payloads_that_are_new_or_not_durable(tmp_path: Path) -> None:
+    journal = opened(tmp_path)
+    fill(journal, 2, 9)
+    list(journal.tidy())
+    assert list(journal._cache) == list(range(2, 10))
+    journal.append(10, 1, payload(10, 1))
+    for _ in range(2):
+        list(journal.tidy())
+    assert list(journal._cache) == [9, 10]
+    assert contents(journal) == expected(2, 10)
+    journal.close()

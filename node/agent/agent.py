@@ -13,7 +13,7 @@ from kybern.client import kinds
 from kybern.client.events import WARNING, EventRecorder
 from kybern.client.informer import Informers
 from kybern.client.interface import Client
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.live import LiveSettings
 from kybern.config.models import FakeRuntime, NodeConfig
 from kybern.config.rules import thresholds
@@ -426,7 +426,7 @@ class Agent:
         while True:
             with contextlib.suppress(ContainerRuntimeError):
                 self.registration.images = node_images(await self._runtime.images())
-            await asyncio.sleep(_IMAGE_LIST_INTERVAL)
+            await asyncio.sleep(until_tick(_IMAGE_LIST_INTERVAL))
 
     async def ready(self) -> None:
         """Wait until the node is registered and the runtime answers."""

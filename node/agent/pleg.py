@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from kybern.backoff import Backoff
+from kybern.clock import until_tick
 from node.network.interface import NetworkError, PodNetwork
 from node.runtime.interface import Container, ContainerRuntimeError, ContainerState, Runtime, RuntimeEvent, Sandbox
 
@@ -156,7 +157,7 @@ class PLEG:
     async def _tick(self) -> None:
         while True:
             self._request_relist(_ALL)
-            await asyncio.sleep(RELIST_INTERVAL)
+            await asyncio.sleep(until_tick(RELIST_INTERVAL))
 
     async def _read_loop(self) -> None:
         backoff = Backoff(base=0.2, cap=5.0)

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from kybern.api.types import Node
+from kybern.clock import until_tick
 from node.agent.context import NodeContext
 from node.agent.state.model import is_live
 from node.network.interface import NetworkError
@@ -39,7 +40,7 @@ async def follow_pod_range(context: NodeContext, node: Callable[[], Awaitable[No
         sandboxes = [s for pod in context.pleg.pods().values() for s in pod.sandboxes if s.ready]
         strays = [s for s in sandboxes if is_outside(context.pleg.address(s.id), pod_cidr)]
         await asyncio.gather(*(_end(context, sandbox, pod_cidr) for sandbox in strays))
-        await asyncio.sleep(_INTERVAL)
+        await asyncio.sleep(until_tick(_INTERVAL))
 
 
 async def _end(context: NodeContext, sandbox: Sandbox, pod_cidr: str) -> None:

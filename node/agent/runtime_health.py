@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Callable
 
 from kybern import reasons
+from kybern.clock import until_tick
 from kybern.findings import Finding
 from kybern.formatting import sentence
 from kybern.problems import FindingSet
@@ -71,7 +72,7 @@ class RuntimeHealth:
                 if due and (trials is None or trials.done()):
                     trials = tasks.create_task(self._try_sandboxes(), name="trial sandbox")
                 self._judge()
-                await asyncio.sleep(_RETRY_INTERVAL if self._no_answer else _INTERVAL)
+                await asyncio.sleep(_RETRY_INTERVAL if self._no_answer else until_tick(_INTERVAL))
 
     async def _ask(self) -> str:
         try:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
+from kybern.clock import until_tick
 from kybern.config.rules.thresholds import Threshold
 from node.disk import policy
 from node.disk.policy import Amount, Item, Levels
@@ -69,7 +70,7 @@ class DiskOwner:
     async def run(self) -> None:
         """Keep the reserve of each disk free, until cancelled."""
         while True:
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(until_tick(INTERVAL))
             await self.give_way()
 
     async def give_way(self, pressed: Collection[Path] = ()) -> None:

@@ -8,14 +8,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import dataclass, field
-
-from aiohttp import web
+from typing import TYPE_CHECKING
 
 from kybern import reasons
 from kybern.key import Key
 from kybern.problems import problems
 from node.findings import on_node, warning
 from node.network.informers import NetworkInformers
+
+if TYPE_CHECKING:
+    from aiohttp import web
 
 log = logging.getLogger(__name__)
 
@@ -104,6 +106,8 @@ class HealthCheckServer:
                 await self._start(port, check)
 
     async def _start(self, port: int, check: _Check) -> None:
+        from aiohttp import web  # noqa: PLC0415 - loaded at the first use
+
         async def answer(_: web.Request) -> web.Response:
             return health_response(check.service, check.endpoints)
 
@@ -137,6 +141,8 @@ class HealthCheckServer:
 
 def health_response(service: Key, endpoints: int) -> web.Response:
     """What load balancers read: the status; and people: the rest."""
+    from aiohttp import web  # noqa: PLC0415 - loaded at the first use
+
     body = {
         "service": {"namespace": service.namespace, "name": service.name},
         "localEndpoints": endpoints,

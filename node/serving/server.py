@@ -8,12 +8,9 @@ import secrets
 import ssl
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import NamedTuple
-
-from aiohttp import web
+from typing import TYPE_CHECKING, NamedTuple
 
 from kybern.api import resources
-from kybern.api.errors import StatusError
 from kybern.client.interface import Client
 from kybern.clock import Clock
 from kybern.config.models import Tls
@@ -22,7 +19,7 @@ from kybern.rpc.server import ABSTRACT_SOCKET_PREFIX, HANDSHAKE_TIMEOUT
 from kybern.tasks import spawn
 from kybern.tls import server_context
 from node.images.service import BlobService
-from node.runtime.interface import ContainerRuntimeError, Runtime
+from node.runtime.interface import Runtime
 from node.serving.auth import DelegatingAuth
 from node.serving.multiplexer import Multiplexer
 from node.serving.service import NodeAgentServer, NodeAgentService
@@ -30,7 +27,8 @@ from node.serving.stats import KubeletEndpoints, Page
 from node.serving.trust import TrustedCas
 from node.serving.tunnels import TunnelOpener
 
-_IDLE_TIMEOUT = 90
+if TYPE_CHECKING:
+    from aiohttp import web
 
 
 class Served(NamedTuple):
@@ -38,6 +36,26 @@ class Served(NamedTuple):
 
     service: NodeAgentService
     tunnels: TunnelOpener
+
+
+class _Pages:
+    """Makes the HTTP server for its first connection. It takes 7 MB, and only monitoring asks for these pages."""
+
+    def __init__(self, pages: KubeletEndpoints, auth: DelegatingAuth, trusted: TrustedCas) -> None:
+        self._parts = pages, auth, trusted
+        self._server: web.Server | None = None
+
+    def __call__(self) -> asyncio.BaseProtocol:
+        if self._server is None:
+            from node.serving.https import page_server  # noqa: PLC0415
+
+            self._server = page_server(*self._parts)
+        return self._server()
+
+    async def aclose(self) -> None:
+        if self._server is not None:
+            self._server.pre_shutdown()
+            await self._server.shutdown(1.0)
 
 
 @contextlib.asynccontextmanager
@@ -69,8 +87,6 @@ async def serving(
     port = Multiplexer(address, f"\0{grpc}", f"\0{https}", freebind=freebind)
     auth = DelegatingAuth(client, node, clock, revoked)
     trusted = TrustedCas(tls.ca, on_write=auth.forget, on_removal=port.disconnect)
-    handler = partial(_handle, agent.service.pages, auth, trusted)
-    pages = web.Server(handler, access_log=None, keepalive_timeout=_IDLE_TIMEOUT)
     tunnels = TunnelOpener(tls, f"\0{grpc}")
     async with contextlib.AsyncExitStack() as stack:
         # They stop last, so that open calls can finish.
@@ -78,41 +94,16 @@ async def serving(
         stack.push_async_callback(tunnels.stop)
         await agent.start()
         stack.push_async_callback(agent.stop)
+        pages = await stack.enter_async_context(contextlib.aclosing(_Pages(agent.service.pages, auth, trusted)))
         listener = await asyncio.get_running_loop().create_unix_server(
             pages, f"\0{https}", backlog=1024, ssl=context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT
         )
-        stack.push_async_callback(pages.shutdown, 1.0)
-        stack.callback(pages.pre_shutdown)
         stack.callback(listener.close)
         await port.start()
         following = spawn(trusted.run(), name="trusted-cas")
         stack.push_async_callback(asyncio.wait, [following])
         stack.callback(following.cancel)
         yield Served(agent.service, tunnels)
-
-
-async def _handle(
-    pages: KubeletEndpoints, auth: DelegatingAuth, trusted: TrustedCas, request: web.BaseRequest
-) -> web.Response:
-    path = request.path.strip("/")
-    tls = request.get_extra_info("ssl_object")
-    certificate = tls and tls.getpeercert(True)
-    if not trusted.accepts(certificate):
-        certificate = None
-    try:
-        await auth.check(certificate, request.headers.get("Authorization", ""), path)
-        if request.method not in ("GET", "HEAD"):
-            return web.Response(status=405, text="These pages are read-only.\n", headers={"Allow": "GET, HEAD"})
-        page = await pages.get(path)
-    except StatusError as error:
-        refusal = web.Response(status=error.code, text=f"{error}\n")
-        refusal.force_close()
-        return refusal
-    except ContainerRuntimeError as failure:
-        return web.Response(status=503, text=f"{failure}\n")
-    if page is None:
-        return web.Response(status=404, text="The node has no such page.\n")
-    return web.Response(body=page.data, headers={"Content-Type": page.content_type})
 
 
 async def _pods(client: Client, node: str) -> Page:

@@ -12,6 +12,7 @@ from pathlib import Path
 from cryptography import x509
 
 from kybern import pki
+from kybern.clock import until_tick
 from kybern.daemon import StartupError
 from kybern.tls import file_stamp
 
@@ -31,7 +32,7 @@ class TrustedCas:
     async def run(self) -> None:
         """Follow the file until cancelled."""
         while True:
-            await asyncio.sleep(CHECK_INTERVAL)
+            await asyncio.sleep(until_tick(CHECK_INTERVAL))
             self._reload()
 
     def accepts(self, der: bytes | None) -> bool:

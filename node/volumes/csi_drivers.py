@@ -26,6 +26,7 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.kinds.storage import CSI_NODES
 from kybern.api.types import Node
 from kybern.client.interface import Client
+from kybern.clock import until_tick
 from kybern.formatting import sentence
 from kybern.pb.csi import csi_pb2 as pb
 from kybern.pb.csi import csi_pb2_grpc, registration_pb2_grpc
@@ -133,7 +134,7 @@ class DriverRegistry:
                         log.warning("cannot follow the storage drivers: %s", error)
                         if not (isinstance(error, StatusError) and error.transient):
                             _report(f"The node cannot register its storage drivers: {sentence(str(error))}.")
-                await asyncio.sleep(_INTERVAL)
+                await asyncio.sleep(until_tick(_INTERVAL))
 
     async def _scan(self, tasks: asyncio.TaskGroup) -> None:
         sockets = await self._blocking(lambda: sockets_in(self._folder))

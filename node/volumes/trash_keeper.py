@@ -20,7 +20,7 @@ from typing_extensions import override
 from kybern import atomic_file
 from kybern.api.errors import StatusError
 from kybern.api.helpers.replication import is_replicated
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.live import LiveSettings
 from kybern.config.retention import TRASH_TTL
 from kybern.formats.trash import FOLDER, Entry, entries_in
@@ -116,7 +116,7 @@ class TrashKeeper(Holder):
                 saves = now - saved_at >= _SAVE_INTERVAL
                 await self._expire(saves=saves)
                 expired_at, saved_at = now, now if saves else saved_at
-            await asyncio.sleep(_COMPARE_INTERVAL)
+            await asyncio.sleep(until_tick(_COMPARE_INTERVAL))
 
     async def compare(self) -> None:
         """Compare all entries with the cluster's records. Raises OSError if those cannot be read.

@@ -16,6 +16,7 @@ from kybern import reasons
 from kybern.api import quantity
 from kybern.api.helpers.pods.pod_requests import total_requests
 from kybern.api.types import Pod
+from kybern.clock import until_tick
 from kybern.config.rules.thresholds import (
     IMAGE_DISK,
     IMAGE_INODES,
@@ -224,7 +225,7 @@ class EvictionManager:
                 problems().report(
                     warning(reasons.EVICTION_FAILING, cause, see_log()), after=2.5 * INTERVAL, ttl=2 * INTERVAL
                 )
-            await asyncio.sleep(INTERVAL)
+            await asyncio.sleep(until_tick(INTERVAL))
 
     async def _wait_for_cleanup(self, pod: Pod) -> None:
         for _ in range(round(POD_CLEANUP_WAIT / _POD_CLEANUP_POLL)):

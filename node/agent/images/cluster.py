@@ -28,7 +28,6 @@ from kybern.struct import replace
 from node.agent.api_sources import registry_logins
 from node.agent.images.pull_secrets import Login, matching_logins
 from node.findings import warning
-from node.images import relay
 from node.images.failures import PullError, classified, joined
 from node.images.names import relayed_name
 from node.images.service import BlobService
@@ -173,7 +172,7 @@ class ClusterImages:
             raise joined([direct, proxied.noted("through the proxy: ", "", proxied.fault)]) from failure
 
     async def _relay(self, endpoint: pb.RegistryEndpoint, login: Login | None, reference: Reference) -> Image:
-        from node.images import registry  # noqa: PLC0415 - loaded at the first use
+        from node.images import registry, relay  # noqa: PLC0415 - loaded at the first use
 
         async with registry.connect(endpoint.url, endpoint.ca, login, reference) as source:
             image = await relay.pull(self._runtime, source, relayed_name(reference))

@@ -30,7 +30,7 @@ from node.agent.images.pull_secrets import Login, matching_logins
 from node.agent.state.failures import ActionError
 from node.agent.staticpods.file_source import is_static
 from node.findings import warning
-from node.images import names, relay
+from node.images import names
 from node.images.failures import classified, pull_error
 from node.runtime.interface import ContainerRuntimeError, Image, Runtime
 from node.runtime.references import Reference, is_id, normalize, parse
@@ -176,6 +176,8 @@ class ImageManager:
                 report("Pulled", f'Container image "{spec.image}" already present on machine', False)
                 return found
             report("Pulling", f'Pulling image "{spec.image}"', False)
+            from node.images import relay  # noqa: PLC0415 - loaded at the first use
+
             image = await self._shared((name, found.digest), partial(relay.pull, self._runtime, found, name))
         except ContainerRuntimeError as failure:
             if failure.unavailable:

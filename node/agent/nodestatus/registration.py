@@ -25,7 +25,7 @@ from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autos
 from kybern.api.types.network import PORT_ERRORS
 from kybern.client.informer import Informer
 from kybern.client.interface import Client
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.models import NodeConfig
 from kybern.config.rules import thresholds
 from kybern.findings import Finding
@@ -119,12 +119,10 @@ class NodeRegistration:
         retry = min(2.0, self._config.cluster.node_lease_interval)
         while True:
             self._wake.clear()
-            wait = CHECK_INTERVAL
             try:
                 async with asyncio.timeout(10.0):
                     await self._sync()
-                if self._claimant.standing is Standing.UNDECIDED:
-                    wait = retry
+                wait = retry if self._claimant.standing is Standing.UNDECIDED else until_tick(CHECK_INTERVAL)
             except StatusError as error:
                 if error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
                     wait = _CONFLICT_RETRY_INTERVAL

@@ -95,6 +95,8 @@ class PodWorker:
         # The pod's start time on the monotonic clock.
         self._started_at: float | None = None
         self._refresh_at = 0.0
+        # Whether the last decision was made during a refresh. Otherwise its end changes nothing.
+        self._refresh_was_seen = False
         self._refreshed_for: tuple[Any, ...] = ()
         self._executor = ActionExecutor(node, lambda: resize.with_resources(self._pod, self._held))
         self._probes = ProbeManager(node.prober, node.pauses, node.clock, self.wake, self._probe_failed)
@@ -214,7 +216,10 @@ class PodWorker:
         self.cleaned_up = facts.pod.finished and not (decision.actions or facts.busy or facts.failures)
         for action in decision.actions:
             self._begin(group, action)
+        self._refresh_was_seen = VOLUMES in self._tasks
         if not decision.ending and self._refresh_due():
+            self._refresh_at = self._node.clock.monotonic() + REFRESH_INTERVAL
+            self._refreshed_for = _downward_api_fields(self._pod)
             self._tasks[VOLUMES] = group.create_task(self._refresh(), name=f"{self._pod.key}-refresh")
         if decision.released and not self.released:
             self._release()
@@ -422,15 +427,14 @@ class PodWorker:
         )
 
     async def _refresh(self) -> None:
-        self._refreshed_for = _downward_api_fields(self._pod)
-        self._refresh_at = self._node.clock.monotonic() + REFRESH_INTERVAL
         try:
             await self._executor.refresh_volumes()
         except Exception:
             log.exception("pod %s: cannot refresh its volumes", self._pod.key)
         finally:
             self._tasks.pop(VOLUMES, None)
-            self.wake()
+            if self._refresh_was_seen:
+                self.wake()
 
 
 def _downward_api_fields(pod: Pod) -> tuple[Any, ...]:

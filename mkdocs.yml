@@ -166,6 +166,7 @@ nav:
       - design/consistency.md
       - design/controllers.md
       - design/dashboard.md
+      - design/footprint.md
       - design/health.md
       - design/images.md
       - design/ingress.md

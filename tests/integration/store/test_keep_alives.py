@@ -46,7 +46,7 @@ async def test_all_that_an_idle_master_asks_at_a_tick_is_one_message_with_one_an
 async def test_a_member_that_refuses_them_on_the_pipe_gets_etcds_call(
     client: EtcdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # What members up to 0.3.0 answer to a call that they do not know.
+    # What a member answers to a call that it does not know.
     monkeypatch.setattr(pipe, "_check", lambda *_: EMPTY_KEY)
     lease = await client.lease_grant(60)
     assert await client.lease_keep_alive(lease)

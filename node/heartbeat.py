@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Sequence
 
 from kybern.api.helpers.node_claims import UNREGISTERED
-from kybern.clock import Clock
+from kybern.clock import Clock, until_tick
 from kybern.config.models import NodeConfig
 from node.connection import lease_patch
 
@@ -44,7 +44,7 @@ class BackupHeartbeat:
         try:
             while True:
                 self._alive = self._clock.monotonic(), tuple(self._masters())
-                await asyncio.sleep(self._interval / 2)
+                await asyncio.sleep(until_tick(self._interval / 2))
         finally:
             stop.set()
 

@@ -330,7 +330,7 @@ class Replica:
         """Waking up is most of what a quiet member costs, so it does that less often while nothing can be due."""
         raft, heartbeat = self.raft, self._config.heartbeat_interval
         if raft.leads and len(raft.configurations.current.members) == 1:
-            return until_tick(heartbeat * 10)
+            return until_tick(heartbeat * (5 if self.disk.writing else 10))
         if raft.leader is None or self.disk.writing or self.awaits_leader:
             return heartbeat / 2
         left = raft.until_due()

@@ -193,19 +193,22 @@ async def test_keepalive_does_not_get_the_answer_to_a_cancelled_one(group: Group
 async def test_concurrent_revision_calls_share_a_read_barrier_but_no_earlier_one(
     group: Group, client: EtcdClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    barrier_calls = 0
+    barrier_calls, asked, release = 0, asyncio.Event(), asyncio.Event()
     original = SharedRaft.read_barrier
 
     async def counted(self: SharedRaft) -> None:
         nonlocal barrier_calls
         barrier_calls += 1
         await original(self)
+        asked.set()
+        await release.wait()
 
     monkeypatch.setattr(SharedRaft, "read_barrier", counted)
-    assert await client.revision() == 1
-    barrier_calls = 0
-    answers = await asyncio.gather(*(client.revision() for _ in range(100)))
-    assert set(answers) == {1}
+    early = asyncio.gather(*(client.revision() for _ in range(100)))
+    await asked.wait()
+    late = asyncio.gather(*(client.revision() for _ in range(100)))
+    release.set()
+    assert {*await early, *await late} == {1}
     assert barrier_calls == 2
 
 

@@ -1,10 +1,10 @@
-"""`kybern volume export` to a tar file, against tar through a TLS pipe on the same files; and its memory.
+"""`kybern volume export` against tar through a TLS pipe on the same files; and its memory.
 
-The data is random, in files of 20 MB. Both sides end with a sync of their file, and Kybern's time includes the start of
-its command. The peaks of memory are those of the command, the master and the agent, for a tenth of the data, for all of
-it, and for a tenth and all of some empty files.
+The data is random, in files of 20 MB. Both sides end with a sync, and Kybern's time includes the start of its command.
+They take turns for three rounds to a tar file, and for one round to a folder. The peaks of memory are those of the
+command, the master and the agent, for a tenth of the data, for all of it, and for a tenth and all of some empty files.
 
-    python -m bench.exports [--megabytes 2000] [--files 200000]
+    python -m bench.exports [--megabytes 2000] [--files 100000]
 """
 
 from __future__ import annotations
@@ -12,110 +12,86 @@ from __future__ import annotations
 import argparse
 import os
 import random
-import re
-import socket
-import ssl
-import subprocess
-import sys
+import shutil
+import statistics
 import tempfile
-import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from bench import report
-from kybern import pki
-from kybern.formats.tar import PACK, PIECE_BYTES
+from bench import report, wire
+from bench.pods.usage import cpu_seconds
+from bench.wire import DAEMONS, FILE_MEGABYTES, KYBERN, Cost
 from lab.cluster import lifecycle
 from lab.cluster.state import Lab
 from lab.environment import environment
 from lab.host.names import Names
 from lab.progress import Progress
 
-_FILE_MEGABYTES = 20
+_ROUNDS = 3
 
 
-def through_tls(volume: Path, scratch: Path) -> float:
-    """The seconds in which tar's output reaches a file through a TLS connection on loopback."""
-    now, files = pki.utc_now(), (scratch / "tls.crt", scratch / "tls.key")
-    authority = pki.new_ca("bench", now)
-    authority.write(scratch / "ca.crt", scratch / "ca.key")
-    pki.issue(authority, pki.Identity("bench"), now, hosts=["localhost"], server=True).write(*files)
-    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cafile=scratch / "ca.crt")
-    server.load_cert_chain(*files)
+def _export(lab: Lab, scratch: Path, name: str = "data.tar", memory_as: str = "") -> Cost:
+    """Export the claim and remove the result. With `memory_as`, print the peaks of memory under that name."""
+    os.sync()
+    for daemon in DAEMONS:
+        wire.peak_mebibytes(lab, *daemon, reset=True)
+    (out := scratch / "out").mkdir()
+    cost = wire.cost_of([KYBERN, "volume", "export", "data", name], out, environment(lab))
+    if memory_as:
+        report(f"memory/{memory_as}/command", cost.peak_mebibytes, "MiB")
+        for host, daemon_name in DAEMONS:
+            report(f"memory/{memory_as}/{daemon_name}", wire.peak_mebibytes(lab, host, daemon_name), "MiB")
+    shutil.rmtree(out)
+    return cost
 
-    def send() -> None:
-        with (
-            server.wrap_socket(listener.accept()[0], server_side=True) as connection,
-            subprocess.Popen([*PACK, "--record-size=256K", "."], cwd=volume, stdout=subprocess.PIPE) as tar,
-        ):
-            while tar.stdout is not None and (piece := tar.stdout.read(PIECE_BYTES)):
-                connection.sendall(piece)
 
-    began = time.monotonic()
-    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as thread:
-        sending, plain = thread.submit(send), socket.create_connection(listener.getsockname())
-        with (
-            client.wrap_socket(plain, server_hostname="localhost") as connection,
-            (scratch / "piped").open("wb") as file,
-        ):
-            while data := connection.recv(PIECE_BYTES):
-                file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        sending.result()
-    seconds = time.monotonic() - began
-    (scratch / "piped").unlink()
-    return seconds
+def _measure_sizes(lab: Lab, scratch: Path, volume: Path, megabytes: int) -> None:
+    """Print the times and their ratios, and the memory for two sizes. The volume is empty again afterwards."""
+    content = random.Random(0).randbytes(FILE_MEGABYTES * 1_000_000)
+    files = [volume / str(number) for number in range(megabytes // FILE_MEGABYTES)]
+    for count, file in enumerate(files, start=1):
+        file.write_bytes(content)
+        if count == len(files) // 10:
+            # The first export also loads the daemons' code for exports.
+            _export(lab, scratch)
+            _export(lab, scratch, memory_as=f"{count * FILE_MEGABYTES}-megabytes")
+    os.sync()
+    before, tars, costs = [cpu_seconds(lab, *daemon) for daemon in DAEMONS], [], []
+    for number in range(1, _ROUNDS + 1):
+        tars.append(wire.through_pipe(volume, scratch, unpack=False))
+        costs.append(_export(lab, scratch, memory_as=f"{megabytes}-megabytes" if number == 1 else ""))
+        report(f"export/round-{number}/kybern", costs[-1].seconds, "s", costs[-1].seconds / tars[-1])
+    alone, ours = statistics.median(tars), statistics.median(cost.seconds for cost in costs)
+    report("export/tar", alone, "s")
+    report("export/kybern", ours, "s", ours / alone)
+    report("export/command/cpu", statistics.mean(cost.cpu_seconds for cost in costs), "s")
+    for (host, daemon), earlier in zip(DAEMONS, before, strict=True):
+        report(f"export/{daemon}/cpu", (cpu_seconds(lab, host, daemon) - earlier) / _ROUNDS, "s")
+    report("export/folder/tar", alone := wire.through_pipe(volume, scratch), "s")
+    report("export/folder/kybern", ours := _export(lab, scratch, "data").seconds, "s", ours / alone)
+    for file in files:
+        file.unlink()
 
 
 def measure(lab: Lab, scratch: Path, megabytes: int, files: int) -> None:
-    """Print both times, their ratio, and the peaks of memory."""
-    variables, kybern = os.environ | environment(lab), str(Path(sys.executable).with_name("kybern"))
+    """Print all figures."""
     (scratch / "empty").mkdir()
-    subprocess.run([kybern, "volume", "import", "data", scratch / "empty", "--to", "n1"], env=variables, check=True)
+    wire.cost_of([KYBERN, "volume", "import", "data", "empty", "--to", "n1"], scratch, environment(lab))
     volume = next(path for path in lab.folder.glob("volumes/*/[!.]*_default_data*") if path.is_dir())
-    daemons = {name: lab.process(host, name) for host, name in (("m1", "master"), ("n1", "node"))}
-    folders = {name: Path(f"/proc/{process.pid}") for name, process in daemons.items() if process is not None}
-
-    def export(case: str) -> float:
-        os.sync()
-        for folder in folders.values():
-            # This resets the peak.
-            (folder / "clear_refs").write_text("5")
-        began, command = time.monotonic(), [kybern, "volume", "export", "data", f"{scratch}/data.tar"]
-        _, status, usage = os.wait4(os.posix_spawn(kybern, command, variables), 0)
-        seconds = time.monotonic() - began
-        if status:
-            raise SystemExit("the export has failed")
-        (scratch / "data.tar").unlink()
-        report(f"memory/{case}/command", usage.ru_maxrss / 1024, "MiB")
-        for name, folder in folders.items():
-            peak = re.findall(r"VmHWM:\s*(\d+)", (folder / "status").read_text())[0]
-            report(f"memory/{case}/{name}", int(peak) / 1024, "MiB")
-        return seconds
-
-    large, ours = megabytes // _FILE_MEGABYTES, 0.0
-    for start, end in ((0, large // 10), (large // 10, large)):
-        for number in range(start, end):
-            (volume / str(number)).write_bytes(random.Random(number).randbytes(_FILE_MEGABYTES * 1_000_000))
-        ours = export(f"{end * _FILE_MEGABYTES}-megabytes")
-    report("export/tar-and-tls", alone := through_tls(volume, scratch), "s")
-    report("export/kybern", ours, "s", ours / alone)
-    for number in range(large):
-        (volume / str(number)).unlink()
+    _measure_sizes(lab, scratch, volume, megabytes)
     for start, end in ((0, files // 10), (files // 10, files)):
         for number in range(start, end):
             (folder := volume / str(number // 1000)).mkdir(exist_ok=True)
             (folder / str(number)).touch()
-        export(f"{end}-files")
+        report(f"export/{end}-files/kybern", _export(lab, scratch, memory_as=f"{end}-files").seconds, "s")
 
 
 def main() -> None:
     """Bring a lab up, measure, and take it down."""
     parser = argparse.ArgumentParser(description="What an export costs, against tar through a TLS pipe.")
     parser.add_argument("--megabytes", type=int, default=2000)
-    parser.add_argument("--files", type=int, default=200_000)
+    parser.add_argument("--files", type=int, default=100_000)
     options = parser.parse_args()
+    wire.prepare()
     names, progress = Names(f"exp{os.getpid()}"), Progress()
     with tempfile.TemporaryDirectory() as scratch:
         try:

@@ -1,0 +1,107 @@
+"""What the benchmarks of volumes' data share: tar through a TLS pipe as their peer, and the cost of a command."""
+
+from __future__ import annotations
+
+import compileall
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from multiprocessing import get_context
+from pathlib import Path
+
+from lab.cluster.state import Lab
+
+KYBERN = str(Path(sys.executable).with_name("kybern"))
+DAEMONS = (("m1", "master"), ("n1", "node"))
+FILE_MEGABYTES = 20
+
+_BUFFER_BYTES = 256 << 10
+_CERTIFY = ("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=pipe", "-keyout", "-")
+
+
+@dataclass(frozen=True)
+class Cost:
+    """What a command has taken."""
+
+    seconds: float
+    cpu_seconds: float
+    peak_mebibytes: float
+
+
+def prepare() -> None:
+    """End the benchmark if GNU time is missing, and compile the source, as pip does."""
+    if shutil.which("time") is None:
+        sys.exit("install GNU time, which is Debian's package `time`")
+    # With PYTHONDONTWRITEBYTECODE, each start of the command would compile the source.
+    for package in ("kybern", "master", "node"):
+        compileall.compile_dir(Path(__file__).parents[1] / package, quiet=1)
+
+
+def cost_of(command: Sequence[str | Path], folder: Path, variables: Mapping[str, str]) -> Cost:
+    """Run a command in a folder, with further environment variables. Its failure ends the benchmark."""
+    # The peak memory of a direct child would include that of this process.
+    timed = ["time", "--format=%U %S %M", *command]
+    began = time.monotonic()
+    done = subprocess.run(
+        timed, cwd=folder, env={**os.environ, **variables}, capture_output=True, text=True, check=False
+    )
+    if done.returncode:
+        sys.exit(done.stderr)
+    user, system, kibibytes = map(float, done.stderr.split()[-3:])
+    return Cost(time.monotonic() - began, user + system, kibibytes / 1024)
+
+
+def peak_mebibytes(lab: Lab, host: str, daemon: str, *, reset: bool = False) -> float:
+    """The most memory that a daemon has had. With `reset`, that counts from this call."""
+    if (process := lab.process(host, daemon)) is None:
+        sys.exit(f"the {daemon} of {host} has ended")
+    if reset:
+        Path(f"/proc/{process.pid}/clear_refs").write_text("5")
+    return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
+
+
+def _send(source: Path, address: tuple[str, int], certificate: Path) -> None:
+    context = ssl.create_default_context(cafile=certificate)
+    with (
+        context.wrap_socket(socket.create_connection(address), server_hostname="pipe") as connection,
+        subprocess.Popen(["tar", "--create", "."], cwd=source, stdout=subprocess.PIPE) as tar,
+    ):
+        while tar.stdout is not None and (data := tar.stdout.read(_BUFFER_BYTES)):
+            connection.sendall(data)
+
+
+def through_pipe(source: Path, scratch: Path, *, unpack: bool = True) -> float:
+    """The seconds that tar takes through TLS on loopback, with a process at each end, until the files are on the disk.
+
+    Without `unpack`, the archive is written to a file.
+    """
+    certificate, target = scratch / "pipe.pem", scratch / "piped"
+    certificate.write_bytes(subprocess.run(_CERTIFY, check=True, capture_output=True).stdout)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate)
+    # A sender that closes with an unread ticket resets the connection.
+    context.num_tickets = 0
+    target.mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as server, ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        sending = pool.submit(_send, source, server.getsockname(), certificate)
+        accepted, began = server.accept()[0], time.monotonic()
+        with context.wrap_socket(accepted, server_side=True) as connection, connection.makefile("rb") as stream:
+            if unpack:
+                with subprocess.Popen(["tar", "--extract"], cwd=target, stdin=subprocess.PIPE) as tar:
+                    while tar.stdin is not None and (data := stream.read(_BUFFER_BYTES)):
+                        tar.stdin.write(data)
+            else:
+                with (target / "archive").open("wb") as file:
+                    shutil.copyfileobj(stream, file, _BUFFER_BYTES)
+        sending.result()
+        subprocess.run(["sync", "--file-system", target], check=True)
+        seconds = time.monotonic() - began
+    shutil.rmtree(target)
+    return seconds

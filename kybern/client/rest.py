@@ -150,14 +150,17 @@ class Api:
         except TimeoutError:
             raise errors.unavailable(f"the API at {self.server} has stopped taking the upload") from None
 
-    async def stream(self, path: str, query: Mapping[str, str], silence: float) -> AsyncGenerator[bytes, None]:
-        """GET an answer of any length, piece by piece. It may pause for `silence` seconds.
+    async def stream(
+        self, path: str, query: Mapping[str, str], silence: float, body: bytes = b""
+    ) -> AsyncGenerator[bytes, None]:
+        """GET an answer of any length, piece by piece, or POST a `body` for it. It may pause for `silence` seconds.
 
         Raises:
             StatusError: the API refuses, cannot be reached, or the answer breaks off (503).
         """
         timeout = aiohttp.ClientTimeout(connect=_CONNECT_TIMEOUT, sock_read=silence)
-        async with self._answer("GET", path, query, None, "application/json", timeout) as answer:
+        method, media_type = ("POST", "application/octet-stream") if body else ("GET", "application/json")
+        async with self._answer(method, path, query, body or None, media_type, timeout) as answer:
             async for data in answer.content.iter_any():
                 yield data
 

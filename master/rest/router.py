@@ -351,7 +351,8 @@ class Router:
             _only_get(request)
             return await self._snapshots.handle(request, user)
         if path == EXPORT_PATH and self._exports is not None:
-            _only_get(request)
+            if request.method != "POST":
+                _only_get(request)
             return await self._exports.handle(request, info)
         if path in self._pages:
             _only_get(request)
@@ -382,8 +383,7 @@ class Router:
             return respond(await self._backups.list(user, request.rel_url.query))
         if path == IMPORT_PATH and self._imports is not None and request.method == "PUT":
             async with self._uploads.received(request, info):
-                await self._imports.receive(user, request.rel_url.query, await request.read())
-            return respond(b"{}")
+                return respond(await self._imports.receive(user, request.rel_url.query, await request.read()))
         if path == FILES_PATH and self._files is not None and request.method in ("GET", "PUT"):
             async with self._uploads.received(request, info):
                 return respond(await self._files.handle(user, request.method, request.query, await request.read()))

@@ -22,18 +22,24 @@ from kybern.backups.errors import BackupError
 from kybern.client.interface import Client
 from kybern.config.live import LiveSettings
 from kybern.config.rules.volume_backup import is_directory
+from kybern.formats import checksums
+from kybern.formats.tar import reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer
 from kybern.tasks import spawn
 from master.apiserver.request_info import RequestInfo
 from master.interface import Handlers, Target, User
 from master.rest.http.connection import Sessions
+from master.rest.http.uploads import BODY_TIMEOUT
 from master.rest.volume_backups import BackupListHandler
 from master.rest.volume_files import locate
 
 # Each takes a few pieces of memory here, and a tar or a restic on a node.
 MAX_EXPORTS_PER_NAMESPACE = 4
 _WRITE_TIMEOUT = 300.0
+
+# The parts of a frame.
+_Frame = tuple[bytes | memoryview, ...]
 
 
 class _Asked(msgspec.Struct, forbid_unknown_fields=True):
@@ -76,7 +82,7 @@ class ExportHandler:
         self._running = Counter[str]()
 
     async def handle(self, request: web.BaseRequest, info: RequestInfo) -> web.StreamResponse:
-        """Answer a GET with frames. The audit log records it as a read of `persistentvolumeclaims/export`.
+        """Answer with frames. The audit log records it as a read of `persistentvolumeclaims/export`.
 
         Raises:
             StatusError: when the request is forbidden or invalid, or the claim has no files to read.
@@ -96,6 +102,7 @@ class ExportHandler:
         self._running[asked.namespace] += 1
         try:
             async with self._sessions.hold(request, None):
+                held = await _held(request)
                 try:
                     export = await (self._of_backup(info.user, asked) if asked.backup else self._of_claim(asked))
                     if asked.check:
@@ -103,6 +110,8 @@ class ExportHandler:
                         return web.Response()
                 except BackupError as error:
                     raise errors.bad_request(str(error)) from error
+                export.step.held = held
+                reuse_buffers()
                 await response.prepare(request)
                 await _relay(self._frames(export), response)
         finally:
@@ -170,24 +179,41 @@ class ExportHandler:
             return False
         return True
 
-    async def _frames(self, export: _Export) -> AsyncGenerator[tuple[bytes, ...], None]:
+    async def _frames(self, export: _Export) -> AsyncGenerator[_Frame, None]:
         """Yield the parts of each frame. The last frame says how the export has ended."""
         from master.controllers.backups import agents  # noqa: PLC0415
 
         size, last = 0, pb.VolumeResponse()
         try:
             async with contextlib.aclosing(agents.export_from(self._dialer, export.node, export.step)) as responses:
-                async for last in responses:
+                async for last, piece in responses:
                     if last.HasField("begins"):
                         size = 0
                         yield (frame_of(Note(begins=last.begins)),)
-                    elif piece := last.archive:
+                    elif last.same:
+                        size += last.same
+                        yield (frame_of(Note(same=last.same)),)
+                    elif piece:
                         size += len(piece)
                         yield header_of(piece), piece
         except BackupError as error:
             yield (frame_of(Note(error=str(error))),)
         else:
             yield (frame_of(Note(complete=size, warnings=tuple(export.warnings(last)))),)
+
+
+async def _held(request: web.BaseRequest) -> bytes:
+    """Read what a POST says about the pieces that its sender has."""
+    if request.method != "POST":
+        return b""
+    try:
+        async with asyncio.timeout(BODY_TIMEOUT):
+            body = await request.read()
+    except TimeoutError:
+        raise errors.timeout(f"the body of the request did not arrive within {BODY_TIMEOUT:.0f} s") from None
+    if not checksums.is_description(body):
+        raise errors.bad_request(f"the body must be a key and at most {checksums.MAX_TAGS} checksums, of 16 bytes each")
+    return body
 
 
 def _parse(query: Mapping[str, str]) -> _Asked:
@@ -200,17 +226,17 @@ def _parse(query: Mapping[str, str]) -> _Asked:
     return asked
 
 
-async def _relay(frames: AsyncGenerator[tuple[bytes, ...], None], response: web.StreamResponse) -> None:
+async def _relay(frames: AsyncGenerator[_Frame, None], response: web.StreamResponse) -> None:
     """Write frames, and empty notes while a hook or a restore takes its time. The next frame is read meanwhile."""
 
-    async def read() -> tuple[bytes, ...]:
+    async def read() -> _Frame:
         # Python 3.11 fails on a tuple as the default.
         return await anext(frames, None) or ()
 
     reading = spawn(read(), name="export", expected=(Exception,))
     try:
         while True:
-            parts: tuple[bytes, ...] = (frame_of(Note()),)
+            parts: _Frame = (frame_of(Note()),)
             if (await asyncio.wait([reading], timeout=KEEPALIVE_INTERVAL))[0]:
                 if not (parts := reading.result()):
                     return

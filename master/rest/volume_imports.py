@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+
+import msgspec
 
 from kybern.api import errors, resources
 from kybern.api.helpers.backups import volume_transfers
@@ -21,7 +24,7 @@ from kybern.tasks import spawn
 from master.interface import Handlers, Target, User
 from master.rest.volume_trash import TRASH
 
-_PARAMETERS = ("namespace", "claim", "request", "offset", "last")
+_PARAMETERS = ("namespace", "claim", "request", "offset")
 _UNDELETE_PARAMETERS = ("namespace", "claim", "request", "entry")
 _IDLE_TIMEOUT = 2.0
 
@@ -49,8 +52,8 @@ class ImportHandler:
         # A handshake and three reads for each piece would take longer than sending it.
         self._idle: dict[_ImportKey, list[_Route]] = {}
 
-    async def receive(self, user: User, query: Mapping[str, str], data: bytes) -> None:
-        """Return once the node has taken a piece.
+    async def receive(self, user: User, query: Mapping[str, str], data: bytes) -> bytes:
+        """Return the JSON of a `Receipt` once the node has taken a piece.
 
         Raises:
             StatusError: 400 when no import waits for it; 502 or 503 when it should be sent again.
@@ -59,12 +62,14 @@ class ImportHandler:
 
         if "entry" in query:
             await self._undelete(user, query)
-            return
-        namespace, name, request_id, offset, last = (query.get(key, "") for key in _PARAMETERS)
-        valid = offset.isascii() and offset.isdecimal() and len(offset) < 19 and last in ("true", "false")
-        if set(query) != set(_PARAMETERS) or names.label(namespace) or names.subdomain(name) or not valid:
+            return b"{}"
+        namespace, name, request_id, offset = (query.get(key, "") for key in _PARAMETERS)
+        further, form = ("checksum", "[0-9a-f]{64}") if "checksum" in query and not data else ("last", "true|false")
+        valid = re.fullmatch("[0-9]{1,18}", offset) and re.fullmatch(form, query.get(further, ""))
+        if set(query) != {*_PARAMETERS, further} or names.label(namespace) or names.subdomain(name) or not valid:
             raise errors.bad_request(
-                "the parameters are namespace and claim (names), request, offset (a number) and last (true or false)"
+                "the parameters are namespace and claim (names), request, offset (a number) and last (true or false); "
+                "without a body, checksum (64 hexadecimal digits) may take the place of last"
             )
         await self._handlers.permit(user, "patch", Target(PERSISTENT_VOLUME_CLAIMS, namespace, name))
         key = (namespace, name, request_id)
@@ -72,12 +77,13 @@ class ImportHandler:
         if route.expiry is not None:
             route.expiry.cancel()
         step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=route.directory)
-        step.piece.offset, step.piece.last = int(offset), last == "true"
+        step.piece.offset, step.piece.last = int(offset), query.get("last") == "true"
+        step.piece.checksum = bytes.fromhex(query.get("checksum", ""))
         try:
             if route.limit is not None and step.piece.offset + len(data) > route.limit:
                 why = volume_transfers.OVER_QUOTA
                 raise errors.forbidden(PERSISTENT_VOLUME_CLAIMS.plural, "", name, why)  # noqa: TRY301
-            await agents.ask_over(route.connection, step, data)
+            answer = await agents.ask_over(route.connection, step, data)
         except BaseException:
             await route.connection.close()
             raise
@@ -86,6 +92,8 @@ class ImportHandler:
         else:
             self._idle.setdefault(key, []).append(route)
             route.expiry = asyncio.get_running_loop().call_later(_IDLE_TIMEOUT, self._expire, key, route)
+        continues = answer.continues if answer.HasField("continues") else None
+        return msgspec.json.encode(volume_transfers.Receipt(answer.kept_bytes, answer.checksum_key, continues))
 
     async def _undelete(self, user: User, query: Mapping[str, str]) -> None:
         """Have the node rename an entry of its trash, which takes the rights to read the trash and to purge it."""

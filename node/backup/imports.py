@@ -1,22 +1,17 @@
-"""Unpacks a tar archive into a new directory while it arrives in pieces. tar is confined as restic is."""
+"""Takes the pieces of an import's archive as they arrive, and has them unpacked in their order."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
-import tempfile
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from functools import partial
-from pathlib import Path
 
-from kybern import command
 from kybern.api import errors
 from kybern.backups.errors import BackupError
-from kybern.formats.tar import END_OF_ARCHIVE, MAX_PIECES_IN_FLIGHT, PIECE_BYTES, UNPACK, reuse_buffers
+from kybern.formats.checksums import Checksum
+from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, PIECE_BYTES, reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
-from kybern.tasks import spawn
+from node.backup.kept_imports import KeptImports, Owner
+from node.backup.unpacking import Unpacking
 from node.volumes.fs.confinement import Confinement
 from node.volumes.interface import MakeRoom
 
@@ -24,33 +19,44 @@ from node.volumes.interface import MakeRoom
 IDLE_TIMEOUT = 45.0
 # An import keeps the other requests of its namespace waiting, so it ends if all pieces are empty for this long.
 STALL_TIMEOUT = 600.0
-_DISK_TIMEOUT = 300.0
-_KILL_TIMEOUT = 5.0
-_SYNC_BYTES = 256 << 20
-_MAX_ERROR_LENGTH = 400
 # Pieces that wait for tar, so that the network and the disk work at the same time.
 _MAX_QUEUED = 4
 # Small files take more room on the disk than in the archive.
 _ROOM_FACTOR = 4
-_TAR = (*UNPACK, "--same-owner", "--delay-directory-restore")
+
+
+class _SilenceError(BackupError):
+    """The sender of an archive has gone, or delivers nothing."""
 
 
 @dataclass(slots=True)
 class _Upload:
     """The state of one archive's upload, with the queue of pieces that wait for tar."""
 
+    owner: Owner | None
     # The bytes of each piece, and whether it is the last.
     pieces: asyncio.Queue[tuple[bytes, bool]] = field(default_factory=lambda: asyncio.Queue(_MAX_QUEUED))
     # The bytes that were accepted so far.
     offset: int = 0
     changed: asyncio.Condition = field(default_factory=asyncio.Condition)
     has_ended: bool = False
+    tar: Unpacking | None = None
+    # The offset and the checksum with which the sender has asked to continue, and whether it may.
+    asked: tuple[int, bytes] | None = None
+    continues: bool | None = None
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether the sender waits to hear if it may continue an interrupted import."""
+        return self.asked is not None and self.continues is None
 
     def can_answer(self, piece: pb.ArchivePiece) -> bool:
         """Whether a piece can be handled now, without waiting for room in the queue or for an earlier piece."""
         if self.has_ended:
             raise errors.unavailable("it does not wait for this archive")
-        ahead = piece.offset - self.offset
+        if self.is_undecided:
+            return False
+        ahead = 0 if piece.checksum else piece.offset - self.offset
         return not self.pieces.full() if ahead == 0 else not 0 < ahead < MAX_PIECES_IN_FLIGHT * PIECE_BYTES
 
     async def notify(self) -> None:
@@ -62,12 +68,13 @@ class _Upload:
 class Imports:
     """Receives uploaded tar archives and unpacks them. Each upload is keyed by its target directory's identity."""
 
-    def __init__(self, make_room: MakeRoom | None = None) -> None:
+    def __init__(self, make_room: MakeRoom | None = None, kept: KeptImports | None = None) -> None:
         self._make_room = make_room
+        self._kept = kept
         self._uploads: dict[str, _Upload] = {}
 
-    async def receive(self, identity: str, piece: pb.ArchivePiece) -> None:
-        """Queue a piece of an archive for `unpack`. A duplicate piece is ignored.
+    async def receive(self, identity: str, piece: pb.ArchivePiece) -> pb.VolumeResponse:
+        """Queue a piece of an archive for `unpack`, and say what can be continued. A duplicate piece is ignored.
 
         Raises:
             StatusError: 503 when the piece should be sent again later.
@@ -78,8 +85,10 @@ class Imports:
         try:
             async with asyncio.timeout(IDLE_TIMEOUT / 2), upload.changed:
                 await upload.changed.wait_for(lambda: upload.can_answer(piece))
+                if piece.checksum:
+                    return await _ask_to_continue(upload, piece)
                 if piece.offset > upload.offset:
-                    raise BackupError("the import was interrupted, and the beginning of the archive is gone")
+                    raise BackupError("the import was interrupted, and has to be started again")
                 if piece.offset == upload.offset:
                     # Each access to the field copies its bytes.
                     upload.pieces.put_nowait((data := piece.data, piece.last))
@@ -87,105 +96,91 @@ class Imports:
                     upload.changed.notify_all()
         except TimeoutError:
             raise errors.unavailable("its disk is slow, or an earlier piece is missing") from None
+        kept = self._kept_for(upload)
+        return pb.VolumeResponse() if kept is None else pb.VolumeResponse(kept_bytes=kept.size, checksum_key=kept.key)
 
-    async def unpack(self, identity: str, target: Confinement) -> None:
+    async def unpack(self, identity: str, target: Confinement, owner: Owner | None = None) -> None:
         """Run tar on the pieces that `receive` queues, and return when the whole archive is unpacked in `target`.
+
+        If this is cancelled or the sender goes, the next import of `owner` can continue with the files.
 
         Raises:
             BackupError: when the archive is invalid or does not arrive, or the disk refuses.
         """
         reuse_buffers()
-        wrapper = ("setpriv", "--pdeathsig", "KILL", "choom", "-n", "500", "--", *target.wrapper)
-        with tempfile.TemporaryFile() as said:
-            process = await asyncio.create_subprocess_exec(
-                *wrapper, *_TAR, f"--directory={target.path}",
-                stdin=asyncio.subprocess.PIPE, stdout=said, stderr=said, pass_fds=(target.namespace,),
-                env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
-            )  # fmt: skip
-            upload = self._uploads[identity] = _Upload()
-            syncing = spawn(_keep_syncing(upload, target.path), name="import-sync", expected=(OSError,))
-            try:
-                whole = await _feed(upload, process, said.fileno(), partial(self._prepare, target.path))
-                async with asyncio.timeout(_DISK_TIMEOUT):
-                    code = await process.wait()
-                # The kernel reports a failed write only once, so the result of every sync must be checked.
-                upload.has_ended = True
-                await upload.notify()
-                await syncing
-            except TimeoutError:
-                raise BackupError(f"the disk has taken nothing for {_DISK_TIMEOUT:g} s") from None
-            finally:
-                del self._uploads[identity]
-                syncing.cancel()
-                upload.has_ended = True
-                with contextlib.suppress(ProcessLookupError, TimeoutError):
-                    process.kill()
-                    async with asyncio.timeout(_KILL_TIMEOUT):
-                        await process.wait()
-                await upload.notify()
-            text = os.pread(said.fileno(), _MAX_ERROR_LENGTH, 0).decode(errors="replace")
-        if code != 0:
-            raise BackupError("; ".join(text.splitlines()[:3]) or f"tar: exit code {code}")
-        if not whole:
-            raise BackupError("the archive is cut off, or is no tar archive")
+        upload = self._uploads[identity] = _Upload(owner)
+        is_interrupted = False
+        try:
+            await self._feed(upload, target)
+        except (asyncio.CancelledError, _SilenceError):
+            is_interrupted = True
+            raise
+        finally:
+            del self._uploads[identity]
+            upload.has_ended = True
+            if upload.tar is not None:
+                if is_interrupted and self._kept is not None and owner is not None:
+                    await self._kept.keep(owner, upload.tar, target.path)
+                else:
+                    await upload.tar.stop()
+            await upload.notify()
 
-    async def _prepare(self, path: Path, size: int) -> None:
-        """Make room for a piece that has arrived. The disks' owner looks too seldom for a small disk."""
-        if self._make_room is not None:
-            await self._make_room(path, size * _ROOM_FACTOR)
+    def _kept_for(self, upload: _Upload) -> Checksum | None:
+        """The checksum of the interrupted import that an upload can still continue."""
+        if self._kept is None or upload.owner is None or upload.offset:
+            return None
+        return self._kept.checksum_of(upload.owner)
 
-
-async def _keep_syncing(upload: _Upload, path: Path) -> None:
-    """Sync the file system periodically during an upload, so that the final sync need not write gigabytes."""
-    synced = 0
-
-    def is_due() -> bool:
-        """Whether the upload has ended, or enough data has arrived for another sync to disk."""
-        return upload.has_ended or upload.offset - synced > _SYNC_BYTES
-
-    while True:
-        async with upload.changed:
-            await upload.changed.wait_for(is_due)
-        if upload.has_ended:
-            return
-        synced = upload.offset
-        await command.run_async(["sync", "--file-system", path], timeout=None)
-
-
-async def _feed(
-    upload: _Upload, process: asyncio.subprocess.Process, output: int, prepare: Callable[[int], Awaitable[None]]
-) -> bool:
-    """Write the upload's pieces to tar. Return whether all were written, including the end-of-archive marker.
-
-    `prepare` is told the size of each piece first. tar itself accepts an archive without that marker.
-    """
-    if (pipe := process.stdin) is None:
-        return False
-    tail, now = b"", asyncio.get_running_loop().time
-    advanced = now()
-    try:
-        # The size of tar's output is limited, because tar continues after an error and prints a line for each file.
-        while process.returncode is None and os.fstat(output).st_size < 1 << 20:
+    async def _feed(self, upload: _Upload, target: Confinement) -> None:
+        """Give the upload's pieces to tar, until the archive is unpacked."""
+        now, last = asyncio.get_running_loop().time, False
+        advanced = now()
+        while not last:
             try:
                 async with asyncio.timeout(IDLE_TIMEOUT):
                     data, last = await upload.pieces.get()
             except TimeoutError:
-                raise BackupError(f"nothing of the archive has arrived for {IDLE_TIMEOUT:g} s") from None
-            if not (data or last) and now() - advanced > STALL_TIMEOUT:
-                raise BackupError(f"the source of the archive has delivered nothing for {STALL_TIMEOUT:g} s")
-            await prepare(len(data))
-            if pipe.is_closing():
-                break
+                raise _SilenceError(f"nothing of the archive has arrived for {IDLE_TIMEOUT:g} s") from None
+            if upload.is_undecided:
+                await self._decide(upload, target)
+                advanced = now()
             await upload.notify()
-            pipe.write(data)
-            async with asyncio.timeout(_DISK_TIMEOUT):
-                await pipe.drain()
-            tail = (tail + data[-len(END_OF_ARCHIVE) :])[-len(END_OF_ARCHIVE) :]
-            advanced = now() if data else advanced
-            if last:
-                return tail == END_OF_ARCHIVE
-    except ConnectionError:
-        pass
-    finally:
-        pipe.close()
-    return False
+            if data or last:
+                await self._write(upload, target, data)
+            # A sender that can continue first reads all that has arrived before.
+            if data or self._kept_for(upload) is not None:
+                advanced = now()
+            elif not last and now() - advanced > STALL_TIMEOUT:
+                raise _SilenceError(f"the source of the archive has delivered nothing for {STALL_TIMEOUT:g} s")
+        if upload.tar is not None:
+            await upload.tar.finish()
+
+    async def _decide(self, upload: _Upload, target: Confinement) -> None:
+        """Continue the interrupted import if the sender's archive begins with exactly the same bytes."""
+        kept = self._kept_for(upload)
+        if kept is not None and self._kept and upload.owner and upload.asked == (kept.size, kept.digest()):
+            upload.tar = await self._kept.take(upload.owner, target.path)
+            upload.offset = kept.size
+        upload.continues = upload.tar is not None
+
+    async def _write(self, upload: _Upload, target: Confinement, data: bytes) -> None:
+        if upload.tar is None:
+            if self._kept is not None and upload.owner is not None:
+                self._kept.drop(upload.owner)
+            disk = target.path if upload.owner is None else upload.owner.folder
+            upload.tar = await Unpacking.start(target, disk)
+        # The disks' owner looks too seldom for a small disk.
+        if self._make_room is not None:
+            await self._make_room(target.path, len(data) * _ROOM_FACTOR)
+        await upload.tar.write(data)
+
+
+async def _ask_to_continue(upload: _Upload, piece: pb.ArchivePiece) -> pb.VolumeResponse:
+    """Answer the question whether an upload continues. It may be repeated. The caller holds the upload's lock."""
+    if upload.asked is None and not upload.offset:
+        upload.asked = piece.offset, piece.checksum
+        upload.pieces.put_nowait((b"", False))
+        await upload.changed.wait_for(lambda: upload.can_answer(piece))
+    if upload.asked != (piece.offset, piece.checksum):
+        raise BackupError("the import has begun already")
+    return pb.VolumeResponse(continues=upload.continues)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import subprocess
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from kybern.backups.errors import BackupError
-from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES, reuse_buffers
+from kybern.formats.checksums import Held
+from kybern.formats.tar import ATTRIBUTES, PACK, reuse_buffers
 from kybern.linux import memory_file
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.volume_steps import Send
+from node.backup import pipes
 from node.volumes.fs.confinement import Confinement
 
 # A pre-hook may have locked a database, so an export ends if its reader or its disk does nothing for this long.
@@ -31,10 +34,11 @@ _QUIET = (
 
 
 class Packer:
-    """Sends the archives of one export. Each replaces the one before."""
+    """Sends the archives of one export. Each replaces the one before. The pieces in `held` are only named."""
 
-    def __init__(self, send: Send) -> None:
+    def __init__(self, send: Send, held: bytes = b"") -> None:
         self._send = send
+        self._held = Held(held)
 
     async def pack(self, files: Confinement, directory: Path, size: int, *, is_live: bool = False) -> None:
         """Send an archive of a directory in a confinement. With `is_live`, the caller finds out if files have changed.
@@ -45,10 +49,11 @@ class Packer:
         reuse_buffers()
         wrapper = ("setpriv", "--pdeathsig", "KILL", "choom", "-n", "500", "--", *files.wrapper)
         command = [*wrapper, *PACK, *ATTRIBUTES, *_QUIET, "--record-size=256K", f"--directory={directory}", "."]
-        now = asyncio.get_running_loop().time
+        now, numbers = asyncio.get_running_loop().time, itertools.count()
 
         async def take(piece: bytes) -> None:
-            await self._send(pb.VolumeResponse(archive=piece))
+            is_new = self._held.must_send(next(numbers), piece)
+            await self._send(pb.VolumeResponse(archive=piece) if is_new else pb.VolumeResponse(same=len(piece)))
             stall.reschedule(now() + STALL_TIMEOUT)
 
         with memory_file("tar") as said:
@@ -68,30 +73,25 @@ async def run(
     command: Sequence[str], take: Callable[[bytes], Awaitable[None]], stderr: int, inherited: Sequence[int] = ()
 ) -> int:
     """Give a command's output to `take` in pieces, and return its exit code. Raises OSError."""
-    process = await asyncio.create_subprocess_exec(
-        *command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr, pass_fds=inherited,
-        env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}, limit=PIECE_BYTES,
-    )  # fmt: skip
-    try:
-        while process.stdout is not None and (piece := await _next_piece(process.stdout)):
-            await take(piece)
-        return await process.wait()
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_KILL_TIMEOUT):
-                await process.communicate()
+    pipe, stdout = pipes.create(to_program=False)
+    with pipe:
+        with stdout:
+            process = await asyncio.create_subprocess_exec(
+                *command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, pass_fds=inherited,
+                env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
+            )  # fmt: skip
+        try:
+            while piece := await pipes.read_piece(pipe):
+                await take(piece)
+            return await process.wait()
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_KILL_TIMEOUT):
+                    await process.wait()
 
 
 def complaints(stderr: int) -> str:
     """Return the first lines of the file that has tar's messages, as one line."""
     return "; ".join(os.pread(stderr, _MAX_ERROR_LENGTH, 0).decode(errors="replace").splitlines()[:3])
-
-
-async def _next_piece(stream: asyncio.StreamReader) -> bytes:
-    """Read the next piece of tar's output. The last piece is shorter, and an empty piece marks the end."""
-    try:
-        return await stream.readexactly(PIECE_BYTES)
-    except asyncio.IncompleteReadError as end:
-        return end.partial

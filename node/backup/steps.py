@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -30,6 +31,7 @@ from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, cache, contents, directories, single_files
 from node.backup.imports import Imports
+from node.backup.kept_imports import KeptImports, Owner
 from node.backup.packing import Packer
 from node.backup.reading import ROOM, SIZE, Reader, Volume
 from node.backup.room import Room
@@ -68,7 +70,10 @@ class VolumeSteps:
         self._keeper = keeper
         self._data_dir = data_dir
         self.reader = Reader(data_dir / STATE, runtime, pauses or Pauses(), keeper.disk if keeper else None)
-        self._imports = Imports(keeper.disk.make_room if keeper else None)
+        self._kept_imports = KeptImports(self.reader.scratch)
+        self._imports = Imports(keeper.disk.make_room if keeper else None, self._kept_imports)
+        # By the identity of its directory, what ends a running import and waits for that.
+        self._import_ends: dict[str, Callable[[], Awaitable[None]]] = {}
         self._room = Room(keeper) if keeper else None
         # By the identity of its directory, where a running import waits for an entry of the trash to take instead.
         self._undeletes: dict[str, asyncio.Future[Entry]] = {}
@@ -93,7 +98,8 @@ class VolumeSteps:
             }  # fmt: skip
 
     async def close(self) -> None:
-        """Stop the background work that steps have started: hooks, and exports from the trash."""
+        """Stop the background work that steps have started: hooks, interrupted imports, and exports from the trash."""
+        await self._kept_imports.close()
         await self.reader.close()
         if self._trash_steps is not None:
             await self._trash_steps.close()
@@ -107,7 +113,7 @@ class VolumeSteps:
         exports = {pb.VolumeRequest.EXPORT: self._export, pb.VolumeRequest.EXPORT_BACKUP: self._export_backup}
         try:
             if send is not None and request.step in exports:
-                return await exports[request.step](request, Packer(send))
+                return await exports[request.step](request, Packer(send, request.held))
             return await self._steps.get(request.step, self._repository_steps.run)(request) or pb.VolumeResponse()
         except (BackupError, VolumeError, ContainerRuntimeError, OSError) as error:
             raise to_status(error) from error
@@ -236,23 +242,36 @@ class VolumeSteps:
         identity = request.directory.identity
         wanted = self._undeletes[identity] = asyncio.get_running_loop().create_future()
         unpacking = spawn(self._unpack(request), name="import", expected=(Exception,))
+        # A second cancellation would cut short the keeping of what has arrived.
+        cancel_once = functools.cache(unpacking.cancel)
+
+        async def end() -> None:
+            cancel_once()
+            await asyncio.wait([unpacking])
+
+        self._import_ends[identity] = end
         try:
             await asyncio.wait([unpacking, wanted], return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._undeletes.pop(identity, None)
-            unpacking.cancel()
-            await asyncio.wait([unpacking])
+            unpacking.add_done_callback(lambda _: self._import_ends.pop(identity, None))
+            await end()
         if wanted.done() and self._keeper is not None:
             await self._keeper.undelete(wanted.result(), _path(request), identity)
+        elif unpacking.cancelled():
+            raise BackupError("the import was called off")
         else:
             unpacking.result()
 
     async def _unpack(self, request: pb.VolumeRequest) -> None:
         """Create a new volume directory from the pieces of a tar archive."""
+        path, uids = _path(request), tuple(request.directory.namespace_uids)
+        # A tar that waits in a replicated volume would keep that from being unmounted.
+        owner = Owner(uids, request.claim, path.parent) if uids and request.claim and not is_replicated(path) else None
         async with self._creating(request, None, room=request.size) as staging:
             await self._prober.run(staging, lambda: directories.make_open(staging / _IMPORTED))
             async with _confined(staging / _IMPORTED, writable=True) as target:
-                await self._imports.unpack(request.directory.identity, target)
+                await self._imports.unpack(request.directory.identity, target, owner)
 
     async def _undelete(self, request: pb.VolumeRequest) -> None:
         """Have the running import take an entry of the trash by renaming it, or fail if that cannot be done."""
@@ -265,9 +284,9 @@ class VolumeSteps:
             raise errors.unavailable("it does not wait for this entry")
         wanted.set_result(entry)
 
-    async def _receive(self, request: pb.VolumeRequest) -> None:
+    async def _receive(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Pass one piece of an uploaded archive to the running import."""
-        await self._imports.receive(request.directory.identity, request.piece)
+        return await self._imports.receive(request.directory.identity, request.piece)
 
     async def _list_files(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Return the path and the digest of each file in a small volume."""
@@ -329,6 +348,9 @@ class VolumeSteps:
 
     async def _remove(self, request: pb.VolumeRequest) -> None:
         """Delete a directory that no pod uses, or move it to the trash if it is set aside or was overwritten."""
+        # An import must not keep files from which this removal has taken some.
+        if (end_import := self._import_ends.get(request.directory.identity)) is not None:
+            await end_import()
         if (state := await self._inspect(request)).in_use:
             raise BackupError(f"a pod still uses {request.directory.path}")
         path, reason, claim = _path(request), Removal.UNVERIFIED, None

@@ -22,6 +22,7 @@ from kybern.admin.moving.folder import Archive, Image, Index
 from kybern.admin.moving.sources import Origin, Snapshot
 from kybern.admin.volumes import targets
 from kybern.admin.volumes.exports import Receiver
+from kybern.admin.volumes.partial import prefix_of
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.backups import namespace_objects
 from kybern.backups.cluster_state import Stored
@@ -151,8 +152,10 @@ def _go_on(
     _note(index, *(_WAY_BACK + command for command in commands))
     folder.write_index(path, index)
     known = {archive.file for archive in (*index.volumes.values(), *(i.archive for i in index.images)) if archive}
+    # What has arrived of these is taken over, and compared with the claim.
+    missing = tuple(prefix_of(Path(folder.volume_file(claim))) for claim, done in index.volumes.items() if not done)
     for leftover in (*path.glob(f"{folder.VOLUMES}/*"), *path.glob(f"{folder.IMAGES}/*")):
-        if targets.PARTIAL in leftover.name and leftover.is_dir():
+        if targets.PARTIAL in leftover.name and leftover.is_dir() and not leftover.name.startswith(missing):
             targets.remove_tree(leftover)
         elif leftover.suffix == ".tar" and str(leftover.relative_to(path)) not in known:
             leftover.unlink()

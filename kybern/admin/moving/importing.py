@@ -261,7 +261,7 @@ class Importer:
         # The request of an interrupted run takes its claim with it, unless it has succeeded.
         await requests.settle(claim.name, _SETTLE_TIMEOUT)
         if (live := await requests.find(claim.name)) is None or not live.spec.get("volumeName"):
-            pieces = archives.pieces(str(self._source / archive.file), tell)
+            pieces = archives.opened(str(self._source / archive.file), tell)
             results = await requests.run_together(
                 {claim.name: {"action": "import", "node": node}}, {claim.name: claim.document}, pieces,
                 lambda done: self._output.progress(claim.name, done, archive.size), size=archive.size,

@@ -6,6 +6,7 @@ import bz2
 import contextlib
 import gzip
 import io
+import itertools
 import lzma
 import os
 import shutil
@@ -13,22 +14,62 @@ import subprocess
 import sys
 import tempfile
 import zlib
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
+from typing_extensions import override
+
 from kybern.admin.host import volumes
 from kybern.errors import UserError
-from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES
+from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES, widen
 
 _BLOCK = 512
+# The later formats of sparse files have tar's process id in their headers, so no import could continue.
+_REPEATABLE = ("--sparse-version=0.0",)
 _NOT_TAR = "it takes a directory, or a tar file that is plain or compressed with gzip, bzip2 or xz"
 
 
-def pieces(source: str, warn: Callable[[str], None]) -> Generator[bytes, None, None]:
+class Rereadable(Iterator[bytes]):
+    """The pieces of an archive that can be read from its beginning again, so that its import can try to continue."""
+
+    def __init__(self, read: Callable[[], Generator[bytes, None, None]]) -> None:
+        self._read = read
+        self._pieces = read()
+        self._first: list[bytes] = []
+
+    @override
+    def __next__(self) -> bytes:
+        return self._first.pop() if self._first else next(self._pieces)
+
+    def check(self) -> None:
+        """Read the first piece ahead, so that a source which cannot be read fails early. Blocks."""
+        self._first.append(next(self._pieces))
+
+    def rewind(self) -> None:
+        """Begin again. Blocks."""
+        self._pieces.close()
+        self._pieces, self._first = self._read(), []
+
+    def close(self) -> None:
+        """End the reading. After an interruption, a thread may still be waiting for the next piece, and keeps it."""
+        with contextlib.suppress(ValueError):
+            self._pieces.close()
+
+
+def opened(source: str, warn: Callable[[str], None]) -> Iterator[bytes]:
+    """As `pieces`, with the first piece read already. A directory or a regular file is `Rereadable`."""
+    archive, path = Rereadable(lambda: pieces(source, warn, _REPEATABLE)), Path(source)
+    archive.check()
+    # On macOS, a path such as /dev/stdin does not open its file at the beginning.
+    is_stream = source == "-" or source.startswith(("/dev/fd/", "/dev/std")) or not (path.is_dir() or path.is_file())
+    return itertools.chain(archive) if is_stream else archive
+
+
+def pieces(source: str, warn: Callable[[str], None], options: Sequence[str] = ()) -> Generator[bytes, None, None]:
     """The archive of a directory, a file or `-` for standard input. It ends without an error only if it is whole.
 
-    Blocks.
+    `options` are for GNU tar, if that packs a directory. Blocks.
 
     Raises:
         UserError: when the source cannot be read, or is no tar archive.
@@ -37,7 +78,7 @@ def pieces(source: str, warn: Callable[[str], None]) -> Generator[bytes, None, N
         with contextlib.ExitStack() as stack:
             stream: IO[bytes] | io.BufferedIOBase
             if source != "-" and Path(source).is_dir():
-                stream = stack.enter_context(_packed(Path(source), warn))
+                stream = stack.enter_context(_packed(Path(source), warn, options))
             else:
                 # Not sys.stdin's own buffer, whose lock a waiting thread would hold when the command exits.
                 file = stack.enter_context(open(sys.stdin.fileno() if source == "-" else source, "rb"))  # noqa: PTH123
@@ -68,7 +109,7 @@ def size_of(source: str) -> int | None:
 
 def packed(path: Path, warn: Callable[[str], None]) -> Generator[bytes, None, None]:
     """As `pieces`, but a file is put into an archive under its name, whatever the file holds."""
-    with _packed(path, warn) as stream:
+    with _packed(path, warn, _REPEATABLE) as stream:
         yield from iter(lambda: stream.read(PIECE_BYTES), b"")
 
 
@@ -105,28 +146,30 @@ def find_tar() -> tuple[str, bool]:
     return program, b"bsdtar" in subprocess.run([program, "--version"], capture_output=True, check=False).stdout
 
 
-def _pack_command() -> list[str]:
+def _pack_command(options: Sequence[str]) -> list[str]:
     program, is_bsd = find_tar()
     if is_bsd:
         # It finds holes by itself. The attributes and ACLs of macOS mean nothing to Linux.
         return [program, "--create", "--format=pax", "--numeric-owner", "--no-acls", "--no-xattrs", "--file=-"]
-    return [program, *PACK[1:], *ATTRIBUTES, "--record-size=256K"]
+    return [program, *PACK[1:], *ATTRIBUTES, "--record-size=256K", *options]
 
 
 @contextlib.contextmanager
-def _packed(path: Path, warn: Callable[[str], None]) -> Iterator[IO[bytes]]:
+def _packed(path: Path, warn: Callable[[str], None], options: Sequence[str]) -> Iterator[IO[bytes]]:
     """The output of tar. Unlike Python's tarfile it keeps holes and attributes, and notices files that change."""
     directory, members = (path, ["."]) if path.is_dir() else (path.parent, ["--dereference", f"./{path.name}"])
     with tempfile.TemporaryFile() as said:
         try:
             # Without this variable, the tar of macOS adds a file `._NAME` for each file's attributes.
             environment = {**os.environ, "COPYFILE_DISABLE": "1"}
-            command = [*_pack_command(), *members]
+            command = [*_pack_command(options), *members]
             tar = subprocess.Popen(command, cwd=directory, env=environment, stdout=subprocess.PIPE, stderr=said)
         except FileNotFoundError:
             raise UserError("importing a directory needs the program tar", "install it, or name a tar file") from None
         # Leaving this closes the pipe, which ends a tar that has more to write.
         with tar:
+            if tar.stdout is not None:
+                widen(tar.stdout.fileno())
             yield tar.stdout or io.BytesIO()
         said.seek(0)
         lines = said.read(1 << 16).decode(errors="replace").splitlines()[:5]

@@ -8,12 +8,12 @@ from typing import Self
 
 import msgspec
 
-from kybern.admin.volumes.targets import Target
+from kybern.admin.volumes.targets import Resumable, Target
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import EXPORT_PATH, FrameReader, Note
 from kybern.client.rest import Api
 from kybern.errors import UserError
-from kybern.formats.tar import END_OF_ARCHIVE
+from kybern.formats.tar import END_OF_ARCHIVE, reuse_buffers
 from kybern.formatting import printable
 
 # The pieces of an archive, between a note that it begins and a note that it is complete.
@@ -29,15 +29,22 @@ class NoExportsError(UserError):
     """The API server has no route for exports."""
 
 
-async def read(api: Api, namespace: str, claim: str, backup: str = "") -> Parts:
+async def read(api: Api, namespace: str, claim: str, backup: str = "", *, into: Target | None = None) -> Parts:
     """The archive of a claim, or of its backup with this full id.
+
+    The pieces that an interrupted export has left in the target `into` are only named, if they are still the same.
 
     Raises:
         StatusError: when the API refuses, or the answer breaks off.
         UserError: when the master cannot export.
     """
+    reuse_buffers()
+    try:
+        held = into.held() if isinstance(into, Resumable) else b""
+    except OSError as error:
+        raise UserError(printable(f"cannot write {into}: {error.strerror or error}")) from error
     query = {"namespace": namespace, "claim": claim, **({"backup": backup} if backup else {})}
-    async with contextlib.aclosing(_parts(api, query)) as parts:
+    async with contextlib.aclosing(_parts(api, query, held)) as parts:
         async for part in parts:
             yield part
 
@@ -48,10 +55,10 @@ async def check(api: Api, namespace: str, claim: str) -> None:
         pass
 
 
-async def _parts(api: Api, query: dict[str, str]) -> Parts:
+async def _parts(api: Api, query: dict[str, str], held: bytes = b"") -> Parts:
     reader = FrameReader()
     try:
-        async with contextlib.aclosing(api.stream(EXPORT_PATH, query, _SILENCE_TIMEOUT)) as chunks:
+        async with contextlib.aclosing(api.stream(EXPORT_PATH, query, _SILENCE_TIMEOUT, held)) as chunks:
             async for chunk in chunks:
                 for part in reader.feed(chunk):
                     yield part
@@ -79,18 +86,18 @@ class Receiver:
     """Gives the parts of an export to a target, during a `with` block. Methods raise UserError."""
 
     def __init__(self, target: Target, progress: Progress) -> None:
-        self._target = target
+        self.target = target
         self._progress = progress
         self._total, self._tail = 0, b""
         self._outcome: Note | None = None
-        # The bytes of the archive so far.
-        self.size = 0
+        # The bytes of the archive so far, and how many of them an interrupted export had left.
+        self.size = self.reused = 0
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._target.close()
+        self.target.close()
 
     async def take_all(self, parts: Parts) -> None:
         """Take parts until the archive is whole, or there are no more."""
@@ -104,19 +111,25 @@ class Receiver:
         """Take the next part."""
         try:
             if isinstance(part, bytes):
-                self._target.write(part)
-                self.size += len(part)
-                self._tail = (self._tail + part[-len(END_OF_ARCHIVE) :])[-len(END_OF_ARCHIVE) :]
-                self._progress(self.size, self._total)
+                self.target.write(part)
+                self._count(part)
+            elif part.same and isinstance(self.target, Resumable):
+                self._count(self.target.reuse(part.same))
+                self.reused += part.same
             elif part.error:
                 raise UserError(printable(f"the export has failed: {part.error}"))
             elif part.begins is not None:
-                self.size, self._total, self._tail = 0, part.begins, b""
-                self._target.begin()
+                self.size, self.reused, self._total, self._tail = 0, 0, part.begins, b""
+                self.target.begin()
             elif part.complete == self.size and self._tail == END_OF_ARCHIVE:
-                self._outcome = msgspec.structs.replace(part, warnings=(*part.warnings, *self._target.finish()))
+                self._outcome = msgspec.structs.replace(part, warnings=(*part.warnings, *self.target.finish()))
         except OSError as error:
-            raise UserError(printable(f"cannot write {self._target}: {error.strerror or error}")) from error
+            raise UserError(printable(f"cannot write {self.target}: {error.strerror or error}")) from error
+
+    def _count(self, data: bytes) -> None:
+        self.size += len(data)
+        self._tail = (self._tail + data[-len(END_OF_ARCHIVE) :])[-len(END_OF_ARCHIVE) :]
+        self._progress(self.size, self._total)
 
     def outcome(self) -> Note:
         """The last note of an archive that is whole."""

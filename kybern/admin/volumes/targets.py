@@ -1,11 +1,13 @@
 """Where an export goes on this computer: a tar file or a folder.
 
 Both are written in a private folder beside their path, and get that path only when they are whole and on the disk.
+An interrupted export leaves what has arrived in that folder, and the next one to the same path continues with it.
 Methods block, and raise OSError and UserError.
 """
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import errno
 import hashlib
@@ -16,16 +18,19 @@ import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import IO, Protocol
+from typing import Protocol
 
 from typing_extensions import override
 
+from kybern.admin.volumes import partial
 from kybern.admin.volumes.archives import find_tar
 from kybern.errors import UserError
-from kybern.formats.tar import UNPACK
+from kybern.formats import checksums
+from kybern.formats.tar import PIECE_BYTES, UNPACK, widen
 from kybern.formatting import printable
 
-PARTIAL = ".partial-"
+PARTIAL = partial.PARTIAL
+_SEGMENT_BYTES = 32 * PIECE_BYTES
 _COMPRESSED = (".tgz", ".gz", ".bz2", ".xz", ".zst", ".zip")
 _NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.ENOSYS)
 
@@ -50,12 +55,12 @@ class Target(Protocol):
         ...
 
 
-def at(path: Path) -> Target:
+def at(path: Path) -> Resumable:
     """The target that a user means by a path. Raises UserError if it cannot be created."""
     if str(path) == "-" or path.suffix in _COMPRESSED:
         raise UserError(f"{path}: an export is a folder, or a plain tar file whose name ends in .tar")
     check_new(path)
-    return TarFile(path) if path.suffix == ".tar" else Folder(path)
+    return TarFile(path) if path.suffix == ".tar" else Spooled(Folder(path), path)
 
 
 def check_new(path: Path) -> None:
@@ -95,6 +100,8 @@ class Pipe:
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=self._said, stderr=self._said, env=environment
         )
+        if self._process.stdin is not None:
+            widen(self._process.stdin.fileno())
 
     def write(self, data: bytes) -> None:
         """Give the program the next bytes."""
@@ -130,82 +137,137 @@ class Pipe:
             self._process.stdin = None
 
 
-class _Staged:
-    """A target that is written under another name."""
+class Resumable(abc.ABC):
+    """A `Target` that keeps the archive on the disk as it arrives, so that an export can continue with it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, segment: int | None = None) -> None:
         self.path = path
-        self._staging: Path | None = None
+        self._segment = segment
+        self._partial: partial.Partial | None = None
+        self._offset = 0
+        # Whether `close` leaves what has arrived for the next export.
+        self.keeps = True
+        # After `close`, the folder that it has left.
+        self.kept: Path | None = None
 
     @override
     def __str__(self) -> str:
         return str(self.path)
 
-    def _stage(self) -> Path:
-        """Return the path at which a new attempt is written."""
-        self.close()
-        self._staging = Path(tempfile.mkdtemp(prefix=f"{self.path.name[:100]}{PARTIAL}", dir=self.path.parent))
-        return self._staged
-
     @property
-    def _staged(self) -> Path:
-        if self._staging is None:
-            raise UserError("the export has failed: the archive has no beginning")
-        return self._staging / "incomplete"
+    def _archive(self) -> partial.Partial:
+        self._partial = self._partial or partial.Partial(self.path, self._segment)
+        return self._partial
+
+    def held(self) -> bytes:
+        """Describe the pieces that an interrupted export has left, for the node. It is empty if there are none."""
+        return checksums.describe(self._archive.pieces()) if self._archive.size else b""
+
+    def begin(self) -> None:
+        """See `Target`. The pieces of an earlier archive stay until others take their places."""
+        self._offset = 0
+
+    def write(self, data: bytes) -> None:
+        """See `Target`."""
+        try:
+            self._archive.write(self._offset, data)
+        except OSError:
+            # A disk that is full gets its room back.
+            self.keeps = False
+            raise
+        self._offset += len(data)
+
+    def reuse(self, size: int) -> bytes:
+        """Take the piece that is at the next place already, and return it."""
+        if len(piece := self._archive.read(self._offset, min(size, PIECE_BYTES))) != size:
+            raise OSError(f"{self._archive.folder} has lost a part of the archive")
+        self._offset += size
+        return piece
+
+    @abc.abstractmethod
+    def finish(self) -> Sequence[str]:
+        """See `Target`."""
 
     def close(self) -> None:
         """See `Target`."""
-        if self._staging is not None:
-            remove_tree(self._staging)
-            self._staging = None
+        archive, self._partial = self._partial, None
+        if archive is not None and archive.close(keep=self.keeps):
+            self.kept = archive.folder
 
 
-class TarFile(_Staged):
+class TarFile(Resumable):
     """A tar file that only its owner can read. With `hashed`, its SHA-256 is computed on the way."""
 
     def __init__(self, path: Path, *, hashed: bool = False) -> None:
         super().__init__(path)
         self._hashed = hashed
-        self._file: IO[bytes] | None = None
         self.digest = hashlib.sha256()
 
+    @override
     def begin(self) -> None:
-        """See `Target`."""
-        self._file = os.fdopen(os.open(self._stage(), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+        super().begin()
         self.digest = hashlib.sha256()
 
+    @override
     def write(self, data: bytes) -> None:
-        """See `Target`."""
-        if self._file is not None:
-            self._file.write(data)
+        super().write(data)
         if self._hashed:
             self.digest.update(data)
 
+    @override
+    def reuse(self, size: int) -> bytes:
+        piece = super().reuse(size)
+        if self._hashed:
+            self.digest.update(piece)
+        return piece
+
+    @override
     def finish(self) -> Sequence[str]:
-        """See `Target`."""
-        if self._file is not None:
-            self._file.close()
-        sync(self._staged)
+        self.keeps = False
+        file = self._archive.complete(self._offset)
         check_new(self.path)
         try:
             # Unlike a rename, this replaces nothing.
-            self.path.hardlink_to(self._staged)
+            self.path.hardlink_to(file)
         except OSError as error:
             if error.errno not in _NO_LINKS:
                 raise
-            self._staged.rename(self.path)
+            file.rename(self.path)
         sync(self.path.parent)
         return ()
 
+
+class Spooled(Resumable):
+    """Gives another target the archive once that is whole. Until then it is kept beside `path`.
+
+    It is deleted as the target takes it, so the disk needs hardly more room than for the target alone.
+    """
+
+    def __init__(self, target: Target, path: Path) -> None:
+        super().__init__(path, _SEGMENT_BYTES)
+        self._target = target
+
+    @override
+    def __str__(self) -> str:
+        return str(self._target)
+
+    @override
+    def finish(self) -> Sequence[str]:
+        self.keeps = False
+        self._target.begin()
+        for piece in self._archive.drain(self._offset):
+            self._target.write(piece)
+        # The target's sync would write the last segment to the disk too.
+        super().close()
+        return self._target.finish()
+
     @override
     def close(self) -> None:
-        if self._file is not None:
-            with contextlib.suppress(OSError):
-                self._file.close()
+        self._target.close()
         super().close()
 
 
-class Folder(_Staged):
+class Folder:
     """A folder, which this computer's tar fills.
 
     tar starts in an empty folder. It refuses names with `..`, drops a leading slash, and never writes through a link
@@ -213,8 +275,13 @@ class Folder(_Staged):
     """
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path)
+        self.path = path
+        self._staging: Path | None = None
         self._tar: Pipe | None = None
+
+    @override
+    def __str__(self) -> str:
+        return str(self.path)
 
     def begin(self) -> None:
         """See `Target`."""
@@ -222,7 +289,9 @@ class Folder(_Staged):
             program, is_bsd = find_tar()
         except FileNotFoundError:
             raise UserError("exporting to a folder needs the program tar", "install it, or name a tar file") from None
-        (staged := self._stage()).mkdir()
+        self.close()
+        self._staging = Path(tempfile.mkdtemp(prefix=partial.prefix_of(self.path), dir=self.path.parent))
+        (staged := self._staging / "incomplete").mkdir()
         options = ("-x", "-p", "-S", "--numeric-owner", "--file=-") if is_bsd else UNPACK[1:]
         self._tar = Pipe([program, *options, f"--directory={staged}"])
 
@@ -233,7 +302,9 @@ class Folder(_Staged):
 
     def finish(self) -> Sequence[str]:
         """See `Target`."""
-        warnings, staged = self._tar.finish() if self._tar is not None else [], self._staged
+        if self._tar is None or self._staging is None:
+            raise UserError("the export has failed: the archive has no beginning")
+        warnings, staged = self._tar.finish(), self._staging / "incomplete"
         if not stat.S_ISDIR(mode := staged.lstat().st_mode):
             raise OSError("the archive does not hold a folder")
         # The system call would wait for all file systems.
@@ -253,9 +324,10 @@ class Folder(_Staged):
             warnings.append("the files belong to you, because only root can keep their owners; a tar file keeps them")
         return warnings
 
-    @override
     def close(self) -> None:
+        """See `Target`."""
         if self._tar is not None:
             self._tar.close()
-            self._tar = None
-        super().close()
+        if self._staging is not None:
+            remove_tree(self._staging)
+        self._tar = self._staging = None

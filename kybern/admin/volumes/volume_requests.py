@@ -17,18 +17,29 @@ from typing import Any, TypeVar
 import msgspec
 
 from kybern.admin.requests import POLL_INTERVAL, Requests
+from kybern.admin.volumes.archives import Rereadable
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.backups.volume_backups import Backup
-from kybern.api.helpers.backups.volume_transfers import PROVISIONAL, REQUEST, REQUEST_HINTS, Hints, Request, Result
+from kybern.api.helpers.backups.volume_transfers import (
+    PROVISIONAL,
+    REQUEST,
+    REQUEST_HINTS,
+    Hints,
+    Receipt,
+    Request,
+    Result,
+)
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.types import Node, decode
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
+from kybern.formats.checksums import KEY_BYTES, Checksum
 from kybern.formats.tar import MAX_PIECES_IN_FLIGHT, reuse_buffers
+from kybern.formatting import size as format_size
 
 T = TypeVar("T")
 # Gets the bytes of an archive that the node has taken so far.
@@ -195,7 +206,7 @@ class VolumeRequests:
 
         A claim that does not exist is created from its document, and goes again unless the request succeeds.
         `archive` has the pieces of an import, and may block. With their `size`, the node can say what they push out of
-        its trash.
+        its trash. One that is `Rereadable` continues the claim's interrupted import, if it begins with the same bytes.
         """
         if len(wanted) > volume_transfers.MAX_GROUP:
             raise UserError(f"at most {volume_transfers.MAX_GROUP} claims can change together")
@@ -376,10 +387,14 @@ class VolumeRequests:
         """Send an archive. If the import ends first, its result says why."""
         reuse_buffers()
         now = asyncio.get_running_loop().time
-        offset, last, reading, window = 0, False, _next_piece(archive), 1
+        offset, last, window = 0, False, 1
+        reading: asyncio.Future[bytes] | None = None
         # For each piece on its way: its task, when that began, and the offset of the piece's end.
-        flying: deque[tuple[asyncio.Task[None], float, int]] = deque()
+        flying: deque[tuple[asyncio.Task[bytes], float, int]] = deque()
         try:
+            if isinstance(archive, Rereadable):
+                offset = await self._skip_what_is_kept(name, request, archive, progress)
+            reading = _next_piece(archive)
             while not last:
                 data = b""
                 if (await asyncio.wait([reading], timeout=_KEEPALIVE_INTERVAL))[0]:
@@ -396,7 +411,8 @@ class VolumeRequests:
                     window = MAX_PIECES_IN_FLIGHT if now() - began < _QUICK_PIECE_SECONDS else 1
                     progress(end)
         except StatusError:
-            reading.cancel()
+            if reading is not None:
+                reading.cancel()
             if _is_pending(await self.claim(name), request):
                 raise
         finally:
@@ -404,10 +420,46 @@ class VolumeRequests:
                 task.cancel()
             await asyncio.gather(*(task for task, _, _ in flying), return_exceptions=True)
 
+    async def _skip_what_is_kept(self, name: str, request: Request, archive: Rereadable, progress: Progress) -> int:
+        """Read as much of an archive as the node has from an interrupted import. Return the offset to go on from."""
+
+        async def ask(**piece: str) -> Receipt:
+            return msgspec.json.decode(await self._send(name, request, piece, b"", None), type=Receipt)
+
+        async def wait_for(work: asyncio.Future[T]) -> T:
+            while not (await asyncio.wait([work], timeout=_KEEPALIVE_INTERVAL))[0]:
+                await ask(offset="0", last="false")
+                progress(checksum.size)
+            return work.result()
+
+        def compare() -> None:
+            while checksum.size < receipt.kept and is_wanted and (piece := next(archive, b"")):
+                checksum.add(piece)
+
+        receipt, is_wanted = await ask(offset="0", last="false"), True
+        if not receipt.kept or len(receipt.key) != KEY_BYTES:
+            return 0
+        checksum = Checksum(receipt.key)
+        try:
+            await wait_for(in_background(compare))
+        finally:
+            is_wanted = False
+        if checksum.size == receipt.kept:
+            # After any other answer than these two, nobody knows which bytes the node would keep.
+            continues = (await ask(offset=str(checksum.size), checksum=checksum.digest().hex())).continues
+            if continues:
+                self._tell(f"{name}: continuing the interrupted import after {format_size(checksum.size)}")
+                return checksum.size
+            if continues is None:
+                raise UserError(f"the node does not say whether the import of claim {name} continues", "try again")
+        self._tell(f"{name}: beginning again, because the files are not those of the interrupted import")
+        await wait_for(in_background(archive.rewind))
+        return 0
+
     async def _send(
-        self, name: str, request: Request, piece: Mapping[str, str], data: bytes, previous: Awaitable[None] | None
-    ) -> None:
-        """Send a piece, while the `previous` piece may still be on its way."""
+        self, name: str, request: Request, piece: Mapping[str, str], data: bytes, previous: Awaitable[bytes] | None
+    ) -> bytes:
+        """Send a piece, while the `previous` piece may still be on its way. Returns the answer."""
         query = {"namespace": self.namespace, "claim": name, "request": request.id, **piece}
         send = functools.partial(
             self.api.ask, "PUT", volume_transfers.IMPORT_PATH, query, data, "application/octet-stream"
@@ -415,10 +467,9 @@ class VolumeRequests:
         if previous is not None:
             # A node refuses a piece that comes too early.
             with contextlib.suppress(StatusError):
-                await send()
-                return
+                return await send()
             await previous
-        await self._requests.with_retries(send)
+        return await self._requests.with_retries(send)
 
 
 def in_background(work: Callable[[], T]) -> asyncio.Future[T]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
@@ -152,7 +151,7 @@ def import_(
     """Give a claim the files of a directory, a tar file or a deleted claim, with their owners and modes.
 
     A missing claim is created. It needs no backup destination. The pods that use the claim are deleted once its files
-    are ready. An import that fails or is interrupted leaves the claim as it was.
+    are ready. An import that fails or is interrupted leaves the claim as it was. Type it again to continue it.
 
     A deleted claim gets its own files back by a rename, which takes them out of the trash.
     """
@@ -165,8 +164,7 @@ def import_(
         raise UserError(f"--size: {size!r} is not a quantity such as 10Gi") from None
 
     def open_source() -> tuple[Iterator[bytes], int | None]:
-        pieces = archives.pieces(source, lambda text: tell(f"warning: {text}"))
-        return itertools.chain([next(pieces)], pieces), archives.size_of(source)
+        return archives.opened(source, lambda text: tell(f"warning: {text}")), archives.size_of(source)
 
     async def run(requests: VolumeRequests) -> None:
         # Before anything changes in the cluster, and within the timeout.
@@ -224,12 +222,15 @@ def export(
     """Write the files of a claim, of a backup or of a deleted claim to a folder or tar file, with owners and modes.
 
     A claim that is in use is read as a backup reads it, with the hooks and pauses of its pods. That needs no backup
-    destination. PATH must not exist, and appears only once it is complete.
+    destination. PATH must not exist, and appears only once it is complete. After an interruption, type the command
+    again to continue.
     """
     if backup_id and from_trash:
         raise UserError("name either --backup or --from-trash")
     name = claim if from_trash else claim_name(claim)
     target = targets.at(destination)
+    # A node sends an entry of the trash only from its beginning.
+    target.keeps = not from_trash
 
     async def run(requests: VolumeRequests) -> None:
         if from_trash:
@@ -237,9 +238,16 @@ def export(
             parts = trash.exported(requests.api, trash.choose(listing.items, name, complete=not listing.warnings))
         else:
             backup = await _backup_of(requests, name, backup_id) if backup_id else ""
-            parts = exports.read(requests.api, requests.namespace, name, backup)
-        with closing(ProgressLine()) as line:
-            outcome = await exports.receive(parts, target, partial(line.progress, name))
+            parts = exports.read(requests.api, requests.namespace, name, backup, into=target)
+        try:
+            with closing(ProgressLine()) as line, exports.Receiver(target, partial(line.progress, name)) as receiver:
+                await receiver.take_all(parts)
+        finally:
+            if target.kept is not None:
+                tell(f"{name}: what has arrived stays in {target.kept}; type the command again to continue")
+        outcome = receiver.outcome()
+        if receiver.reused:
+            tell(f"{name}: {format_size(receiver.reused)} were still there from an interrupted export")
         typer.echo(printable(f"{name}: exported {format_size(outcome.complete or 0)} to {destination}"))
         for warning in outcome.warnings:
             tell(f"warning: {warning}")

@@ -12,8 +12,8 @@ from kybern.api.types import Node
 from kybern.backups import restic
 from kybern.backups.errors import BackupError, NoRepositoryError, from_status
 from kybern.backups.steps import UNKNOWN_STEP, Step
+from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
-from kybern.pb.v1 import node_agent_pb2_grpc
 from kybern.rpc.agents import AgentAddress, AgentDialer
 from kybern.rpc.connections import PATIENT_OPTIONS, Connection
 from kybern.rpc.errors import from_rpc
@@ -23,7 +23,7 @@ AskNode = Callable[[Node, pb.VolumeRequest], Awaitable[pb.VolumeResponse]]
 
 TOO_OLD = "its agent is too old for backups: upgrade it"
 
-_METHOD = f"/{pb.DESCRIPTOR.services_by_name['NodeAgent'].full_name}/Volume"
+_SERVICE = pb.DESCRIPTOR.services_by_name["NodeAgent"].full_name
 _LENGTH_DELIMITED = 2
 _DEFAULT_PORT = 10250
 _SHORT_TIMEOUT = 60.0
@@ -79,7 +79,7 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
     """
     timeout = _TIMEOUTS.get(request.step, _DATA_TIMEOUT)
     call: grpc.aio.UnaryUnaryMultiCallable[bytes, pb.VolumeResponse]
-    call = connection.channel.unary_unary(_METHOD, None, pb.VolumeResponse.FromString)
+    call = connection.channel.unary_unary(f"/{_SERVICE}/Volume", None, pb.VolumeResponse.FromString)
     try:
         response: pb.VolumeResponse = await call(_serialized(request, data), timeout=timeout)
     except grpc.aio.AioRpcError as error:
@@ -97,8 +97,8 @@ async def ask_over(connection: Connection, request: pb.VolumeRequest, data: byte
 
 async def export_from(
     dialer: AgentDialer, node: Node, request: pb.VolumeRequest
-) -> AsyncGenerator[pb.VolumeResponse, None]:
-    """Yield the responses of an export by a node's agent. Closing this ends the export.
+) -> AsyncGenerator[tuple[pb.VolumeResponse, bytes | memoryview], None]:
+    """Yield an agent's responses to an export, each with its piece of the archive. Closing this ends the export.
 
     Raises:
         BackupError: naming the node.
@@ -107,9 +107,11 @@ async def export_from(
         connection = await connect_to(dialer, node)
     except StatusError as error:
         raise AgentUnavailableError(f"on node {node.name}: {error.message}") from error
+    call: grpc.aio.UnaryStreamMultiCallable[pb.VolumeRequest, bytes]
+    call = connection.channel.unary_stream(f"/{_SERVICE}/Export", pb.VolumeRequest.SerializeToString)
     try:
-        async for response in node_agent_pb2_grpc.NodeAgentStub(connection.channel).Export(request):
-            yield response
+        async for message in call(request):
+            yield _parsed(message)
     except grpc.aio.AioRpcError as error:
         # Legacy (0.3.0): its agents export nothing.
         if error.code() == grpc.StatusCode.UNIMPLEMENTED:
@@ -133,6 +135,15 @@ def _serialized(request: pb.VolumeRequest, data: bytes) -> bytes:
     inner = _field_header(pb.ArchivePiece.DATA_FIELD_NUMBER, len(data))
     outer = _field_header(pb.VolumeRequest.PIECE_FIELD_NUMBER, len(inner) + len(data))
     return b"".join((request.SerializeToString(), outer, inner, data))
+
+
+def _parsed(message: bytes) -> tuple[pb.VolumeResponse, bytes | memoryview]:
+    """Parse a response of an export. A whole piece is not copied, which the protobuf library would do twice."""
+    header = _field_header(pb.VolumeResponse.ARCHIVE_FIELD_NUMBER, PIECE_BYTES)
+    if len(message) == len(header) + PIECE_BYTES and message.startswith(header):
+        return pb.VolumeResponse(), memoryview(message)[len(header) :]
+    response = pb.VolumeResponse.FromString(message)
+    return response, response.archive
 
 
 def _field_header(number: int, length: int) -> bytes:

@@ -146,7 +146,7 @@ class Transfers:
             await progress(
                 part.claim, RECEIVING, await self._forecast(part, part.directory, size=size) if size != 0 else ()
             )
-            step = pb.VolumeRequest(step=Step.IMPORT, directory=part.directory, size=size)
+            step = pb.VolumeRequest(step=Step.IMPORT, directory=part.directory, size=size, claim=part.claim.name)
             await ask_node(self._backups.ask, part.node, step)
         await self._replace(parts, progress)
         return [Outcome(f"imported on node {part.node.name}", tuple(part.warnings)) for part in parts]

@@ -47,12 +47,13 @@ async def test_the_files_of_a_volume_need_rights_and_a_bound_claim(world: Served
 async def test_overlapping_pieces_reach_a_node_that_refuses_early_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     received, connections = bytearray(), []
 
-    async def agent(message: bytes, **_: object) -> None:
+    async def agent(message: bytes, **_: object) -> pb.VolumeResponse:
         step = pb.VolumeRequest.FromString(message)
         await asyncio.sleep(0.05 if step.piece.offset % 2 else 0)
         if step.piece.offset != len(received):
             raise errors.bad_request("the beginning of the archive is gone")
         received.extend(step.piece.data)
+        return pb.VolumeResponse()
 
     async def connect(*_: object) -> object:
         connections.append(AsyncMock(channel=Mock(unary_unary=lambda *_: agent)))

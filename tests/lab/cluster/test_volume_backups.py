@@ -1,6 +1,8 @@
 """The manual's volume backups, on the lab's cluster."""
 
+import filecmp
 import json
+import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -116,3 +118,22 @@ def test_a_directory_is_imported_without_a_destination(cluster, destination):
     piece = "/kybern/v1/volumeimports?namespace=default&claim=uploads&request=1&offset=0&last=true"
     for user, refusal in (("--as=stranger", "Forbidden"), ("--as=", "does not wait for this archive")):
         assert refusal in cluster.try_kubectl("replace", user, "--raw", piece, "-f", f"{destination}/photo").stderr
+
+
+def test_an_import_and_an_export_continue_after_ctrl_c(cluster, destination):
+    (source := Path(destination, "source")).mkdir()
+    (source / "film").write_bytes(os.urandom(1 << 20) * 300)
+
+    def interrupt(command, growing):
+        """Send the command Ctrl-C once a file that matches a pattern has 20 MiB, and then type it again."""
+        wait = f'until [ -n "$(find {growing} -size +20M)" ] || ! kill -0 $!; do sleep 0.02; done 2>/dev/null'
+        # Without job control, a command in the background would ignore the signal.
+        assert shell(cluster, f"set -m; {command} & {wait}; kill -INT $!; wait $!", check=False).returncode != 0
+        return shell(cluster, command).stderr
+
+    staged = f"{cluster.lab.folder}/volumes/*/.*_uploads_*.restoring/imported/film"
+    assert "continuing the interrupted import after" in interrupt(f"kybern volume import uploads {source}", staged)
+    copy = f"{destination}/copy"
+    assert "were still there" in interrupt(f"kybern volume export uploads {copy}", f"{copy}.partial-*/incomplete")
+    assert filecmp.cmp(source / "film", f"{copy}/film", shallow=False)
+    assert sorted(path.name for path in Path(destination).iterdir()) == ["copy", "source"]

@@ -284,14 +284,14 @@ async def fill(
 ) -> Sequence[str]:
     """Create a claim with its files, or leave no claim. `progress` gets the bytes sent. Returns warnings.
 
-    `warn` is told beforehand what the copy pushes out of the trash.
+    `warn` is told beforehand what the copy pushes out of the trash, and whether an interrupted copy continues.
 
     Raises:
         UserError, StatusError: when the copy fails.
     """
 
     def tell(line: str) -> None:
-        if line.startswith(f"{copy.claim}: warning: "):
+        if line.startswith(f"{copy.claim}: warning: ") or " the interrupted import" in line:
             warn(line)
 
     own = next((document for document in converted.shared if name_of(document) == (CLAIM, copy.claim)), None)
@@ -301,15 +301,13 @@ async def fill(
     requests = VolumeRequests(client.api, client.namespace, tell, manager=manager)
     request = {"action": "import", "node": await _node_for(client, converted, document)}
     warnings: list[str] = []
-    archive = _archive(copy, warnings.append)
+    archive = archives.Rereadable(lambda: _archive(copy, warnings.append))
     try:
         results = await requests.run_together(
             {copy.claim: request}, {copy.claim: document}, archive, progress, size=copy.size or None
         )
     finally:
-        # After an interruption, a thread may still be waiting for the next piece.
-        with contextlib.suppress(ValueError):
-            archive.close()
+        archive.close()
     if (result := results[copy.claim]).phase == "Failed":
         raise UserError(f"copying {copy.source} into the volume {copy.claim} has failed: {result.message}", _CONTINUE)
     return [*warnings, *result.warnings]

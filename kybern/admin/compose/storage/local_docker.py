@@ -17,7 +17,7 @@ import msgspec
 from kybern.admin.compose import naming
 from kybern.admin.compose.storage.model import DockerVolume
 from kybern.errors import UserError
-from kybern.formats.tar import PIECE_BYTES
+from kybern.formats.tar import PIECE_BYTES, widen
 from kybern.formatting import sentence
 
 _TIMEOUT = 60.0
@@ -183,6 +183,8 @@ def archive(source: DockerVolume | Path) -> Generator[bytes, None, None]:
         errors = stack.enter_context(tempfile.TemporaryFile())
         command = ["docker", "cp", f"{container}:{inside}", "-"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors) as process:
+            if process.stdout is not None:
+                widen(process.stdout.fileno())
             while process.stdout is not None and (piece := process.stdout.read(PIECE_BYTES)):
                 yield piece
         if process.returncode:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import msgspec
 
 # GET with `namespace` and `claim`, and with a backup's full id as `backup` if that is to be read instead.
+# POST does the same, and its body names the pieces that need not be sent: see `kybern.formats.checksums.describe`.
 EXPORT_PATH = "/kybern/v1/volumeexports"
 # The server sends a frame at least this often, in seconds. An empty note says only that it is still at work.
 KEEPALIVE_INTERVAL = 10.0
@@ -26,13 +27,15 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
 
     # An archive of about so many bytes begins. It replaces an earlier one, whose files changed while they were read.
     begins: int | None = None
+    # The next piece has so many bytes, and is the same as the one that the receiver has at this place.
+    same: int = 0
     # The archive is whole, and has so many bytes.
     complete: int | None = None
     warnings: tuple[str, ...] = ()
     error: str = ""
 
 
-def header_of(piece: bytes) -> bytes:
+def header_of(piece: bytes | memoryview) -> bytes:
     """What goes before a piece of the archive."""
     return _HEADER.pack(_PIECE, len(piece))
 

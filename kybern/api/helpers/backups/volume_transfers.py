@@ -25,6 +25,7 @@ from kybern.api.helpers.backups.volume_backups import (
 
 # PUT with `namespace`, `claim`, `request`, `offset` and `last` takes a piece of the archive of an import.
 # With `entry` instead of the last two, the import takes that entry of its node's trash by renaming it.
+# With `checksum` instead of `last`, it asks to continue an interrupted import at `offset`. The answer is a `Receipt`.
 IMPORT_PATH = "/kybern/v1/volumeimports"
 # The message of an import's result while its node waits for those pieces.
 RECEIVING = "receiving the files"
@@ -120,6 +121,17 @@ class Result(Record, frozen=True):
     phase: Literal["Running", "Succeeded", "Failed"]
     message: str = ""
     warnings: tuple[str, ...] = ()
+
+
+class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The answer to a piece of an import. Older masters and agents leave it empty."""
+
+    # Until the first byte is sent: the bytes that the node has of the claim's interrupted import, and the key for their
+    # `kybern.formats.checksums.Checksum`.
+    kept: int = 0
+    key: bytes = b""
+    # For a checksum: whether the import continues at its offset. If not, it begins with the first byte.
+    continues: bool | None = None
 
 
 class Directory(Record, frozen=True):

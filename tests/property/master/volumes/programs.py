@@ -88,7 +88,7 @@ class FakeTar:
             raise errors.unavailable("it does not wait for this archive")
         self._pieces[identity].put_nowait(piece)
 
-    async def unpack(self, identity, target):
+    async def unpack(self, identity, target, _owner):
         pieces, archive = self._pieces.setdefault(identity, asyncio.Queue()), b""
         if not self._rig.traits.has_commands:
             # Requests that no command has made get their archive at once, however often they start over.

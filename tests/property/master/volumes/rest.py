@@ -68,8 +68,7 @@ class Rest(ObjectsClient):
         if path == volume_backups.LIST_PATH:
             return await self._backups.list(_ADMINISTRATOR, query)
         if path == volume_transfers.IMPORT_PATH:
-            await self._imports.receive(_ADMINISTRATOR, query, body or b"")
-            return b"{}"
+            return await self._imports.receive(_ADMINISTRATOR, query, body or b"")
         if path.endswith("/selfsubjectaccessreviews"):
             return b'{"status": {"allowed": true}}'
         if path in _DISCOVERY:

@@ -66,7 +66,7 @@ async def restore(disk, keeper, key, size):
 def steps_of(disk, keeper, size=None):
     """Its imports bring so many bytes; without a size, their archive never comes."""
 
-    async def unpack(_, target):
+    async def unpack(_, target, _owner):
         await asyncio.sleep(1000 if size is None else 0)
         (target.path / "rows").write_bytes(bytes(size))
         await keeper.disk.give_way()

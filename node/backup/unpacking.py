@@ -1,0 +1,137 @@
+"""The tar that unpacks the archive of an import. It is confined as restic is, and can outlast an interruption."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import IO
+
+from kybern import command
+from kybern.backups.errors import BackupError
+from kybern.formats.checksums import Checksum
+from kybern.formats.tar import END_OF_ARCHIVE, UNPACK
+from kybern.tasks import spawn
+from node.backup import pipes
+from node.volumes.fs.confinement import Confinement
+
+_DISK_TIMEOUT = 300.0
+_KILL_TIMEOUT = 5.0
+_SYNC_BYTES = 128 << 20
+_MAX_ERROR_LENGTH = 400
+# tar continues after an error, and prints a line for each file.
+_MAX_OUTPUT_BYTES = 1 << 20
+_TAR = (*UNPACK, "--same-owner", "--delay-directory-restore")
+
+
+class Unpacking:
+    """A running tar, which the owner must `stop`. Its directory may be renamed once it has begun to write.
+
+    Methods raise BackupError when the archive is invalid or the disk refuses, and OSError.
+    """
+
+    def __init__(self, process: asyncio.subprocess.Process, pipe: IO[bytes], said: IO[bytes], disk: Path) -> None:
+        self._process = process
+        self._pipe = pipe
+        self._said = said
+        self._disk = disk
+        # Of all pieces that `write` has got.
+        self.checksum = Checksum()
+        self._unwritten, self._tail = memoryview(b""), b""
+        self._syncing: asyncio.Task[object] | None = None
+        self._synced = 0
+
+    @classmethod
+    async def start(cls, target: Confinement, disk: Path) -> Unpacking:
+        """Start tar in `target`. `disk` is a directory on the same file system, which keeps its path."""
+        wrapper = ("setpriv", "--pdeathsig", "KILL", "choom", "-n", "500", "--", *target.wrapper)
+        with contextlib.ExitStack() as stack:
+            said = stack.enter_context(tempfile.TemporaryFile())
+            pipe, stdin = map(stack.enter_context, pipes.create(to_program=True))
+            process = await asyncio.create_subprocess_exec(
+                *wrapper, *_TAR, f"--directory={target.path}",
+                stdin=stdin, stdout=said, stderr=said, pass_fds=(target.namespace,),
+                env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
+            )  # fmt: skip
+            stdin.close()
+            unpacking = cls(process, pipe, said, disk)
+            stack.pop_all()
+        return unpacking
+
+    @property
+    def can_go_on(self) -> bool:
+        """Whether tar waits for more of the archive, and has not complained."""
+        return self._process.returncode is None and not self._pipe.closed and not os.fstat(self._said.fileno()).st_size
+
+    async def write(self, piece: bytes) -> None:
+        """Give tar the next piece. A call that is cancelled leaves the rest of it to the next call."""
+        await self._flush()
+        self.checksum.add(piece)
+        self._unwritten = memoryview(piece)
+        self._tail = (self._tail + piece[-len(END_OF_ARCHIVE) :])[-len(END_OF_ARCHIVE) :]
+        await self._flush()
+        self._sync_if_due()
+
+    async def finish(self) -> None:
+        """Return when the archive, which has no more pieces, is unpacked."""
+        await self._flush()
+        await self._wait()
+        # tar itself accepts an archive without this marker.
+        if self._tail != END_OF_ARCHIVE:
+            raise BackupError("the archive is cut off, or is no tar archive")
+        if self._syncing is not None:
+            await self._syncing
+
+    async def stop(self) -> None:
+        """End tar, if it still runs."""
+        with contextlib.suppress(ProcessLookupError):
+            self._process.kill()
+        if self._syncing is not None:
+            self._syncing.cancel()
+        self._pipe.close()
+        self._said.close()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_KILL_TIMEOUT):
+                await self._process.wait()
+
+    async def _flush(self) -> None:
+        with contextlib.suppress(BrokenPipeError):
+            async with _disk_timeout():
+                while self._unwritten:
+                    self._unwritten = self._unwritten[await pipes.write_some(self._pipe, self._unwritten) :]
+        if self._unwritten or os.fstat(self._said.fileno()).st_size > _MAX_OUTPUT_BYTES:
+            await self._wait()
+            raise BackupError("the archive is cut off, or is no tar archive")
+
+    async def _wait(self) -> None:
+        """End tar's input, and wait for its exit code."""
+        self._pipe.close()
+        async with _disk_timeout():
+            code = await self._process.wait()
+        if code != 0:
+            text = os.pread(self._said.fileno(), _MAX_ERROR_LENGTH, 0).decode(errors="replace")
+            raise BackupError("; ".join(text.splitlines()[:3]) or f"tar: exit code {code}")
+
+    def _sync_if_due(self) -> None:
+        """Let the disk write while the archive arrives, so that the final sync need not write gigabytes."""
+        if self._syncing is not None:
+            if not self._syncing.done():
+                return
+            # The kernel reports a failed write only once, so the result of every sync must be checked.
+            self._syncing.result()
+        if self.checksum.size - self._synced > _SYNC_BYTES:
+            self._synced = self.checksum.size
+            sync = command.run_async(["sync", "--file-system", self._disk], timeout=None)
+            self._syncing = spawn(sync, name="import-sync", expected=(OSError,))
+
+
+@contextlib.asynccontextmanager
+async def _disk_timeout() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(_DISK_TIMEOUT):
+            yield
+    except TimeoutError:
+        raise BackupError(f"the disk has taken nothing for {_DISK_TIMEOUT:g} s") from None

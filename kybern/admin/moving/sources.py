@@ -148,8 +148,9 @@ class Cluster:
 
     async def read_claim(self, claim: str, receiver: Receiver) -> bool:
         """See `Origin`."""
+        parts = exports.read(self._api, self._namespace, claim, into=receiver.target)
         try:
-            if await self._by_node(claim, lambda: receiver.take_all(exports.read(self._api, self._namespace, claim))):
+            if await self._by_node(claim, lambda: receiver.take_all(parts)):
                 return True
         except _UnusedError:
             return False

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -64,8 +63,10 @@ class ImportHandler:
             await self._undelete(user, query)
             return b"{}"
         namespace, name, request_id, offset = (query.get(key, "") for key in _PARAMETERS)
-        further, form = ("checksum", "[0-9a-f]{64}") if "checksum" in query and not data else ("last", "true|false")
-        valid = re.fullmatch("[0-9]{1,18}", offset) and re.fullmatch(form, query.get(further, ""))
+        further, checksum = "checksum" if "checksum" in query else "last", query.get("checksum", "")
+        is_checksum = len(checksum) == 64 and not checksum.strip("0123456789abcdef") and not data
+        is_number = offset.isascii() and offset.isdecimal() and len(offset) < 19
+        valid = is_number and (is_checksum or query.get("last") in ("true", "false"))
         if set(query) != {*_PARAMETERS, further} or names.label(namespace) or names.subdomain(name) or not valid:
             raise errors.bad_request(
                 "the parameters are namespace and claim (names), request, offset (a number) and last (true or false); "
@@ -78,7 +79,7 @@ class ImportHandler:
             route.expiry.cancel()
         step = pb.VolumeRequest(step=pb.VolumeRequest.RECEIVE, directory=route.directory)
         step.piece.offset, step.piece.last = int(offset), query.get("last") == "true"
-        step.piece.checksum = bytes.fromhex(query.get("checksum", ""))
+        step.piece.checksum = bytes.fromhex(checksum)
         try:
             if route.limit is not None and step.piece.offset + len(data) > route.limit:
                 why = volume_transfers.OVER_QUOTA

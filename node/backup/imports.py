@@ -88,7 +88,7 @@ class Imports:
                 if piece.checksum:
                     return await _ask_to_continue(upload, piece)
                 if piece.offset > upload.offset:
-                    raise BackupError("the import was interrupted, and has to be started again")
+                    raise BackupError("the import was interrupted; type the command again")
                 if piece.offset == upload.offset:
                     # Each access to the field copies its bytes.
                     upload.pieces.put_nowait((data := piece.data, piece.last))

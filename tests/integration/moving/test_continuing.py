@@ -28,7 +28,11 @@ from kybern.rpc.volume_steps import Send
 from tests.integration.moving.rig import Site, fill, listing
 from tests.waiting import eventually_async
 
-pytestmark = [pytest.mark.needs("namespaces"), pytest.mark.slow]
+pytestmark = [
+    pytest.mark.needs("namespaces"),
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:Sending a large body:ResourceWarning"),
+]
 
 PIECES = 12
 SIZE = PIECES * PIECE_BYTES

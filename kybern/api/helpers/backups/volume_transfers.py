@@ -124,7 +124,10 @@ class Result(Record, frozen=True):
 
 
 class Receipt(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The answer to a piece of an import. Older masters and agents leave it empty."""
+    """The answer to a piece of an import.
+
+    Legacy (0.3.0): its masters and agents leave it empty, so the import begins with the first byte.
+    """
 
     # Until the first byte is sent: the bytes that the node has of the claim's interrupted import, and the key for their
     # `kybern.formats.checksums.Checksum`.

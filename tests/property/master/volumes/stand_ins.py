@@ -123,7 +123,7 @@ def in_place(seed, on_removal):
         "node.health.copies.several": ", ".join,
         "node.health.directories.several": ", ".join,
         "node.health.trash.several": ", ".join,
-        "kybern.admin.volumes.archives.pieces": lambda source, _: iter([Path(source).read_bytes()]),
+        "kybern.admin.volumes.archives.pieces": lambda source, *_: iter([Path(source).read_bytes()]),
         "kybern.admin.volumes.archives.size_of": lambda source: sum(json.loads(Path(source).read_bytes()).values()),
         "kybern.admin.volumes.volume_requests.in_background": _in_executor,
         "kybern.cli.commands.volume.in_background": _in_executor,

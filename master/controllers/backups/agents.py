@@ -109,8 +109,9 @@ async def export_from(
         raise AgentUnavailableError(f"on node {node.name}: {error.message}") from error
     call: grpc.aio.UnaryStreamMultiCallable[pb.VolumeRequest, bytes]
     call = connection.channel.unary_stream(f"/{_SERVICE}/Export", pb.VolumeRequest.SerializeToString)
+    messages = call(request)
     try:
-        async for message in call(request):
+        async for message in messages:
             yield _parsed(message)
     except grpc.aio.AioRpcError as error:
         # Legacy (0.3.0): its agents export nothing.
@@ -120,6 +121,8 @@ async def export_from(
             raise AgentUnavailableError(f"on node {node.name}: its agent does not answer") from error
         raise BackupError(f"on node {node.name}: {from_rpc(error).message}") from error
     finally:
+        # Closing the channel ends only the calls that a task waits for.
+        messages.cancel()
         await connection.close()
 
 

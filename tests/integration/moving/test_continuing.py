@@ -77,7 +77,8 @@ class Importer:
         async def counting(step: pb.VolumeRequest, send: Send | None = None) -> pb.VolumeResponse:
             if step.piece.offset >= limit:
                 await asyncio.Event().wait()
-            self.received += len(step.piece.data)
+            if step.directory.identity == name:
+                self.received += len(step.piece.data)
             return await self.site.steps.run(step)
 
         self.site.agent.service.volume_step = counting

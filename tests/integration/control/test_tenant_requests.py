@@ -158,7 +158,7 @@ async def test_an_upgraded_cluster_allows_what_is_in_doubt_and_says_so(placement
 @virtual
 async def test_a_quota_bounds_a_tenants_import_by_the_size_of_its_claim(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(agents, "connect_to", AsyncMock())
-    monkeypatch.setattr(agents, "ask_over", AsyncMock())
+    monkeypatch.setattr(agents, "ask_over", AsyncMock(return_value=pb.VolumeResponse()))
     async with team() as own:
         assert "imported" in await own.import_("", size=1 << 30)
         quota = {"metadata": {"name": "team"}, "spec": {"hard": {"requests.storage": "1Gi"}}}

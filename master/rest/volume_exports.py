@@ -23,7 +23,6 @@ from kybern.client.interface import Client
 from kybern.config.live import LiveSettings
 from kybern.config.rules.volume_backup import is_directory
 from kybern.formats import checksums
-from kybern.formats.tar import reuse_buffers
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentDialer
 from kybern.tasks import spawn
@@ -111,7 +110,6 @@ class ExportHandler:
                 except BackupError as error:
                     raise errors.bad_request(str(error)) from error
                 export.step.held = held
-                reuse_buffers()
                 await response.prepare(request)
                 await _relay(self._frames(export), response)
         finally:
@@ -233,6 +231,10 @@ async def _relay(frames: AsyncGenerator[_Frame, None], response: web.StreamRespo
         # Python 3.11 fails on a tuple as the default.
         return await anext(frames, None) or ()
 
+    async def close() -> None:
+        await asyncio.wait([reading])
+        await frames.aclose()
+
     reading = spawn(read(), name="export", expected=(Exception,))
     try:
         while True:
@@ -248,5 +250,5 @@ async def _relay(frames: AsyncGenerator[_Frame, None], response: web.StreamRespo
         raise ConnectionResetError("the client has stopped reading") from None
     finally:
         reading.cancel()
-        await asyncio.wait([reading])
-        await frames.aclose()
+        # A failed write is followed by the cancellation of the request, which must not leave the node's export running.
+        await asyncio.shield(spawn(close(), name="export-end"))

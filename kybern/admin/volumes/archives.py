@@ -20,7 +20,6 @@ from typing import IO
 
 from typing_extensions import override
 
-from kybern.admin.host import volumes
 from kybern.errors import UserError
 from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES, widen
 
@@ -97,6 +96,8 @@ def pieces(source: str, warn: Callable[[str], None], options: Sequence[str] = ()
 
 def size_of(source: str) -> int | None:
     """About how many bytes the files of a source of `pieces` take; None if that is not known beforehand. Blocks."""
+    from kybern.admin.host import volumes  # noqa: PLC0415 - slow, and an export does not need it
+
     path = Path(source)
     with contextlib.suppress(OSError):
         if source != "-" and path.is_dir():

@@ -15,7 +15,7 @@ from kybern.backups.steps import UNKNOWN_STEP, Step
 from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.agents import AgentAddress, AgentDialer
-from kybern.rpc.connections import PATIENT_OPTIONS, Connection
+from kybern.rpc.connections import PATIENT_OPTIONS, Connection, Options
 from kybern.rpc.errors import from_rpc
 
 # A function that runs a step on a node, and raises StatusError on failure.
@@ -37,6 +37,12 @@ _TIMEOUTS = {
 }
 # A busy node must not lose an hour's work to one late ping.
 _OPTIONS = [*PATIENT_OPTIONS, ("grpc.max_receive_message_length", 64 << 20)]
+# gRPC would widen its window as an export goes on, and fill the master's memory whenever the client is slower.
+_EXPORT_OPTIONS = (
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 2 * PIECE_BYTES),
+    ("grpc.http2.max_frame_size", PIECE_BYTES // 2),
+)
 _CONNECT_TIMEOUT = 10.0
 
 
@@ -62,12 +68,13 @@ def over_grpc(dialer: AgentDialer) -> AskNode:
     return ask
 
 
-async def connect_to(dialer: AgentDialer, node: Node) -> Connection:
+async def connect_to(dialer: AgentDialer, node: Node, options: Options = ()) -> Connection:
     """Open a connection to a node's agent. The caller must close the connection. Raises StatusError."""
     host = f"[{node.internal_ip}]" if ":" in node.internal_ip else node.internal_ip
     address = f"{host}:{node.status.daemon_endpoints.kubelet_endpoint.port or _DEFAULT_PORT}"
     try:
-        return await dialer.connect(AgentAddress(node.name, address), _OPTIONS, connect_timeout=_CONNECT_TIMEOUT)
+        agent = AgentAddress(node.name, address)
+        return await dialer.connect(agent, [*_OPTIONS, *options], connect_timeout=_CONNECT_TIMEOUT)
     except StatusError as error:
         raise StatusError(502, Reason.INTERNAL, f"its agent does not answer: {error.message}") from error
 
@@ -104,14 +111,13 @@ async def export_from(
         BackupError: naming the node.
     """
     try:
-        connection = await connect_to(dialer, node)
+        connection = await connect_to(dialer, node, _EXPORT_OPTIONS)
     except StatusError as error:
         raise AgentUnavailableError(f"on node {node.name}: {error.message}") from error
     call: grpc.aio.UnaryStreamMultiCallable[pb.VolumeRequest, bytes]
     call = connection.channel.unary_stream(f"/{_SERVICE}/Export", pb.VolumeRequest.SerializeToString)
-    messages = call(request)
     try:
-        async for message in messages:
+        async for message in call(request):
             yield _parsed(message)
     except grpc.aio.AioRpcError as error:
         # Legacy (0.3.0): its agents export nothing.
@@ -121,8 +127,6 @@ async def export_from(
             raise AgentUnavailableError(f"on node {node.name}: its agent does not answer") from error
         raise BackupError(f"on node {node.name}: {from_rpc(error).message}") from error
     finally:
-        # Closing the channel ends only the calls that a task waits for.
-        messages.cancel()
         await connection.close()
 
 

@@ -190,6 +190,7 @@ async def export(site: Site, target: targets.Resumable, breaks_after: int = 1 <<
     async with site.api() as api:
         with exports.Receiver(target, progress) as receiver, contextlib.suppress(UserError):
             await receiver.take_all(exports.read(api, "shop", "data", into=target))
+    await eventually_async(lambda: not site.served.server._sessions)
     return receiver
 
 

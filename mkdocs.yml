@@ -111,7 +111,10 @@ nav:
       - Upgrades:
           - reference/upgrade.md
           - reference/upgrade-to-0.4.md
+          - reference/upgrade-to-0.4-notes.md
           - reference/upgrade-to-0.3.md
+          - reference/upgrade-to-0.3-notes.md
+          - reference/changes-in-0.3.md
           - changelog.md
           - compatibility.md
       - Applications:

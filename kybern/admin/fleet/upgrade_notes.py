@@ -14,7 +14,7 @@ import re
 import shlex
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -40,7 +40,8 @@ _DOWNGRADE = "This may be a downgrade. First prepare the cluster, as docs/upgrad
 class Note:
     """A row of a table, as plain text."""
 
-    page: str
+    # A row that has moved to another page is still the same note.
+    page: str = field(compare=False)
     subject: str
     advice: str
     otherwise: str

@@ -42,8 +42,13 @@ def sections(conditions: dict[str, Any]) -> tuple[str, str]:
 
 
 def test_every_page_has_notes_whose_conditions_exist():
-    assert {note.page for note in NOTES} == PAGES.keys()
+    assert {note.page for note in NOTES} == {name for name in PAGES if name.endswith("-notes.md")}
     assert {name.removeprefix("!") for note in NOTES for name in note.conditions} <= met("0.3.0").keys()
+
+
+def test_a_row_that_has_moved_to_another_page_is_the_same_note():
+    text = PAGES["upgrade-to-0.4-notes.md"]
+    assert set(upgrade_notes.notes_of("upgrade-to-0.4.md", text)) <= set(NOTES)
 
 
 def test_only_the_rows_for_this_version_and_this_cluster_are_printed():

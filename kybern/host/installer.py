@@ -537,8 +537,15 @@ def cri_endpoint(*, new_cluster: bool = False) -> str:
     """
     if _DOCKER_SOCKET.exists() or shutil.which("dockerd", path=ADMIN_PATH):
         return ""
-    otherwise = f"unix://{_CRI_SOCKETS[0]}" if new_cluster else ""
+    otherwise = f"unix://{_CRI_SOCKETS[0]}" if new_cluster and not _is_restricted() else ""
     return next((f"unix://{socket}" for socket in _CRI_SOCKETS if socket.exists()), otherwise)
+
+
+def _is_restricted() -> bool:
+    """Whether root cannot lower OOM scores, as in many containers. containerd then starts no pod, and Docker does."""
+    bounding = re.search(r"^CapBnd:\s*(\w+)", _read("/proc/self/status"), re.MULTILINE)
+    has_sys_resource = bounding is not None and int(bounding[1], 16) >> 24 & 1
+    return not has_sys_resource or "4294967295" not in _read("/proc/self/uid_map")
 
 
 def runtime_in_use(*, new_cluster: bool = False) -> str:

@@ -16,6 +16,9 @@ flag systemd test -d /run/systemd/system
 flag apt has apt-get
 flag dockerd has dockerd
 flag docker_snap test -e /snap/docker/current
+# Root cannot lower OOM scores without CAP_SYS_RESOURCE, or in a user namespace.
+bounding=$(sed -n 's/^CapBnd:\s*//p' /proc/self/status)
+(( 16#${bounding:-0} >> 24 & 1 )) && grep -q 4294967295 /proc/self/uid_map || echo "flag restricted"
 flag ufw grep -x ENABLED=yes /etc/ufw/ufw.conf
 flag firewalld systemctl is-active firewalld
 for unit in k3s k3s-agent kubelet rke2-server rke2-agent k0scontroller k0sworker snap.microk8s.daemon-kubelite; do

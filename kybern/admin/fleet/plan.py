@@ -661,8 +661,10 @@ def _default_runtime(inventory: Inventory, machines: Sequence[Machine], stored: 
 
 def _steps(machines: Sequence[Machine], addresses: Mapping[str, str], runtime: str) -> list[Step]:
     """Return the ordered steps that install, start, initialize and join the machines."""
+    # On a restricted machine, containerd starts no pod until it is configured for that.
+    for_docker = {"dockerd", "docker_snap", "restricted"}
     steps = [
-        Step(Action.INSTALL, machine, runtime="" if machine.facts.flags & {"dockerd", "docker_snap"} else runtime)
+        Step(Action.INSTALL, machine, runtime="" if machine.facts.flags & for_docker else runtime)
         for machine in machines
         if machine.member is None
     ]

@@ -22,7 +22,7 @@ import time
 import tomllib
 from pathlib import Path
 
-from kybern.host.installer import DAEMONS, HostFacts, missing_packages
+from kybern.host.installer import DAEMONS, HostFacts, _is_restricted, missing_packages
 from kybern.host.restic import ensure_restic
 from lab.kubectl import ensure_kubectl
 from lab.paths import kybern_home
@@ -203,7 +203,7 @@ def main() -> None:
         with hosts(Path(place), ADDRESSES, given, system) as by_name:
             install(by_name["m1"], source, options)
             # The script installs Docker. Without it, the machine has no runtime when its cluster is created.
-            run_the_example(by_name["m1"], prefix, "containerd" if options.venv else "docker")
+            run_the_example(by_name["m1"], prefix, "containerd" if options.venv and not _is_restricted() else "docker")
             if options.idle:
                 measure(by_name["m1"])
             grow_behind_a_firewall(by_name["m1"], by_name["m2"], prefix)

@@ -169,6 +169,10 @@ def test_a_host_without_a_runtime_gets_containerd_only_for_a_new_cluster(
         monkeypatch.setattr(installer, name, tmp_path / name)
     monkeypatch.setattr(installer, "_CRI_SOCKETS", (tmp_path / "containerd.sock",))
     monkeypatch.setattr(installer, "ADMIN_PATH", str(tmp_path))
+    files = {"/proc/self/status": "CapBnd:\t000001fffeffffff\n", "/proc/self/uid_map": "0 0 4294967295\n"}
+    monkeypatch.setattr(installer, "_read", files.__getitem__)
+    assert installer.runtime_in_use(new_cluster=True) == "docker", "it lacks CAP_SYS_RESOURCE"
+    files["/proc/self/status"] = "CapBnd:\t000001ffffffffff\n"
     assert (installer.runtime_in_use(new_cluster=True), installer.runtime_in_use()) == ("containerd", "docker")
     assert installer.cri_endpoint(new_cluster=True) == f"unix://{tmp_path}/containerd.sock"
     (tmp_path / "dockerd").touch(0o755)

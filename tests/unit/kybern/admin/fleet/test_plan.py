@@ -44,6 +44,7 @@ def _first(runtime: str, settings: dict[str, str]) -> Facts:
     [
         ([bare(1)], Inventory(), ["--runtime=containerd"]),
         ([bare(1, flags=_WITH_DOCKER)], Inventory(), []),
+        ([bare(1, flags=frozenset({"systemd", "apt", "restricted"}))], Inventory(), []),
         ([bare(1)], Inventory(runtime="docker"), ["--runtime=docker"]),
         ([bare(1)], Inventory(settings={"pod_confinement": "runtime"}), []),
         ([_first("cri", _CONFINED), bare(2)], Inventory(), ["--runtime=containerd"]),

@@ -151,6 +151,7 @@ nav:
           - reference/snapshots.md
       - Kubernetes:
           - reference/clients.md
+          - reference/known-differences.md
           - reference/add-ons.md
           - reference/conformance.md
           - reference/limits.md

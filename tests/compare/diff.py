@@ -112,7 +112,7 @@ _HEADINGS = {
 
 
 def as_markdown() -> str:
-    """The known differences as the tables of docs/reference/clients.md."""
+    """The known differences as the tables of docs/reference/known-differences.md."""
     parts = []
     for cause, (heading, column) in _HEADINGS.items():
         rows = [f"| {e.subject} | {e.kybern} | {e.reason} |" for e in known() if e.cause == cause]

@@ -1,4 +1,4 @@
-# Every known difference from Kubernetes. `python -m tests.compare.document` writes docs/reference/clients.md from it.
+# Every known difference from Kubernetes. `python -m tests.compare.document` writes their page of the manual from it.
 #
 #   subject, kybern, reason: what it is about, what Kybern does, and why
 #   cause:    deliberate (default); version (Kybern follows a later Kubernetes than the reference);

@@ -1,4 +1,4 @@
-"""Writes the tables of docs/reference/clients.md from differences.yaml: `python -m tests.compare.document`."""
+"""Writes the tables of docs/reference/known-differences.md: `python -m tests.compare.document`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.compare.diff import as_markdown
 
-PAGE = Path(__file__).parents[2] / "docs" / "reference" / "clients.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "known-differences.md"
 _BEGIN, _END = "<!-- differences -->\n", "<!-- end -->\n"
 
 

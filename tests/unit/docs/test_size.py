@@ -36,7 +36,7 @@ def test_only_code_blocks_count_as_examples() -> None:
 
 def test_each_reference_topic_opens_with_an_example() -> None:
     # These pages list requirements, results, and the steps and changes of a release.
-    exempt = {"install.md", "conformance.md", "performance.md", "known-differences.md"}
+    exempt = {"install.md", "conformance.md", "performance.md", "known-differences.md", "platforms.md"}
     pages = (page for page in (ROOT / "docs/reference").glob("*.md") if not re.search(r"-\d\.\d", page.name))
     before_the_tables = {page.name: page.read_text().partition("\n|")[0] for page in pages}
     assert {name for name, text in before_the_tables.items() if not words_in_examples(text)} - exempt == set()

@@ -100,6 +100,7 @@ nav:
       - reference/configuration.md
       - Machines:
           - reference/install.md
+          - reference/platforms.md
           - reference/cluster.md
           - reference/on-a-server.md
           - reference/reboots.md
@@ -112,6 +113,7 @@ nav:
           - reference/upgrade.md
           - reference/upgrade-to-0.4.md
           - reference/upgrade-to-0.4-notes.md
+          - reference/changes-in-0.4.md
           - reference/upgrade-to-0.3.md
           - reference/upgrade-to-0.3-notes.md
           - reference/changes-in-0.3.md
@@ -167,6 +169,7 @@ nav:
       - design/backups.md
       - design/clocks.md
       - design/compare.md
+      - design/compose.md
       - design/consistency.md
       - design/controllers.md
       - design/dashboard.md

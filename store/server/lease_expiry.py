@@ -29,6 +29,8 @@ log = logging.getLogger(__name__)
 # Seconds between checks, which is the shortest TTL. The leader also checks at each deadline. A late check means
 # that the process was suspended.
 _INTERVAL = 1.0
+# A check of a busy process is late by up to this much. That adds up, so it must not postpone an expiry.
+_JITTER = 0.25
 # A timer may fire this much before its time.
 _TIMER_SLACK = 0.002
 # Leases expired per check, matching etcd's leaseRevokeRate.
@@ -96,9 +98,10 @@ class LeaseClock(LeaseObserver):
         renewal could come.
         """
         now = self._clock.monotonic()
-        stopped = now - self._checked_at - (0.0 if self._core.raft.status().trouble else _INTERVAL)
+        has_trouble = bool(self._core.raft.status().trouble)
+        stopped = now - self._checked_at - (0.0 if has_trouble else _INTERVAL)
         self._checked_at = now
-        if stopped > 0:
+        if has_trouble or stopped > _JITTER:
             self._deadlines = {lease: deadline + stopped for lease, deadline in self._deadlines.items()}
         return [lease for lease, deadline in self._deadlines.items() if deadline <= now]
 

@@ -306,3 +306,21 @@ def test_auto_compaction_bounds_history_by_age_and_keeps_current_values() -> Non
     assert chosen[0][0] >= 299
     assert chosen[-1][1] == 101
     assert core.machine.keys.revision == 101
+
+
+@pytest.mark.parametrize(("lateness", "remaining"), [(0.24, 10), (0.9, 14)])
+def test_only_a_check_that_is_very_late_postpones_an_expiry(lateness: float, remaining: int) -> None:
+    """The timers of a busy store are a little late all the time, and a lost leader must not profit from that."""
+
+    async def scenario() -> None:
+        core, raft = new_core()
+        time = FakeClock()
+        clock = core.machine.lease_observer = LeaseClock(core, time)
+        await raft.start(core.machine)
+        await grant(core, 5, 20)
+        for tick in range(1, 11):
+            time.seconds = 1000 + tick + tick % 2 * lateness
+            clock.overdue()
+        assert clock.remaining(5) == remaining
+
+    run_virtual(scenario())

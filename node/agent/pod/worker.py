@@ -137,6 +137,13 @@ class PodWorker:
         self._pod = pod
         self.wake()
 
+    def repeat_release(self) -> None:
+        """A restore has undone what the API was told. A pod that is released has no further decision to say it."""
+        if self.released:
+            if self._last_status is not None:
+                self._node.statuses.set(self._pod, self._last_status)
+            self._node.statuses.finish(self._pod)
+
     def object_gone(self) -> None:
         """The object no longer exists: whatever runs must end."""
         self._gone = True

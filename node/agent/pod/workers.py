@@ -127,7 +127,8 @@ class PodWorkers:
     # --- changes
 
     def _pod_changed(self, old: Pod | None, new: Pod | None) -> None:
-        if old is not None and new is not None and new.revision <= old.revision:
+        went_back = old is not None and new is not None and new.revision <= old.revision
+        if went_back and new is not None:
             self._node.statuses.forget(new.uid)
         if is_mirror(new or old):
             # It says what runs here already.
@@ -142,6 +143,8 @@ class PodWorkers:
                 self._start_over(entry, new)
             else:
                 entry.worker.update(new)
+                if went_back:
+                    entry.worker.repeat_release()
 
     def _start_over(self, entry: _WorkerEntry, pod: Pod) -> None:
         """A restore has undone the pod's deletion: a new worker goes on from what is left, as after a restart."""

@@ -98,3 +98,20 @@ def test_pod_that_was_deleted_since_the_backup_runs_again(tmp_path: Path, renumb
         assert node.entry("deaf")["ready"]
 
     scenario(tmp_path, steps)
+
+
+@either
+def test_pod_that_was_terminating_at_the_backup_still_goes(tmp_path: Path, renumbered: bool) -> None:
+    async def steps(node: Bench) -> None:
+        node.start()
+        node.pod("deaf", containers=[container(command=["sh", "-c", "trap '' TERM; httpd"])])
+        await node.running("deaf")
+        await node.client.delete(resources.PODS, "deaf", "default", grace_seconds=10)
+        restore = back_up(node, renumbered=renumbered)
+        node.client.fail_next("delete", errors.unavailable("no master"), times=6)
+        await asyncio.sleep(13)
+        assert node.status("deaf")["phase"] == "Failed"
+        restore()
+        await node.until(lambda: not node.exists("deaf"))
+
+    scenario(tmp_path, steps)

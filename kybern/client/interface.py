@@ -108,7 +108,7 @@ class Client(Protocol):
     def watch(
         self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "", since: int
     ) -> AsyncIterator[Sequence[WatchEvent]]:
-        """The changes after revision `since`, in order, in batches, with bookmarks at least every ten seconds.
+        """The changes after revision `since`, in order, in batches. A bookmark names a new revision within ten seconds.
 
         Ends only with an error: Expired (410) when `since` is no longer kept, a transient one when the server is gone.
         While no server can be reached it waits for one.

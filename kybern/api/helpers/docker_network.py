@@ -1,7 +1,7 @@
 """The annotations and labels with which objects ask the nodes for what a Docker network does. Pure.
 
 `kybern compose up` writes them, and so can any tenant. A node that does not know them serves the objects as
-Kubernetes does. docs/reference/compose-networks.md says what each one means.
+Kubernetes does. docs/design/compose.md says what each one means.
 """
 
 from __future__ import annotations

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import secrets
 import ssl
 from collections.abc import AsyncIterator
@@ -30,12 +31,21 @@ from node.serving.tunnels import TunnelOpener
 if TYPE_CHECKING:
     from aiohttp import web
 
+log = logging.getLogger(__name__)
+
 
 class Served(NamedTuple):
     """The agent's service, and the second way to it."""
 
     service: NodeAgentService
     tunnels: TunnelOpener
+
+
+class _Refusal(asyncio.Protocol):
+    """Closes its connection."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
 
 
 class _Pages:
@@ -47,8 +57,12 @@ class _Pages:
 
     def __call__(self) -> asyncio.BaseProtocol:
         if self._server is None:
-            from node.serving.https import page_server  # noqa: PLC0415
-
+            try:
+                from node.serving.https import page_server  # noqa: PLC0415
+            except (ImportError, OSError) as error:
+                # After an error of the factory, uvloop would accept no connection on this socket again.
+                log.warning("the node's pages cannot be served: %s", error)
+                return _Refusal()
             self._server = page_server(*self._parts)
         return self._server()
 

@@ -36,7 +36,7 @@ from master.health.monitor import HealthMonitor
 from master.health.peers import Peers
 from master.images.service import ImageService
 from master.rest.forwarding import MAIN, Processes
-from master.rest.router import StatusPage
+from master.rest.route_table import StatusPage
 from master.rest.server import RestServer
 from master.rest.snapshots import SnapshotHandler
 from master.storage.cache.cacher import STALE_AFTER

@@ -3,134 +3,78 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from contextlib import ExitStack
-from functools import cache
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from contextlib import AsyncExitStack, ExitStack
+from typing import Any
 
-import msgspec
 from aiohttp import web
-from multidict import MultiMapping
 
 from kybern import findings
 from kybern.api import errors
 from kybern.api.errors import StatusError
-from kybern.api.helpers.administration import SNAPSHOT_PATH
-from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH
-from kybern.api.helpers.backups.volume_backups import LIST_PATH
-from kybern.api.helpers.backups.volume_exports import EXPORT_PATH
-from kybern.api.helpers.backups.volume_files import FILES_PATH
-from kybern.api.helpers.backups.volume_transfers import IMPORT_PATH
-from kybern.api.helpers.backups.volume_trash import TRASH_PATH
-from kybern.api.helpers.log_records import LOGS_PATH
 from kybern.api.kinds.metrics import NODE_METRICS
 from kybern.api.resources import LEASES, PODS, Resource
 from kybern.clock import Clock
 from master import audit_annotations
-from master.alerts.switch import AlertSwitch
 from master.apiserver.audit import AuditLog
 from master.apiserver.crd_handler import CrdHandler
 from master.apiserver.flowcontrol.fair_queuing import FairQueues
 from master.apiserver.request_info import RequestInfo
-from master.health.monitor import HealthMonitor
-from master.interface import ANONYMOUS, Handlers, Target, UsageQuery, User
-from master.rest.actions.handler import ActionHandler
+from master.interface import ANONYMOUS, Handlers, Target, User
 from master.rest.aggregation.availability import ExtensionServer
 from master.rest.aggregation.proxy import AggregationProxy
 from master.rest.audit import exchange_of
 from master.rest.authentication import RequestAuthenticator
 from master.rest.dashboard import Dashboard
 from master.rest.discovery import DiscoveryHandler
-from master.rest.explain.why import TIMELINE, WHY, ExplainHandler
 from master.rest.forwarding import FORWARDED_USER, MAIN, Processes
 from master.rest.health import Health
 from master.rest.http import options, paths
 from master.rest.http.response_encoding import finish
-from master.rest.http.responses import respond, respond_error, warn
+from master.rest.http.responses import respond_error, warn
 from master.rest.http.uploads import Uploads
-from master.rest.logs.handler import WorkloadLogHandler
-from master.rest.metrics import Metrics, render_findings
+from master.rest.metrics import Metrics
 from master.rest.objects import ObjectHandler, ResourceRequest
-from master.rest.snapshots import SnapshotHandler
+from master.rest.routes import READ, Route, find
 from master.rest.streaming.proxy import ProxyHandler
-from master.rest.volume_backups import BackupListHandler
-from master.rest.volume_exports import ExportHandler
-from master.rest.volume_files import VolumeFileHandler
-from master.rest.volume_imports import ImportHandler
-from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
-
-if TYPE_CHECKING:
-    from master.rest.summaries.handler import SummaryHandler
 
 log = logging.getLogger(__name__)
 
 RequestHandler = Callable[[ResourceRequest], Coroutine[Any, Any, web.StreamResponse]]
-PathHandler = Callable[[web.BaseRequest, str, RequestInfo], Coroutine[Any, Any, web.StreamResponse]]
-# Returns JSON, for users who may get its path.
-StatusPage = Callable[[], Awaitable[bytes]]
 
 _COLLECTION_VERBS = {"GET": "list", "HEAD": "list", "POST": "create", "DELETE": "deletecollection"}
 _OBJECT_VERBS = {"GET": "get", "HEAD": "get", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 _SUBRESOURCE_VERBS = {**_OBJECT_VERBS, "POST": "create"}
-USAGE = "/kybern/v1/usage"
-IMAGES = "/kybern/v1/images"
-ACTIONS = "/kybern/v1/actions"
-SUMMARIES = "/kybern/v1/summaries/"
-_USAGE_PARAMETERS = frozenset({"kind", "namespace", "name", "labelSelector", "window"})
 _PUBLISHED = {"/openid/v1/jwks": "application/jwk-set+json"}
 
 
 class Router:
-    """The one handler of the HTTP server. `streams` answers the subresources that are not documents."""
+    """The one handler of the HTTP server.
+
+    `streams` answers the subresources that are not documents, and `routes` the paths that are no resources.
+    """
 
     def __init__(
         self,
         handlers: Handlers,
         authenticator: RequestAuthenticator,
+        *,
         objects: ObjectHandler,
         watches: WatchHandler,
         documents: DiscoveryHandler,
         streams: Mapping[str, RequestHandler],
         proxies: ProxyHandler,
+        routes: Mapping[str, Route],
         health: Health,
-        explain: ExplainHandler,
         audit: AuditLog | None,
         clock: Clock,
-        aggregation: AggregationProxy | None = None,
-        queues: FairQueues | None = None,
-        definitions: CrdHandler | None = None,
-        pages: Mapping[str, StatusPage] | None = None,
-        images: Callable[[], PathHandler] | None = None,
-        backups: BackupListHandler | None = None,
-        processes: Processes | None = None,
-        imports: ImportHandler | None = None,
-        monitor: HealthMonitor | None = None,
-        alerts: AlertSwitch | None = None,
-        logs: WorkloadLogHandler | None = None,
-        trash: TrashHandler | None = None,
-        snapshots: SnapshotHandler | None = None,
-        files: VolumeFileHandler | None = None,
-        summaries: Callable[[], SummaryHandler] | None = None,
-        actions: ActionHandler | None = None,
-        exports: ExportHandler | None = None,
+        aggregation: AggregationProxy | None,
+        queues: FairQueues,
+        metrics: Metrics,
+        definitions: CrdHandler | None,
+        processes: Processes | None,
     ) -> None:
-        self._exports = exports
-        self._summaries = cache(summaries) if summaries is not None else None
-        self._actions = actions
-        self._files = files
-        self._snapshots = snapshots
-        self._trash = trash
-        self._monitor = monitor
-        self._alerts = alerts
-        self._logs = logs
-        self._imports = imports
-        self._processes = processes
-        self._main = processes if processes is not None and processes.own != MAIN else None
-        self._backups = backups
-        self._pages = pages or {}
-        self._images = cache(images) if images is not None else None
-        self._definitions = definitions
         self._handlers = handlers
         self._authenticator = authenticator
         self._objects = objects
@@ -138,15 +82,17 @@ class Router:
         self._discovery = documents
         self._streams = streams
         self._proxies = proxies
+        self._routes = routes
         self._health = health
-        self._explain = explain
+        self._audit = audit
+        self._clock = clock
+        self._aggregation = aggregation
+        self._queues = queues
+        self._metrics = metrics
+        self._definitions = definitions
+        self._main = processes if processes is not None and processes.own != MAIN else None
         self._dashboard = Dashboard()
         self._uploads = Uploads()
-        self._clock = clock
-        self._audit = audit
-        self._aggregation = aggregation
-        self._queues = queues or FairQueues()
-        self._metrics = Metrics(self._queues)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer a request, whatever happens."""
@@ -210,7 +156,7 @@ class Router:
             return await self._resource(request, user, path, info)
         if path is None:
             raise errors.no_such_path()
-        _only_get(request)
+        _require_method(request)
         return self._discovery.group(request, path)
 
     def _needs_no_cache(self, path: paths.Path | None) -> bool:
@@ -297,21 +243,32 @@ class Router:
         if self._health.serves(path):
             return await self._health.handle(request, path)
         if path == "/version":
-            _only_get(request)
+            _require_method(request)
             return self._discovery.version(request)
         if self._dashboard.serves(path):
-            _only_get(request)
+            _require_method(request)
             return self._dashboard.handle(request, path)
         if (published := self._authenticator.published(path)) is not None:
             return await self._issuer(user, path, published)
         if user is ANONYMOUS:
             raise errors.unauthorized()
-        if path == findings.PATH and self._monitor is not None:
-            _only_get(request)
-            return await self._findings(request, user, self._monitor)
-        if self._alerts is not None and path in (ALERTS_PATH, ALERTS_TEST_PATH):
-            return await self._alert(request, user, path, self._alerts)
-        return await self._authenticated(request, user, path, info)
+        if (route := find(self._routes, path)) is None:
+            raise errors.no_such_path()
+        return await self._follow(route, request, path, info)
+
+    async def _follow(self, route: Route, request: web.BaseRequest, path: str, info: RequestInfo) -> web.StreamResponse:
+        if route.methods is not None:
+            _require_method(request, route.methods)
+        if route.verb:
+            await self._handlers.visit(info.user, route.verb, path)
+        if self._main is not None and route.on_main(request):
+            return await self._main.forward(request, info.user)
+        async with AsyncExitStack() as limits:
+            if route.has_body:
+                await limits.enter_async_context(self._uploads.received(request, info))
+            if route.queued:
+                await limits.enter_async_context(self._queues.turn(info))
+            return await route.answer(request, info)
 
     async def _issuer(self, user: User, path: str, published: bytes) -> web.Response:
         """The issuer's discovery document or keys. A binding can open them to those who verify tokens anonymously."""
@@ -322,104 +279,6 @@ class Router:
                 raise errors.unauthorized() from None
             raise
         return web.Response(body=published, headers={"Content-Type": _PUBLISHED.get(path, "application/json")})
-
-    async def _alert(self, request: web.BaseRequest, user: User, path: str, alerts: AlertSwitch) -> web.Response:
-        if path == ALERTS_TEST_PATH:
-            if request.method != "POST":
-                raise errors.method_not_allowed(request.method, "alerts", "")
-            await self._handlers.visit(user, "post", path)
-            return respond(await alerts.probe())
-        _only_get(request)
-        await self._handlers.visit(user, "get", path)
-        return respond(await alerts.listing()) if self._main is None else await self._main.forward(request, user)
-
-    async def _authenticated(
-        self, request: web.BaseRequest, user: User, path: str, info: RequestInfo
-    ) -> web.StreamResponse:
-        if path == "/openapi/v3" or path.startswith("/openapi/v3/"):
-            _only_get(request)
-            return self._discovery.openapi(request, path.removeprefix("/openapi/v3").strip("/"))
-        if path == "/openapi/v2":
-            _only_get(request)
-            return await self._discovery.openapi_v2(request)
-        if path == "/metrics":
-            await self._handlers.visit(user, "get", path)
-            return web.Response(body=await self._all_metrics(request), headers={"Content-Type": Metrics.media_type})
-        if self._images is not None and f"{path}/".startswith(f"{IMAGES}/"):
-            return await self._images()(request, path, info)
-        if path == SNAPSHOT_PATH and self._snapshots is not None:
-            _only_get(request)
-            return await self._snapshots.handle(request, user)
-        if path == EXPORT_PATH and self._exports is not None:
-            if request.method != "POST":
-                _only_get(request)
-            return await self._exports.handle(request, info)
-        if path in self._pages:
-            _only_get(request)
-            await self._handlers.visit(user, "get", path)
-            return web.Response(body=await self._pages[path](), headers={"Content-Type": "application/json"})
-        if path == ACTIONS or path.startswith(SUMMARIES):
-            return await self._for_dashboard(request, path, info)
-        return await self._about_objects(request, user, path, info)
-
-    async def _for_dashboard(self, request: web.BaseRequest, path: str, info: RequestInfo) -> web.StreamResponse:
-        if self._actions is None or self._summaries is None:
-            raise errors.no_such_path()
-        if path != ACTIONS:
-            _only_get(request)
-            async with self._queues.turn(info):
-                return respond(await self._summaries().get(info.user, path.removeprefix(SUMMARIES), request.query))
-        if request.method != "POST":
-            raise errors.method_not_allowed(request.method, "actions", "")
-        async with self._uploads.received(request, info):
-            return await self._actions.handle(request, info, await request.read())
-
-    async def _about_objects(
-        self, request: web.BaseRequest, user: User, path: str, info: RequestInfo
-    ) -> web.StreamResponse:
-        """Paths for which the rights to objects count, not a right to the path."""
-        if path == LIST_PATH and self._backups is not None:
-            _only_get(request)
-            return respond(await self._backups.list(user, request.rel_url.query))
-        if path == IMPORT_PATH and self._imports is not None and request.method == "PUT":
-            async with self._uploads.received(request, info):
-                return respond(await self._imports.receive(user, request.rel_url.query, await request.read()))
-        if path == FILES_PATH and self._files is not None and request.method in ("GET", "PUT"):
-            async with self._uploads.received(request, info):
-                return respond(await self._files.handle(user, request.method, request.query, await request.read()))
-        if path == TRASH_PATH and self._trash is not None:
-            return respond(await self._trash.handle(user, request.method, request.rel_url.query))
-        if path == LOGS_PATH and self._logs is not None:
-            _only_get(request)
-            return await self._logs.handle(request, info)
-        if path == USAGE:
-            _only_get(request)
-            return await self._usage(request, user)
-        if self._explain.serves(path):
-            _only_get(request)
-            if self._main is not None and self._explain.needs_counts(path, request.rel_url.query):
-                return await self._main.forward(request, user)
-            async with self._queues.turn(info):
-                return await self._explain.handle(request, user, path)
-        if path == "/":
-            return _root([*self._pages, *([findings.PATH] if self._monitor is not None else [])])
-        raise errors.no_such_path()
-
-    async def _all_metrics(self, request: web.BaseRequest) -> bytes:
-        own = self._metrics.render()
-        if self._monitor is not None and self._main is None:
-            own += render_findings(await self._monitor.findings())
-        return own if self._processes is None or FORWARDED_USER in request else await self._processes.all_metrics(own)
-
-    async def _findings(self, request: web.BaseRequest, user: User, monitor: HealthMonitor) -> web.Response:
-        if self._main is not None:
-            return await self._main.forward(request, user)
-        return respond(msgspec.json.encode(await monitor.report(user)))
-
-    async def _usage(self, request: web.BaseRequest, user: User) -> web.Response:
-        if self._main is not None:
-            return await self._main.forward(request, user)
-        return respond(await self._handlers.usage(user, _usage_query(request.rel_url.query)))
 
 
 def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
@@ -453,45 +312,7 @@ def _verb(method: str, resource: Resource, path: paths.ResourcePath) -> str:
     return verb
 
 
-def _usage_query(query: MultiMapping[str]) -> UsageQuery:
-    """Parse the query of `/kybern/v1/usage`.
-
-    Raises:
-        StatusError: 400 for a parameter that it does not have.
-    """
-    unknown = sorted(set(query) - _USAGE_PARAMETERS)
-    if unknown:
-        expected = ", ".join(sorted(_USAGE_PARAMETERS))
-        raise errors.bad_request(f"unknown parameter {unknown[0][:100]!r}: expected one of {expected}")
-    return UsageQuery(
-        query.get("kind", ""),
-        query.get("namespace", ""),
-        query.get("name", ""),
-        query.get("labelSelector", ""),
-        query.get("window", "1h"),
-    )
-
-
-def _only_get(request: web.BaseRequest) -> None:
-    if request.method not in ("GET", "HEAD"):
+def _require_method(request: web.BaseRequest, methods: Collection[str] = READ) -> None:
+    if request.method not in methods:
         message = "the server does not allow this method on the requested resource"
         raise StatusError(405, errors.Reason.METHOD_NOT_ALLOWED, message)
-
-
-def _root(pages: Iterable[str]) -> web.Response:
-    listed = [
-        "/api",
-        "/apis",
-        "/healthz",
-        TIMELINE,
-        USAGE,
-        WHY,
-        "/livez",
-        "/metrics",
-        "/openapi/v2",
-        "/openapi/v3",
-        "/readyz",
-        "/ui/",
-        "/version",
-    ]
-    return web.json_response({"paths": sorted([*listed, *pages])})

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
+from kybern import findings
+from kybern.api.helpers.log_records import LOGS_PATH
 from kybern.api.resources import Registry
 from kybern.client.interface import Client
 from kybern.clock import Clock, SystemClock
@@ -31,6 +33,7 @@ from master.auth.open_requests import RequestGuard
 from master.health.monitor import HealthMonitor
 from master.images.service import ImageService
 from master.interface import Authenticator, Handlers
+from master.rest import route_table
 from master.rest.actions.handler import ActionHandler
 from master.rest.aggregation.availability import AvailabilityController
 from master.rest.aggregation.proxy import AggregationProxy
@@ -43,19 +46,17 @@ from master.rest.forwarding import MAIN, Processes, accept_forwarded
 from master.rest.health import Health
 from master.rest.http.connection import HttpServer, Sessions
 from master.rest.logs.handler import WorkloadLogHandler
+from master.rest.metrics import Metrics
 from master.rest.objects import ObjectHandler
-from master.rest.router import PathHandler, Router, StatusPage
+from master.rest.route_table import StatusPage
+from master.rest.router import Router
+from master.rest.routes import Route
 from master.rest.snapshots import SnapshotHandler
 from master.rest.streaming.logs import LogHandler
 from master.rest.streaming.node_client import NodeAgents
 from master.rest.streaming.portforward import PortForwardHandler
 from master.rest.streaming.proxy import ProxyHandler
 from master.rest.streaming.remotecommand import RemoteCommandHandler
-from master.rest.volume_backups import BackupListHandler
-from master.rest.volume_exports import ExportHandler
-from master.rest.volume_files import VolumeFileHandler
-from master.rest.volume_imports import ImportHandler
-from master.rest.volume_trash import TrashHandler
 from master.rest.watches import WatchHandler
 from master.rest.webhook_client import WebhookClient
 from master.storage.lookup import Lookup
@@ -75,12 +76,6 @@ _IP_FREEBIND = 15
 def computes(registry: Registry, group: str, version: str) -> bool:
     """Whether this server makes the objects of a group-version itself."""
     return any(r.computed and (r.group, r.version) == (group, version) for r in registry)
-
-
-def _image_handler(handlers: Handlers, images: ImageService) -> PathHandler:
-    from master.rest.images import ImageHandler  # noqa: PLC0415 - loaded at the first use
-
-    return ImageHandler(handlers, images.pushed).handle
 
 
 def _summary_handler(
@@ -155,39 +150,42 @@ class RestServer:
         explain = ExplainHandler(handlers, self.nodes, clock, monitor)
         if monitor is not None:
             monitor.agents = OwnAgents(handlers, self.nodes, explain)
-        backups = exports = None
+        discovery = DiscoveryHandler(lambda: handlers.registry, config.rest_address, clock, self.extensions)
+        metrics, pages = Metrics(self.queues), {"/configz": self._configz, **(pages or {})}
+        summaries = partial(_summary_handler, handlers, authenticator, self.settings, monitor, clock)
+        routes = {
+            **route_table.of_documents(discovery, pages, [findings.PATH] if monitor else []),
+            **route_table.of_monitoring(handlers, metrics, monitor, processes),
+            **route_table.of_explanations(explain),
+            **route_table.of_dashboard(ActionHandler(handlers, config.tls.ca), summaries),
+            LOGS_PATH: Route(WorkloadLogHandler(handlers, self.nodes, self._sessions, clock).handle),
+        }
+        if alerts is not None:
+            routes |= route_table.of_alerts(alerts)
+        if images is not None:
+            routes |= route_table.of_images(handlers, images)
+        if snapshots is not None:
+            routes |= route_table.of_snapshots(snapshots)
         if client is not None:
-            backups = BackupListHandler(handlers, client, self.settings, dialer)
-            exports = ExportHandler(handlers, client, self.settings, dialer, backups, self._sessions)
+            routes |= route_table.of_volumes(handlers, client, self.settings, dialer, self._sessions)
+        self.routes = routes
         router = Router(
             handlers,
             RequestAuthenticator(authenticator, guard),
-            ObjectHandler(handlers, clock),
-            WatchHandler(handlers, self._sessions, clock),
-            DiscoveryHandler(lambda: handlers.registry, config.rest_address, clock, self.extensions),
-            streams,
-            proxies,
-            Health(ready, lambda: self._sessions.stopping, ask_store, clock),
-            explain,
-            audit,
-            clock,
-            aggregation,
-            self.queues,
-            definitions,
-            {"/configz": self._configz, **(pages or {})},
-            partial(_image_handler, handlers, images) if images is not None else None,
-            backups,
-            processes,
-            monitor=monitor,
-            alerts=alerts,
-            summaries=partial(_summary_handler, handlers, authenticator, self.settings, monitor, clock),
-            actions=ActionHandler(handlers, config.tls.ca),
-            snapshots=snapshots,
-            exports=exports,
-            logs=WorkloadLogHandler(handlers, self.nodes, self._sessions, clock),
-            trash=TrashHandler(handlers, client, dialer) if client is not None else None,
-            files=VolumeFileHandler(handlers, client, dialer) if client is not None else None,
-            imports=ImportHandler(handlers, client, dialer) if client is not None else None,
+            objects=ObjectHandler(handlers, clock),
+            watches=WatchHandler(handlers, self._sessions, clock),
+            documents=discovery,
+            streams=streams,
+            proxies=proxies,
+            routes=routes,
+            health=Health(ready, lambda: self._sessions.stopping, ask_store, clock),
+            audit=audit,
+            clock=clock,
+            aggregation=aggregation,
+            queues=self.queues,
+            metrics=metrics,
+            definitions=definitions,
+            processes=processes,
         )
         self._handle = router.handle
         self._http: HttpServer | None = None

@@ -58,9 +58,10 @@ class ExplainHandler:
             TIMELINE: self._timeline,
         }
 
-    def serves(self, path: str) -> bool:
-        """Whether a path is one of these."""
-        return path in self._pages or (path == CHECKLIST_PATH and self._monitor is not None)
+    @property
+    def paths(self) -> list[str]:
+        """The paths that `handle` answers."""
+        return [*self._pages, *([CHECKLIST_PATH] if self._monitor is not None else [])]
 
     def needs_counts(self, path: str, query: Mapping[str, str]) -> bool:
         """Whether the answer has a site's requests, which only a master's main process knows."""

@@ -17,7 +17,7 @@ import pytest
 from kybern.admin.volumes import exports, targets
 from kybern.api import resources
 from kybern.api.errors import StatusError
-from kybern.api.helpers.backups.volume_exports import Note
+from kybern.api.helpers.backups.volume_exports import EXPORT_PATH, Note
 from kybern.api.helpers.backups.volume_transfers import PAUSE, new_claim
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.errors import UserError
@@ -183,7 +183,7 @@ async def test_an_older_agent_or_master_is_named(site: Site, volume: Path, out: 
             await export(site, out / "copy")
     finally:
         await old.stop(0)
-    site.served.server._handle.__self__._exports = None  # type: ignore[attr-defined]
+    del site.served.server.routes[EXPORT_PATH]
     with pytest.raises(UserError, match="this master is too old"):
         await export(site, out / "copy")
 

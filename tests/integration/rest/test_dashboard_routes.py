@@ -10,7 +10,7 @@ from kybern.api import resources
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLES
 from master.rest.actions import catalog, handler
-from master.rest.router import ACTIONS, SUMMARIES
+from master.rest.route_table import ACTIONS, SUMMARIES
 from tests.integration.ui.cluster import fill, shown, token
 
 BACKUP = {"action": "backup", "namespace": "default", "claim": "data"}

@@ -184,7 +184,7 @@ def test_status_reports_that_everything_is_down(first: Path, capsys: pytest.Capt
 
 def test_status_on_a_host_without_a_cluster_gives_a_hint(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["status", "--dir", str(tmp_path)]) == 1
-    assert "kybern init" in capsys.readouterr().err
+    assert "kybern cluster up" in capsys.readouterr().err
     assert run(["status", "--output", "xml", "--dir", str(tmp_path)]) == 2
 
 

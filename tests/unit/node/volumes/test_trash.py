@@ -33,6 +33,7 @@ ALLOWED = {
     "backup/directories.py": ("rename rename", "a restored or copied directory gets its place"),
     "backup/freezing.py": ("unlink", "the note of a paused container"),
     "backup/hooks.py": ("unlink", "the note of a post-hook"),
+    "backup/kept_imports.py": ("rename rename", "the unfinished copy of an import, which no claim has yet"),
     "backup/mirror.py": ("ftruncate tree.remove unlink", "what a backup's temporary copy has and its volume lacks"),
     "backup/scratch.py": ("tree.remove tree.remove unlink", "a backup's temporary copy, and the note of it"),
     "backup/reading.py": ("unlink", "the note of mapped files"),

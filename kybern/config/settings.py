@@ -5,6 +5,7 @@ The ConfigMap holds only what was set. Each daemon lays it over the `cluster` se
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -16,9 +17,10 @@ from kybern.config import changes, paths, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import Cluster
 from kybern.config.validation import check_cluster
-from kybern.daemon import StartupError
 from kybern.document import Document
 from kybern.struct import replace
+
+log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-system"
 NAME = "kybern-settings"
@@ -54,7 +56,8 @@ MASTERS_ONLY = (
     "public_address_of",
 )
 # Settings that a new cluster has and nodes use. node.yaml lacks them too, and agents take them from cluster.yaml.
-FROM_CLUSTER_FILE = ("pod_confinement",)
+# Each stands with its safe value.
+FROM_CLUSTER_FILE = {"pod_confinement": "docker"}
 
 
 def parse(text: str) -> Document:
@@ -144,17 +147,18 @@ def for_nodes(cluster: Cluster) -> Cluster:
 def with_cluster_file(own: Cluster, path: Path) -> Cluster:
     """A node's settings, completed with those that only the host's cluster.yaml has. A host need not have that file.
 
-    Raises:
-        StartupError: when it is there and cannot be used.
+    Agents have always started with a damaged one. Each of those settings then has its safe value.
     """
+    unset = [name for name in FROM_CLUSTER_FILE if getattr(own, name) == getattr(Cluster(), name)]
     try:
         common = msgspec.convert(yaml_file.parse(path.read_bytes()), _ClusterFile).cluster
-        unset = (name for name in FROM_CLUSTER_FILE if getattr(own, name) == getattr(Cluster(), name))
         return overlay(own, {name: common[name] for name in unset if name in common})
     except FileNotFoundError:
         return own
     except (OSError, ValueError, msgspec.ValidationError) as error:
-        raise StartupError(f"cannot read the cluster's settings in {path}: {error}") from error
+        safe = {name: FROM_CLUSTER_FILE[name] for name in unset}
+        log.warning("cannot read the cluster's settings in %s, so %s is assumed: %s", path, safe, error)
+        return overlay(own, safe)
 
 
 class _ClusterFile(msgspec.Struct):

@@ -11,7 +11,6 @@ from kybern.bootstrap.cluster_file import ClusterFile, parse_settings
 from kybern.config import settings
 from kybern.config.loading import dump
 from kybern.config.models import Cluster
-from kybern.daemon import StartupError
 from kybern.pki import utc_now
 from master.health import nodes
 from node.agent.containers import docker_defaults
@@ -32,12 +31,12 @@ def test_only_the_nodes_of_a_new_cluster_add_a_filter(tmp_path: Path, cluster: C
 
 
 @pytest.mark.parametrize("text", ["cluster: [", "cluster: 3", "cluster: {pod_confinement: podman}"])
-def test_a_cluster_file_may_be_missing_but_not_damaged(tmp_path: Path, text: str) -> None:
+def test_with_a_damaged_cluster_file_the_agent_starts_says_so_and_confines_pods(tmp_path, text, caplog):
     path = tmp_path / "cluster.yaml"
     assert settings.with_cluster_file(Cluster(), path) == Cluster()
     path.write_text(text)
-    with pytest.raises(StartupError, match=r"cluster\.yaml"):
-        settings.with_cluster_file(Cluster(), path)
+    assert settings.with_cluster_file(Cluster(), path) == Cluster(pod_confinement="docker")
+    assert str(path) in caplog.text
 
 
 def test_containerd_1_gets_low_ports_unless_the_pod_says_otherwise() -> None:

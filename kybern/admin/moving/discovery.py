@@ -6,8 +6,9 @@ from typing import Protocol
 
 import msgspec
 
+from kybern.api import wellknown
 from kybern.api.errors import StatusError
-from kybern.api.resources import Resource
+from kybern.api.resources import NODES, Resource
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document
 
@@ -54,6 +55,17 @@ async def resources_of(api: ObjectsClient, api_version: str) -> list[Resource]:
 async def documents(api: ObjectsClient, resource: Resource, namespace: str = "") -> list[Document]:
     """All objects of a resource."""
     return [msgspec.json.decode(item) for item in (await api.list(resource, namespace)).items]
+
+
+async def lacks_node(api: ObjectsClient, name: str) -> bool:
+    """Whether no node has this name or host name. False for a user who may not list the nodes."""
+    try:
+        nodes = [node["metadata"] for node in await documents(api, NODES)]
+    except StatusError as error:
+        if error.code != 403:
+            raise
+        return False
+    return not any(name in (node["name"], (node.get("labels") or {}).get(wellknown.LABEL_HOSTNAME)) for node in nodes)
 
 
 async def find(api: ObjectsClient, resource: Resource, name: str, namespace: str = "") -> Document | None:

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.backups.restoring import images as saved_images
-from kybern.admin.moving import classes, discovery, folder, objects, stopping, tar_pods
+from kybern.admin.moving import classes, discovery, folder, objects, restrictions, stopping, tar_pods
 from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.folder import Archive, Index
 from kybern.admin.moving.objects import CLAIMS
@@ -95,6 +95,10 @@ class Importer:
         unfilled = {
             name: a for name, claim in claims.items() if (a := index.volumes[name]) and not self._is_filled(claim)
         }
+        groups = [([claims[name] for name in group], like) for group, like in objects.groups(own, claims)]
+        for group, like in groups:
+            if any(claim.name in unfilled for claim in group):
+                await self._check_filling(group, like)
         for archive in (*unfilled.values(), *images.values()):
             folder.verify(self._source, archive, partial(output.progress, f"checking {archive.file}"))
         for note in notes:
@@ -106,8 +110,8 @@ class Importer:
         await self._create_namespace(namespace)
         for name, archive in images.items():
             await self._push(name, archive)
-        for group, like in objects.groups(own, claims):
-            await self._fill([claims[name] for name in group], like, unfilled)
+        for group, like in groups:
+            await self._fill(group, like, unfilled)
         await self._complete_namespace(namespace)
         await self._create_all([one for one in own if one.plural != CLAIMS or one.name not in claims])
         output.line(f"imported {summary} into namespace {self._namespace}")
@@ -149,14 +153,17 @@ class Importer:
         )
         ingress = await classes.of_target(
             api, resources.INGRESS_CLASSES, default_classes.INGRESS, "--ingress-class", options.ingress_classes,
-            "kybern" if self._is_kybern else "",
+            restrictions.BUILT_IN if self._is_kybern else "",
         )  # fmt: skip
         # An Ingress does no harm without its controller, which can come later.
         ingress.names = ingress.names or None
+        closed = [line for one in own for line in restrictions.check(one, ingress, is_kybern=self._is_kybern)]
         for one in own:
+            if one.plural == "ingresses" and "" in ingress.given and not restrictions.class_of(one):
+                one.spec["ingressClassName"] = ""
             objects.map_classes(one, storage, ingress)
         notes = [f"the storage class {old or repr(old)} becomes {new}" for old, new in storage.changed.items()]
-        notes += (f"the Ingress class {old} becomes {new}" for old, new in ingress.changed.items())
+        notes += (f"the Ingress class {old or repr(old)} becomes {new}" for old, new in ingress.changed.items())
         if notes and objects.has_helm_release(own):
             notes.append("if a chart's values name the old classes, give `helm upgrade` the new ones")
         for one in (one for one in own if one.plural == "cronjobs" and not one.spec.get("suspend")):
@@ -166,7 +173,7 @@ class Importer:
             listed = await discovery.documents(api, STORAGE_CLASSES)
             self._built_in = {c["metadata"]["name"] for c in listed if c["provisioner"] in _PROVISIONERS}
             self._built_in |= {""} if storage.default in self._built_in else set()
-        return notes
+        return [*notes, *closed]
 
     async def _check_target(self, own: Sequence[Stored]) -> None:
         """Raise UserError if an object exists that is not of this import, or a claim that was left out does not."""
@@ -237,15 +244,31 @@ class Importer:
         notes = live["metadata"]["annotations"]
         return PROVISIONAL not in notes and (VOLUME_HOLD not in notes or bool(live["spec"].get("volumeName")))
 
+    def _nodes_fill(self, group: Sequence[Stored]) -> bool:
+        return self._is_kybern and all(claim.spec.get("storageClassName", "") in self._built_in for claim in group)
+
+    def _node_for(self, like: Document) -> str:
+        return self._options.node or (like.get("nodeSelector") or {}).get(wellknown.LABEL_HOSTNAME, "")
+
+    async def _check_filling(self, group: Sequence[Stored], like: Document) -> None:
+        """Raise UserError if the target lacks the node for these claims, or would refuse the pod that fills them."""
+        if (node := self._node_for(like)) and await discovery.lacks_node(self._api, node):
+            hint = "name another" if self._options.node else "change the nodeSelector in the manifest of its pods"
+            raise UserError(f"nothing was changed: the target has no node {node} for claim {group[0].name}", hint)
+        if not self._nodes_fill(group):
+            # The namespace or its service account may be missing yet, and other refusals come again with the pod.
+            with contextlib.suppress(StatusError):
+                names = [claim.name for claim in group]
+                await tar_pods.admitted(self._api, self._namespace, names, like, self._options.image, writable=True)
+
     async def _fill(self, group: Sequence[Stored], like: Document, unfilled: Mapping[str, Archive]) -> None:
         """Create claims that a pod has together, with their files."""
         names = [claim.name for claim in group]
-        if self._is_kybern and all(claim.spec.get("storageClassName", "") in self._built_in for claim in group):
-            node = self._options.node or (like.get("nodeSelector") or {}).get(wellknown.LABEL_HOSTNAME, "")
+        if self._nodes_fill(group):
             for claim in (claim for claim in group if claim.name in unfilled):
                 if others := [name for name in names if name != claim.name]:
                     annotate(claim.document, {volume_binding.SAME_NODE_AS: ",".join(others)})
-                await self._send(claim, unfilled[claim.name], node)
+                await self._send(claim, unfilled[claim.name], self._node_for(like))
         elif any(name in unfilled for name in names):
             await self._fill_through_pod(group, like, unfilled)
         for claim in group:
@@ -259,6 +282,8 @@ class Importer:
 
         requests = VolumeRequests(self._api, self._namespace, tell, manager=_MANAGER)
         # The request of an interrupted run takes its claim with it, unless it has succeeded.
+        if (live := await requests.find(claim.name)) is not None and PROVISIONAL in live.metadata.annotations:
+            self._output.line(f"claim {claim.name}: waiting about a minute for the interrupted import to end")
         await requests.settle(claim.name, _SETTLE_TIMEOUT)
         if (live := await requests.find(claim.name)) is None or not live.spec.get("volumeName"):
             pieces = archives.opened(str(self._source / archive.file), tell)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+from kybern.admin.moving import restrictions
 from kybern.api import resources, wellknown
 from kybern.api.helpers.backups import recovery, volume_transfers
 from kybern.api.helpers.imports import IMPORTED_FROM
@@ -149,6 +150,7 @@ def needs(own: Sequence[Stored]) -> Iterator[str]:
         "an Ingress controller, and DNS records that point to it": (
             rule.get("host", "*") for one in ingresses for rule in one.spec.get("rules") or ()
         ),
+        "a controller that restricts access as the annotations say, for": map(str, filter(restrictions.of, own)),
         "certificates and their renewal": (
             host + ("" if tls.get("secretName") in secrets else " (none is exported)")
             for one in ingresses

@@ -168,7 +168,7 @@ class Cluster:
         with contextlib.suppress(_UnusedError):
             if not await self._by_node(claim, lambda: exports.check(self._api, self._namespace, claim)):
                 (_, like), *_ = objects.groups(self._objects, [claim])
-                await tar_pods.check(self._api, self._namespace, claim, like, self._image)
+                await tar_pods.admitted(self._api, self._namespace, [claim], like, self._image, writable=False)
 
     async def _by_node(self, claim: str, ask: Callable[[], Awaitable[None]]) -> bool:
         """Ask Kybern for a claim's files. Return False if they must pass through a pod."""

@@ -18,8 +18,9 @@ from kybern.admin.moving import discovery
 from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.objects import POD_PREFIX
 from kybern.admin.volumes.exports import Receiver
-from kybern.api.errors import StatusError
+from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_exports import Note
+from kybern.api.helpers.pods.pod_security import LABEL_PREFIX
 from kybern.api.resources import PODS, SERVICE_ACCOUNTS
 from kybern.client import remote_command
 from kybern.client.objects import ObjectsClient, path
@@ -27,7 +28,7 @@ from kybern.client.remote_command import Streams
 from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats.tar import ATTRIBUTES, PACK, UNPACK
-from kybern.formatting import sentence
+from kybern.formatting import kubectl, sentence
 
 IMAGE = "docker.io/library/debian:13-slim"
 POLL_INTERVAL = 0.5
@@ -48,6 +49,7 @@ class TarPod:
     namespace: str
     name: str
     claims: Sequence[str]
+    is_root: bool
 
     async def read(self, claim: str, receiver: Receiver, check: Callable[[], Awaitable[None]]) -> None:
         """Give a claim's archive to a receiver. It is kept only if tar has seen no change, and `check` passes then."""
@@ -80,7 +82,8 @@ class TarPod:
         streams = Streams(stdout, lambda data: said.extend(data[: _MAX_ERROR_BYTES - len(said)]), stdin)
         if code := await remote_command.execute(self.api, self.namespace, self.name, "tar", command, streams):
             text = sentence(said.decode(errors="replace")) or f"exit code {code}"
-            raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", "--image must have GNU tar")
+            hint = "--image must have GNU tar" if self.is_root or b"denied" not in said else _allow_root(self.namespace)
+            raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", hint)
 
 
 def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, writable: bool) -> Document:
@@ -106,15 +109,54 @@ def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, wr
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
 
 
-async def check(api: ObjectsClient, namespace: str, claim: str, like: Document, image: str) -> None:
-    """Raise the refusal that the pod for reading a claim would meet, without creating it."""
-    pod = manifest(f"{POD_PREFIX}check", image, [claim], like, writable=False)
-    try:
-        await api.ask("POST", path(PODS, namespace), {"dryRun": "All"}, msgspec.json.encode(pod))
-    except StatusError as error:
-        # The workloads make room when they stop.
-        if "exceeded quota" not in error.message:
-            raise
+def _as_workload(pod: Document, like: Document) -> Document | None:
+    """The pod with the user and groups of the spec `like`, as the level `restricted` wants it. None without a user."""
+    mounting = next((each for each in like.get("containers") or () if each.get("volumeMounts")), {})
+    own = (like.get("securityContext") or {}) | (mounting.get("securityContext") or {})
+    if not own.get("runAsUser"):
+        return None
+    context = {field: own[field] for field in ("runAsUser", "runAsGroup") if field in own} | {
+        "runAsNonRoot": True, "allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }  # fmt: skip
+    # With an fsGroup of its own, the pod would change the groups and modes of the source's files.
+    groups = [*(own.get("supplementalGroups") or ()), *([own["fsGroup"]] if "fsGroup" in own else [])]
+    containers = [container | {"securityContext": context} for container in pod["spec"]["containers"]]
+    return pod | {"spec": pod["spec"] | {"containers": containers, "securityContext": {"supplementalGroups": groups}}}
+
+
+def _allow_root(namespace: str) -> str:
+    label = kubectl("", "label", "namespace", namespace, "--overwrite", f"{LABEL_PREFIX}enforce=baseline")
+    return f"an administrator can allow root until the files are copied: {label}"
+
+
+async def admitted(
+    api: ObjectsClient, namespace: str, claims: Sequence[str], like: Document, image: str, *, writable: bool
+) -> Document:
+    """The pod for these claims that the namespace would admit, or else raise its refusal. Creates nothing.
+
+    Where Pod Security refuses root, the workload's own user reads the files. Only root can fill a claim.
+    """
+    pod = manifest(_name(claims), image, claims, like, writable=writable)
+    for candidate in filter(None, (pod, None if writable else _as_workload(pod, like))):
+        try:
+            await api.ask("POST", path(PODS, namespace), {"dryRun": "All"}, msgspec.json.encode(candidate))
+        except StatusError as error:
+            if "violates PodSecurity" in error.message:
+                continue
+            # The workloads make room when they stop, and the pod of a command that was killed is removed.
+            if "exceeded quota" not in error.message and error.reason != Reason.ALREADY_EXISTS:
+                raise
+        return candidate
+    problem = f"the Pod Security level of namespace {namespace} refuses the pod that copies claim {claims[0]} as root"
+    if writable:
+        raise UserError(problem, _allow_root(namespace))
+    hint = f"{_allow_root(namespace)}. Then set the level back, also in the export's manifest of the namespace"
+    raise UserError(f"{problem}, and no workload of that claim has a runAsUser", hint)
+
+
+def _name(claims: Sequence[str]) -> str:
+    return POD_PREFIX + hashlib.sha256(claims[0].encode()).hexdigest()[:10]
 
 
 @contextlib.asynccontextmanager
@@ -129,13 +171,19 @@ async def running(
     writable: bool,
 ) -> AsyncIterator[TarPod]:
     """Yield a pod that has these claims, and delete it afterwards."""
-    name = POD_PREFIX + hashlib.sha256(claims[0].encode()).hexdigest()[:10]
+    name = _name(claims)
     # A command that was killed has left its pod.
     await _remove(api, namespace, name)
     output.progress(f"starting a pod for {claims[0]}")
+    # An import has asked before it changed anything.
+    pod = (
+        manifest(name, image, claims, like, writable=True)
+        if writable
+        else await admitted(api, namespace, claims, like, image, writable=False)
+    )
     try:
-        await _start(api, namespace, manifest(name, image, claims, like, writable=writable))
-        yield TarPod(api, namespace, name, claims)
+        await _start(api, namespace, pod)
+        yield TarPod(api, namespace, name, claims, is_root="securityContext" not in pod["spec"])
     finally:
         try:
             await _remove(api, namespace, name)

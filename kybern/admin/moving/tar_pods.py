@@ -38,6 +38,8 @@ _START_TIMEOUT = 300.0
 _MAX_SECONDS = 7 * 86_400
 _CHUNK_BYTES = 256 << 10
 _MAX_ERROR_BYTES = 1000
+# The exit codes with which runtimes report a program that is missing or cannot be run.
+_CANNOT_RUN = (126, 127, 128)
 _HOPELESS = ("ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName", "CreateContainerConfigError")
 
 
@@ -82,8 +84,12 @@ class TarPod:
         streams = Streams(stdout, lambda data: said.extend(data[: _MAX_ERROR_BYTES - len(said)]), stdin)
         if code := await remote_command.execute(self.api, self.namespace, self.name, "tar", command, streams):
             text = sentence(said.decode(errors="replace")) or f"exit code {code}"
-            hint = "--image must have GNU tar" if self.is_root or b"denied" not in said else _allow_root(self.namespace)
-            raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", hint)
+            raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", self._advice(code, text))
+
+    def _advice(self, code: int, text: str) -> str:
+        if code in _CANNOT_RUN or "option" in text:
+            return "--image must have GNU tar"
+        return _allow_root(self.namespace) if "Permission denied" in text and not self.is_root else ""
 
 
 def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, writable: bool) -> Document:
@@ -111,7 +117,7 @@ def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, wr
 
 def _as_workload(pod: Document, like: Document) -> Document | None:
     """The pod with the user and groups of the spec `like`, as the level `restricted` wants it. None without a user."""
-    mounting = next((each for each in like.get("containers") or () if each.get("volumeMounts")), {})
+    mounting: Document = next((each for each in like.get("containers") or () if each.get("volumeMounts")), {})
     own = (like.get("securityContext") or {}) | (mounting.get("securityContext") or {})
     if not own.get("runAsUser"):
         return None
@@ -125,9 +131,9 @@ def _as_workload(pod: Document, like: Document) -> Document | None:
     return pod | {"spec": pod["spec"] | {"containers": containers, "securityContext": {"supplementalGroups": groups}}}
 
 
-def _allow_root(namespace: str) -> str:
+def _allow_root(namespace: str, then: str = "") -> str:
     label = kubectl("", "label", "namespace", namespace, "--overwrite", f"{LABEL_PREFIX}enforce=baseline")
-    return f"an administrator can allow root until the files are copied: {label}"
+    return f"an administrator of that cluster can allow root until the files are copied{then}: {label}"
 
 
 async def admitted(
@@ -151,7 +157,7 @@ async def admitted(
     problem = f"the Pod Security level of namespace {namespace} refuses the pod that copies claim {claims[0]} as root"
     if writable:
         raise UserError(problem, _allow_root(namespace))
-    hint = f"{_allow_root(namespace)}. Then set the level back, also in the export's manifest of the namespace"
+    hint = _allow_root(namespace, ", and then set the level back, also in the export's manifest of the namespace")
     raise UserError(f"{problem}, and no workload of that claim has a runAsUser", hint)
 
 

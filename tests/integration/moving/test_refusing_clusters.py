@@ -157,3 +157,13 @@ async def test_an_import_says_that_it_waits_for_the_claim_of_a_killed_one(
         with pytest.raises(TimeoutError):
             await Importer(api, out / "shop", Options("copy"), said := Said()).run()
     assert "claim data: waiting" in said.text
+
+
+async def test_the_image_is_not_blamed_for_a_disk_that_fails(
+    site: Site, out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await shop(site)
+    OtherNodes(site.folder / "volumes", {"data"}).install(monkeypatch)
+    with pytest.raises(UserError, match="the disk has failed") as failure:
+        await export(site, out / "shop")
+    assert not failure.value.hint

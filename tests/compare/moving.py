@@ -161,7 +161,7 @@ class Side:
 
 def tar_image() -> bytes:
     """An image with this machine's GNU tar, since no registry is reachable."""
-    layer, programs = io.BytesIO(), {name: str(shutil.which(name)) for name in ("tar", "sleep", "sync")}
+    layer, programs = io.BytesIO(), {name: str(shutil.which(name)) for name in ("tar", "sh", "sleep", "sync")}
     linked = subprocess.run(["ldd", *programs.values()], capture_output=True, text=True, check=True).stdout
     with tarfile.open(fileobj=layer, mode="w", dereference=True) as archive:
         for name, program in programs.items():

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,6 +44,35 @@ _CANNOT_RUN = (126, 127, 128)
 _HOPELESS = ("ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName", "CreateContainerConfigError")
 
 
+class _MarkedOutput:
+    """Keeps a command's connection open until all of its output has arrived.
+
+    Kubernetes closes the connection when the command ends, and what a slow client has not read by then can be lost. So
+    `shell` appends a mark to the output, and waits for a line that we send when we have seen it.
+    """
+
+    def __init__(self, receive: Callable[[bytes], object]) -> None:
+        self._receive = receive
+        mark = secrets.token_hex(16)
+        self.shell = ("sh", "-c", f'"$@" </dev/null; code=$?; printf {mark}; read -r line; exit $code', "sh")
+        self._mark, self._held = mark.encode(), b""
+        self._arrived = asyncio.Event()
+
+    def take(self, data: bytes) -> None:
+        """Pass on all but the last bytes so far, which may be the mark."""
+        data = self._held + data
+        output, self._held = data[: -len(self._mark)], data[-len(self._mark) :]
+        if output:
+            self._receive(output)
+        if self._held == self._mark:
+            self._arrived.set()
+
+    async def confirmation(self) -> AsyncIterator[bytes]:
+        """The command's input."""
+        await self._arrived.wait()
+        yield b"\n"
+
+
 @dataclass(frozen=True)
 class TarPod:
     """A running pod that has some claims."""
@@ -56,7 +86,10 @@ class TarPod:
     async def read(self, claim: str, receiver: Receiver, check: Callable[[], Awaitable[None]]) -> None:
         """Give a claim's archive to a receiver. It is kept only if tar has seen no change, and `check` passes then."""
         receiver.take(Note(begins=0))
-        await self._run([*PACK, *ATTRIBUTES, self._directory(claim), "."], receiver.take)
+        output = _MarkedOutput(receiver.take)
+        await self._run(
+            [*PACK, *ATTRIBUTES, self._directory(claim), "."], output.take, output.confirmation(), output.shell
+        )
         await check()
         receiver.take(Note(complete=receiver.size))
 
@@ -78,17 +111,23 @@ class TarPod:
         return f"--directory={_ROOT}/{self.claims.index(claim)}"
 
     async def _run(
-        self, command: list[str], stdout: Callable[[bytes], object] = len, stdin: AsyncIterator[bytes] | None = None
+        self,
+        command: list[str],
+        stdout: Callable[[bytes], object] = len,
+        stdin: AsyncIterator[bytes] | None = None,
+        shell: Sequence[str] = (),
     ) -> None:
         said = bytearray()
         streams = Streams(stdout, lambda data: said.extend(data[: _MAX_ERROR_BYTES - len(said)]), stdin)
-        if code := await remote_command.execute(self.api, self.namespace, self.name, "tar", command, streams):
+        if code := await remote_command.execute(
+            self.api, self.namespace, self.name, "tar", [*shell, *command], streams
+        ):
             text = sentence(said.decode(errors="replace")) or f"exit code {code}"
             raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", self._advice(code, text))
 
     def _advice(self, code: int, text: str) -> str:
         if code in _CANNOT_RUN or "option" in text:
-            return "--image must have GNU tar"
+            return "--image must have GNU tar and sh"
         return _allow_root(self.namespace) if "Permission denied" in text and not self.is_root else ""
 
 

@@ -33,7 +33,7 @@ from kybern.host.restic import provide_restic
 namespace = typer.Typer(help="Move a namespace with its data into or out of any Kubernetes.", no_args_is_help=True)
 
 ImageOption = Annotated[
-    str, typer.Option("--image", help="An image with GNU tar, for the claims whose files must pass through a pod.")
+    str, typer.Option("--image", help="An image with GNU tar and sh, for claims whose files must pass through a pod.")
 ]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -17,6 +18,7 @@ from kybern.client import remote_command
 from kybern.client.objects import ObjectsClient, path
 from kybern.client.remote_command import Streams
 from kybern.document import Document
+from kybern.tasks import stop
 
 
 @dataclass
@@ -50,14 +52,34 @@ class OtherNodes:
         if claim in self.failing:
             streams.stderr(b"the disk has failed")
             return 2
-        self.used += [claim] if command[0] == "tar" else []
+        self.used += [claim] if "tar" in command else []
         (directory := self.folder / f"{namespace}-{claim}").mkdir(exist_ok=True)
-        data = b"".join([chunk async for chunk in streams.stdin]) if streams.stdin is not None else b""
         words, pipe = (word.replace(inside, str(directory)) for word in command), asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(*words, stdin=pipe, stdout=pipe, stderr=pipe)
-        for take, output in zip((streams.stdout, streams.stderr), await process.communicate(data), strict=True):
-            take(output)
-        return await process.wait()
+        assert process.stdout is not None
+        assert process.stderr is not None
+        ended, feeding = asyncio.create_task(process.wait()), asyncio.create_task(_feed(process, streams))
+        try:
+            while data := await process.stdout.read(1 << 20):
+                # As through a kubelet, what is still on its way when the command ends is lost.
+                if not (await asyncio.wait([ended], timeout=0.01))[0]:
+                    streams.stdout(data)
+            streams.stderr(await process.stderr.read())
+            return await asyncio.shield(ended)
+        finally:
+            await stop(feeding)
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()
+            await ended
+
+
+async def _feed(process, streams):
+    with contextlib.closing(process.stdin), contextlib.suppress(ConnectionError):
+        if streams.stdin is not None:
+            async for chunk in streams.stdin:
+                process.stdin.write(chunk)
+                await process.stdin.drain()
 
 
 @dataclass

@@ -25,6 +25,7 @@ from tests.newest.sid import E2E, Sid
 _CONFORMANCE = f"python -m tests.e2e --suite node --build-dir {E2E} --runtime"
 PARTS = {
     "runtime": "pytest -q tests/lab/runtime",
+    "shims": "pytest -q tests/lab/runtime/shims.py",
     "guides": "pytest -q tests/lab/guides",
     "node-docker": f"{_CONFORMANCE} docker",
     "node-containerd": f"{_CONFORMANCE} containerd",

@@ -1,4 +1,7 @@
-"""The containers of a pod share one shim, where the runtime can do that. Pods do not."""
+"""The containers of a pod share one shim, where the runtime can do that. Pods do not.
+
+Debian 12's Docker is too old for that, so the suite `newest` runs this file.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +28,8 @@ _SERVE = "trap 'exit 3' TERM; sleep 1000 & wait"
 @pytest.fixture
 def docker() -> Iterator[Engine]:
     with engine() as made:
-        if version_tuple(made.request("GET", "/version")["ApiVersion"]) < (1, 43):
-            pytest.skip("Docker passes annotations on since version 24")
+        version = version_tuple(made.request("GET", "/version")["ApiVersion"])
+        assert version >= (1, 43), "Docker passes annotations on since version 24"
         made.load_busybox()
         made.settings["live-restore"] = True
         made.kill()

@@ -41,7 +41,7 @@ def expected(*, admin: bool) -> set[str]:
 
 
 def restore_snapshot(masters: Sequence[Host], file: str) -> None:
-    """Follow "Restore a copy" of docs/reference/snapshots.md. Each master has the file."""
+    """Follow "Restore a snapshot" of docs/reference/on-a-server.md. Each master has the file."""
     for master in masters:
         master("systemctl stop kybern-master kybern-store")
     for master in masters:

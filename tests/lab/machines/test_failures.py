@@ -48,7 +48,7 @@ def test_kubectl_has_a_context_for_each_master(site: Site) -> None:
 
 
 def test_every_service_answers_grpcurl(site: Site) -> None:
-    site["m1"](" && ".join(session("docs/reference/troubleshooting.md", "Ask a daemon directly")))
+    site["m1"](" && ".join(session("docs/reference/on-a-server.md", "Ask a daemon directly")))
 
 
 def test_daemons_that_are_killed_or_hang_are_started_again(site: Site) -> None:
@@ -145,7 +145,7 @@ def test_an_encrypted_backup_is_verified_and_restored(site: Site) -> None:
     m1(typed("sudo kybern store snapshot list"))
     assert "can be restored" in m1(typed("sudo kybern store snapshot compare") + " now.snapshot")
     m1(ADMIN + "kubectl create secret generic after-the-copy")
-    for command in session("docs/reference/snapshots.md", "Restore a copy"):
+    for command in session("docs/reference/on-a-server.md", "Restore a snapshot"):
         m1(command.replace("FILE", "now.snapshot"))
     m1(typed("sudo systemctl start kybern-store kybern-master"))
     until_serving(m1, 3)

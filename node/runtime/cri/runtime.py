@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -21,12 +20,12 @@ from typing_extensions import override
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
-from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import containerd_api, convert, crio_store, ctr, log_rotation, setup, streams
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
+from node.runtime.cri.events import EventSource
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
@@ -67,10 +66,6 @@ _RENAME_INTERVAL = 0.05
 _START_TIMEOUT = 120.0
 # A runtime whose network plugin has just been written looks at the folder within moments.
 _NETWORK_TIMEOUT = 20.0
-# Between two lists: where the runtime sends no events, where it does, and right after one.
-_POLL_INTERVAL = 1.0
-_RELIST_INTERVAL = 10.0
-_MIN_RELIST_DELAY = 0.05
 # Between two looks at the sizes of logs.
 _LOG_ROTATION_INTERVAL = 30.0
 # The kernel's report that memory ran out may come after the exit that it caused.
@@ -82,8 +77,6 @@ _CANNOT_RUN = 126
 _CRIO = "cri-o"
 # CRI-O's exit code and output for a command that it has killed. No process can exit with that code.
 _CRIO_TIMED_OUT = (-1, b"command timed out")
-# Not /tasks/exit, which also follows every command of a probe.
-_TASK_DELETE_EVENTS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/delete"'])
 
 
 class CriRuntime(Runtime, ImageExporter):
@@ -106,10 +99,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._oom_kills = OomKills()
         # The main process of containers that run.
         self._pids: dict[str, int] = {}
-        # Whether the runtime sends events at present.
-        self._has_event_stream = False
-        # What is being stopped. Its caller learns of the end from the call, so the runtime's event needs no list.
-        self._stopping: set[str] = set()
+        self._events = EventSource(self._client, self._states)
         self._rotating: asyncio.Task[None] | None = None
 
     @override
@@ -163,31 +153,8 @@ class CriRuntime(Runtime, ImageExporter):
         return [self._oom_kills.with_reason(one) for item in listed if (one := await self._container(item))]
 
     @override
-    async def events(self) -> AsyncIterator[RuntimeEvent]:
-        """Differences between lists, which are made when the runtime reports anything."""
-        woken = asyncio.Event()
-        following = spawn_supervised(functools.partial(self._follow, woken), name="cri-events")
-        try:
-            before: dict[str, RuntimeEvent] = {}
-            delay = _MIN_RELIST_DELAY
-            while True:
-                # A runtime's lists are a little behind its events: look again soon, then less and less often.
-                delay = _MIN_RELIST_DELAY if woken.is_set() else min(3 * delay, _RELIST_INTERVAL)
-                woken.clear()
-                now = await self._states()
-                changed = [event for key, event in now.items() if before.get(key) != event]
-                changed += [replace(event, state=None) for key, event in before.items() if key not in now]
-                before = now
-                for event in changed:
-                    yield event
-                # Batch exits into one list, the more so the longer the list is.
-                await asyncio.sleep(len(now) / 1000)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(delay if self._has_event_stream else min(delay, _POLL_INTERVAL)):
-                        await woken.wait()
-        finally:
-            following.cancel()
-            await asyncio.wait({following})
+    def events(self) -> AsyncIterator[RuntimeEvent]:
+        return self._events.follow()
 
     @override
     async def run_sandbox(self, config: SandboxConfig) -> Sandbox:
@@ -222,7 +189,7 @@ class CriRuntime(Runtime, ImageExporter):
                 if container.pod_sandbox_id == sandbox_id:
                     await self._kill_for_crio(container)
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
-        with self._stopping_of(sandbox_id):
+        with self._events.stopping(sandbox_id), _ignore_not_found():
             await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
 
     @override
@@ -300,7 +267,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        with self._stopping_of(container_id):
+        with self._events.stopping(container_id), _ignore_not_found():
             if grace_seconds > 0 and await self._stop_with_custom_signal(container_id, grace_seconds):
                 grace_seconds = 0
             seconds = cri_config.whole_seconds(grace_seconds)
@@ -719,37 +686,6 @@ class CriRuntime(Runtime, ImageExporter):
         sandboxes, containers = await asyncio.gather(self._list_sandboxes(), self._list_containers())
         events = (*map(convert.sandbox_event, sandboxes), *map(convert.container_event, containers))
         return {event.id: event for event in events}
-
-    async def _follow(self, woken: asyncio.Event) -> None:
-        """Trigger a new list whenever the runtime sends an event."""
-        while True:
-            self._has_event_stream = True
-            # If the runtime is gone, the next list says so. CRI-O ends the stream at once unless events are enabled.
-            with contextlib.suppress(ContainerRuntimeError):
-                async for changed in self._changed_ids():
-                    if changed not in self._stopping:
-                        woken.set()
-            self._has_event_stream = False
-            woken.set()
-            await asyncio.sleep(_RELIST_INTERVAL)
-
-    async def _changed_ids(self) -> AsyncIterator[str]:
-        """The container or sandbox of each event that the runtime sends."""
-        try:
-            async for event in self._client.follow(self._client.runtime.GetContainerEvents, pb.GetEventsRequest()):
-                yield event.container_id
-        except UnimplementedError:
-            async for envelope in self._client.follow(self._client.containerd.Subscribe, _TASK_DELETE_EVENTS):
-                yield envelope.event.value.container_id
-
-    @contextlib.contextmanager
-    def _stopping_of(self, target_id: str) -> Iterator[None]:
-        self._stopping.add(target_id)
-        try:
-            with _ignore_not_found():
-                yield
-        finally:
-            self._stopping.discard(target_id)
 
     async def _rotate(self) -> None:
         """Rotate the logs; the runtime never does."""

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 import typer
 
@@ -21,13 +23,36 @@ def invoke(app: typer.Typer, name: str, arguments: Sequence[str]) -> int:
         return end.code if isinstance(end.code, int) else int(end.code is not None)
     # OSError covers, for example, output redirected to a full disk.
     except (UserError, StartupError, OSError) as error:
-        print(f"{name}: {str(error) or type(error).__name__}", file=sys.stderr)
+        print(f"{name}: {_message(error, arguments)}", file=sys.stderr)
         if hint := getattr(error, "hint", "") or _hint(error):
             print(f"  {hint}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
     return 0
+
+
+def _message(error: Exception, arguments: Sequence[str]) -> str:
+    """An error's message, in which a file's error is put in plain words, with the option that names the file."""
+    text = str(error) or type(error).__name__
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, OSError):
+        cause = cause.__cause__
+    if cause is None or not isinstance(cause.filename, str | Path) or not cause.strerror or cause.filename2:
+        return text
+    file, reason = str(cause.filename), cause.strerror.lower()
+    if text == str(cause):
+        return f"{_option_of(file, arguments)} {file}: {reason}".lstrip()
+    return text.replace(str(cause), reason if file in text.replace(str(cause), "") else f"{file}: {reason}")
+
+
+def _option_of(file: str, arguments: Sequence[str]) -> str:
+    """The option whose value is this file, or an empty string."""
+    for before, word in itertools.pairwise(["", *arguments]):
+        option, _, value = word.partition("=") if word.startswith("--") else (before, "", word)
+        if option.startswith("-") and option != "--" and value and Path(value).absolute() == Path(file).absolute():
+            return option
+    return ""
 
 
 def _hint(error: Exception) -> str:

@@ -10,6 +10,7 @@ import typer
 
 from kybern.api.errors import Reason, StatusError
 from kybern.cli import main
+from kybern.cli.main import run
 from kybern.cli.util.exit_codes import invoke
 from kybern.daemon import StartupError
 from kybern.errors import UserError
@@ -35,7 +36,7 @@ def ending(error: BaseException, cause: BaseException | None = None) -> int:
         (
             PermissionError(13, "Permission denied", "x"),
             None,
-            "kybern: [Errno 13] Permission denied: 'x'\n  does it need root?\n",
+            "kybern: x: permission denied\n  does it need root?\n",
         ),
         (OSError(28, "No space left on device"), None, "kybern: [Errno 28] No space left on device\n"),
     ],
@@ -72,3 +73,19 @@ def test_a_closed_standard_input_is_no_terminal(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(main, "gc", Mock())
     monkeypatch.setattr(main, "run", lambda _: int(sys.stdin.isatty()))
     assert main.main() == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("cluster restore /backup m1 --password-file ./absent", "--password-file absent: no such file or directory"),
+        ("cluster up m1 --sudo-password-file=folder", "--sudo-password-file folder: is a directory"),
+        ("cluster up m1 --sudo-password-file binary", "--sudo-password-file binary: the file is not text in UTF-8"),
+        ("simulate absent", "cannot read absent: no such file or directory"),
+    ],
+)
+def test_a_file_that_cannot_be_read_is_named_in_plain_words(line, message, tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "folder").mkdir()
+    (tmp_path / "binary").write_bytes(b"\xff")
+    assert (run(line.split()), capsys.readouterr().err) == (1, f"kybern: {message}\n")

@@ -120,16 +120,6 @@ if [ ! -f "$PREFIX/pyvenv.cfg" ] && [ -n "$(ls -A "$PREFIX" 2>/dev/null)" ]; the
   die "$PREFIX is not empty: KYBERN_PREFIX must name a folder of Kybern's own, since upgrades replace it whole"
 fi
 
-# A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
-kept=$PREFIX.previous
-if [ -e /etc/kybern/cluster.yaml ] && [ -x "$PREFIX/bin/kybern" ] && [ ! -d "$kept/settings" ]; then
-  rm -rf "$kept" "$PREFIX/settings"
-  cp -al "$PREFIX" "$kept"
-  mkdir "$kept/settings.new"
-  cp -p /etc/kybern/*.yaml "$UNITS"/kybern-* "$kept/settings.new" 2>/dev/null || true
-  mv "$kept/settings.new" "$kept/settings"
-fi
-
 echo "==> install Kybern and its libraries into $PREFIX"
 # An interrupted run may have left an environment without pip.
 "$PREFIX/bin/python" -c 'import pip' 2>/dev/null || "$python" -m venv "$PREFIX"
@@ -146,7 +136,28 @@ tested=$scratch/package/kybern/share/constraints.txt
 digest=$(sha256sum <"$wheel" | cut -d' ' -f1)
 # pip records the digest of the URL that it installed from (PEP 610).
 installed() { grep -qs "$digest" "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/direct_url.json; }
+
+# A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
+kept=$PREFIX.previous
+if ! installed && [ -d "$kept/settings" ]; then
+  # A package from before this function existed leaves the saved version as it is.
+  "$PREFIX/bin/python" -I -c 'import pathlib, sys; sys.path.insert(0, sys.argv[1])
+from kybern.cli.replacing import discard_outdated; discard_outdated(pathlib.Path(sys.argv[2]))' \
+    "$scratch/package" "$PREFIX" 2>/dev/null || true
+fi
+if ! installed && [ -e /etc/kybern/cluster.yaml ] && [ -x "$PREFIX/bin/kybern" ] && [ ! -d "$kept/settings" ]; then
+  rm -rf "$kept" "$PREFIX/settings"
+  cp -al "$PREFIX" "$kept"
+  mkdir "$kept/settings.new"
+  cp -p /etc/kybern/*.yaml "$UNITS"/kybern-* "$kept/settings.new" 2>/dev/null || true
+  mv "$kept/settings.new" "$kept/settings"
+fi
+
 installed || "${pip[@]}" install --upgrade "file://$wheel#sha256=$digest"
 installed || "${pip[@]}" install --force-reinstall --no-deps "file://$wheel#sha256=$digest"
 [ ! -f "$HERE/debs/Packages" ] || [ ! -f "$HERE/restic" ] || install "$HERE/restic" "$PREFIX/bin"
 "$PREFIX/bin/kybern" install --units "$UNITS" --commands "$COMMANDS" "${options[@]}"
+# The upgrade may come much later, and its rollback must not undo the edits until then. It saves these files itself.
+for saved in "$kept"/settings/*.yaml; do
+  if cmp -s "$saved" "/etc/kybern/${saved##*/}"; then rm "$saved"; fi
+done

@@ -49,6 +49,7 @@ def replace(wheel: Path, prefix: Path) -> None:
         # A rollback replaces the whole prefix.
         raise UpgradeError(f"{prefix} is not a virtual environment of Kybern's own; install with deploy/install.sh")
     print("installing the new version", flush=True)
+    discard_outdated(prefix)
     previous = save_previous(prefix)
     try:
         _install(wheel, prefix)
@@ -60,6 +61,36 @@ def replace(wheel: Path, prefix: Path) -> None:
         raise UpgradeError(f"the old version is running again; {_describe_error(error)}") from error
     # pip syncs nothing: a power cut must not find the new version unwritten and the old one gone.
     _sync(prefix)
+    _discard(previous)
+
+
+def discard_outdated(prefix: Path) -> None:
+    """Delete a saved version that the daemons have left behind, as after `install.sh` and a reboot.
+
+    A rollback would go back by two versions, to one that may not read the data. `install.sh` calls this too.
+    """
+    previous = prefix.with_name(f"{prefix.name}.previous")
+    kinds = [kind for kind in KINDS if (ETC / f"{kind}.yaml").exists()]
+    if not kinds or not (previous / _SETTINGS).is_dir():
+        return
+    # With the same version in both, an installation was interrupted, and only the saved one is known to be whole.
+    if (installed := _version(prefix)) in ("", _version(previous)):
+        return
+    if not any(_problem(prefix, kind, installed) for kind in kinds):
+        _discard(previous)
+
+
+def _version(prefix: Path) -> str:
+    """The version in an environment; empty if it does not say."""
+    command = [f"{prefix}/bin/python", f"{prefix}/bin/kybern", "--version"]
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.rpartition(" ")[2].strip()
+    except (OSError, subprocess.CalledProcessError):
+        return ""
+
+
+def _discard(previous: Path) -> None:
+    """Delete a saved version. The first step marks it as incomplete."""
     (previous / _SETTINGS).rename(previous / f"{_SETTINGS}.new")
     shutil.rmtree(previous)
 
@@ -67,7 +98,8 @@ def replace(wheel: Path, prefix: Path) -> None:
 def save_previous(prefix: Path) -> Path:
     """Save the installed version with its settings and units, since it may not start with newer ones.
 
-    If `install.sh` has already installed the new version, it has also saved the old one.
+    If `install.sh` has already installed the new version, it has also saved the old one, with only those
+    settings that it has changed.
     """
     previous = prefix.with_name(f"{prefix.name}.previous")
     if not (previous / _SETTINGS).is_dir():
@@ -84,6 +116,11 @@ def save_previous(prefix: Path) -> Path:
             shutil.copy2(path, staging)
         _sync(prefix)
         staging.rename(previous / _SETTINGS)
+    for path in ETC.glob("*.yaml"):
+        if path.is_file() and not (saved := previous / _SETTINGS / path.name).exists():
+            shutil.copy2(path, previous / path.name)
+            _sync(prefix)
+            (previous / path.name).rename(saved)
     return previous
 
 
@@ -153,8 +190,8 @@ def own_name(kind: str) -> str:
     return next(line.removeprefix("name:").strip().strip("'\"") for line in lines if line.startswith("name:"))
 
 
-def _problem(prefix: Path, kind: str) -> str:
-    """Why this host's daemon of a kind does not serve; empty when it does."""
+def _problem(prefix: Path, kind: str, version: str = "") -> str:
+    """Why this host's daemon of a kind does not serve, or not with the given `version`; empty when it does."""
     result = subprocess.run(
         [prefix / "bin" / "kybern", "status", "-o", "json"], capture_output=True, text=True, check=False
     )
@@ -165,6 +202,8 @@ def _problem(prefix: Path, kind: str) -> str:
     local_rows = [row for row in rows if (row["kind"], row["name"]) == (kind, own_name(kind))]
     if not local_rows:
         return "the cluster does not know it"
+    if version and local_rows[0].get("version") != version:
+        return "it runs another version"
     return "" if local_rows[0]["state"] == "Serving" else local_rows[0]["detail"] or local_rows[0]["state"]
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import itertools
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -105,3 +106,46 @@ def test_an_upgrade_syncs_only_its_own_file_systems(tmp_path, monkeypatch):
     install("old", tmp_path / "kybern")
     replacing.save_previous(tmp_path / "kybern")
     assert tmp_path in synced
+
+
+def install_with_script(tmp_path, monkeypatch, installed):
+    """Leave a node as `install.sh` does: with the old version saved, but not its unchanged settings."""
+    prefix, etc = tmp_path / "kybern", tmp_path / "etc"
+    etc.mkdir()
+    monkeypatch.setattr(replacing, "ETC", etc)
+    monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
+    monkeypatch.setattr(replacing, "_sync", lambda _: None)
+    monkeypatch.setattr(replacing, "_version", lambda folder: (folder / "bin/kybern").read_text())
+    install("old", prefix)
+    replacing.save_previous(prefix)
+    install(installed, prefix)
+    (etc / "node.yaml").write_text("name: n1\naddress: edited since\n")
+    return prefix
+
+
+@pytest.mark.parametrize(
+    ("installed", "running", "state", "restored"),
+    [
+        ("middle", "middle", "Serving", "middle"),
+        ("middle", "old", "Serving", "old"),
+        ("middle", "middle", "NotServing", "old"),
+        # The libraries may be half replaced.
+        ("old", "old", "Serving", "old"),
+    ],
+)
+def test_a_rollback_returns_to_what_has_served_last(tmp_path, monkeypatch, installed, running, state, restored):
+    def upgrade(_, prefix):
+        install("new", prefix)
+        (tmp_path / "etc/node.yaml").write_text("name: n1\nfield: of the new version\n")
+        raise replacing.UpgradeError("it does not serve")
+
+    prefix = install_with_script(tmp_path, monkeypatch, installed)
+    (tmp_path / "kybern.previous/whole").touch()
+    status = json.dumps({"daemons": [{"kind": "node", "name": "n1", "state": state, "version": running, "detail": ""}]})
+    monkeypatch.setattr(subprocess, "run", lambda words, **_: subprocess.CompletedProcess(words, 0, status))
+    monkeypatch.setattr(replacing, "restart", lambda _: None)
+    monkeypatch.setattr(replacing, "_install", upgrade)
+    with pytest.raises(replacing.UpgradeError):
+        replacing.replace(tmp_path / "wheel", prefix)
+    assert (version_in(prefix), (prefix / "whole").exists()) == (restored, restored == "old")
+    assert "edited since" in (tmp_path / "etc/node.yaml").read_text()

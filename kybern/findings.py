@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from enum import StrEnum
 
@@ -63,12 +64,25 @@ SCHEDULER = "Scheduler"
 # What workloads of any namespace may need. A finding about one of these has the namespace that it hits.
 _SHARED_KINDS = frozenset({REGISTRY, IMAGE, WEBHOOK, SCHEDULER, "PriorityClass", "CSIDriver"})
 
+_FOR_SERVER = re.compile(r"(?:sudo|sudoedit|systemctl|journalctl|apt-get|cat|curl|df|findmnt|ip|docker pull)(?: |$)")
+
 
 class Next(_Record):
     """The next step, in words and as a command. CAPITALS in the command are placeholders."""
 
     text: str
     command: str = ""
+    # The machine on which a command for a server is typed, where that is known.
+    machine: str | UnsetType = UNSET
+
+    @property
+    def is_for_server(self) -> bool:
+        """Whether the command is typed on a machine of the cluster, and not wherever the user has a kubeconfig."""
+        return bool(_FOR_SERVER.match(self.command))
+
+    def on(self, machine: str) -> Next:
+        """The step with the machine on which its command is typed, if that is a command for a server."""
+        return replace(self, machine=machine) if self.is_for_server else self
 
 
 class Finding(_Record):

@@ -80,7 +80,7 @@ class Api:
         )
         encrypts_secrets = keyring is not None and keyring.writing(resource_prefix(SECRETS)) is not None
         self.peers = Peers(config, store, server, self.revoked, in_main=not main, encrypts_secrets=encrypts_secrets)
-        self.health = HealthMonitor(server, self.peers.gather)
+        self.health = HealthMonitor(server, self.peers.gather, config.issuing_dir)
 
         def follows_store() -> bool:
             return server.ready() and self.follower.synced.is_set()

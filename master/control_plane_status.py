@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime
 
 from kybern import reasons
 from kybern.api.types.base import View
 from kybern.explain import control_plane
 from kybern.explain.control_plane import ControlPlane
+from kybern.explain.laptop import for_laptop
 from kybern.explain.model import State
 from kybern.findings import Next
 from kybern.formatting import ago, count, size
@@ -24,9 +26,9 @@ class Component(View, omit_defaults=False):
     next: Next | None = None
 
 
-def components(plane: ControlPlane, now: datetime) -> list[Component]:
-    """Each part with its figures, and with its worst finding if it has one."""
-    findings = control_plane.findings(plane, now)
+def components(plane: ControlPlane, now: datetime, managed: Collection[str] = ()) -> list[Component]:
+    """Each part with its figures, and with its worst finding if it has one. `managed` is as for `for_laptop`."""
+    findings = [for_laptop(finding, managed) for finding in control_plane.findings(plane, now)]
     parts = (
         ("Certificates", _certificates(plane, now), reasons.ABOUT_CERTIFICATE),
         ("Store backups", _backups(plane, now), reasons.ABOUT_STORE_BACKUP),

@@ -256,7 +256,7 @@ class NetworkStack:
         """Reason, problem and next step for each part that is not as it should be."""
         rules = see_log("make sure that iptables and nft work, and that the kernel has their modules")
         listeners = on_node("stop the program that has the port", f"sudo ss -tulpn 'sport = {self.settings.dns_port}'")
-        remedy = "install wireguard-tools; if another program has the UDP port, stop it or set wireguard_port"
+        remedy = "install -y wireguard-tools; if another program has the UDP port, stop it or set wireguard_port"
         tunnels = on_node(remedy, "sudo ss -ulpn")
         faults = [
             (reasons.SERVICE_RULES_STALE, "; ".join(p.loop.problem for p in self.proxiers if p.loop.problem), rules),
@@ -297,7 +297,7 @@ class NetworkStack:
                 "sudo wg show",
             )
             if not self.paths.own.has_wireguard:
-                step = on_node("install WireGuard's tools", "sudo apt-get install wireguard-tools")
+                step = on_node("install WireGuard's tools", "sudo apt-get install -y wireguard-tools")
             found.append(warning(reasons.POD_TRAFFIC_UNENCRYPTED, cause, step))
         if problem := self._reconciler.range_problem:
             step = Next("See the node's range and events", f"kubectl describe node {self.settings.node}")
@@ -397,7 +397,7 @@ class NetworkStack:
             await _require_nft("cluster.service_cidr_v6")
             parts["service routing of IPv6"] = self._proxier6.run
         if self.settings.transport == "wireguard" and shutil.which("wg") is None:
-            raise StartupError("cluster.pod_transport: wireguard needs wg: install wireguard-tools", retry=True)
+            raise StartupError("cluster.pod_transport: wireguard needs wg: install -y wireguard-tools", retry=True)
         if not self.settings.by_cni:
             parts |= {"path probes": self.paths.run, "key and addresses": self._publisher.run}
         if self._needs_haproxy and shutil.which("haproxy") is None:

@@ -27,7 +27,7 @@ from store.server.member import StoreMember
 log = logging.getLogger(__name__)
 
 NAME = "kybern-store"
-OPERATIONS = ("restore", "recover", "join")
+OPERATIONS = ("restore", "recover", "join", "position")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

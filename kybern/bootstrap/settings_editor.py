@@ -10,6 +10,7 @@ import yaml
 from typing_extensions import override
 
 from kybern.api.errors import StatusError
+from kybern.api.helpers.administration import UPGRADE_HINT
 from kybern.client.rest import Api
 from kybern.config import retention, settings
 from kybern.document import Document
@@ -52,7 +53,7 @@ async def read(api: Api) -> StoredSettings:
     except StatusError as error:
         if error.code != 404:
             raise
-        raise UserError("this master does not know stored settings", "`kybern upgrade` updates it") from error
+        raise UserError("this master does not know stored settings", UPGRADE_HINT) from error
     try:
         return StoredSettings(await api.get(f"{_CONFIG_MAPS}/{settings.NAME}", {}), file)
     except StatusError as error:

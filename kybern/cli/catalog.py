@@ -20,8 +20,8 @@ SECTIONS = {
         "reset",
     ),
 }
-# Released commands that help does not show, each with its module.
-HIDDEN = {"apply": "compose_legacy", "delete": "compose_legacy"}
+# The commands that help does not show, each with its module: released spellings, and one for programs.
+HIDDEN = {"apply": "compose_legacy", "delete": "compose_legacy", "call": "call"}
 # The subcommands that have modules of their own: by group and name, the module and its function or `typer.Typer`.
 # The commands of a `typer.Typer` without a name are added to the group itself.
 SUBCOMMANDS = {

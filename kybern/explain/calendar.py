@@ -73,7 +73,7 @@ def of_ca(file: str, end: datetime) -> Deadline:
 def of_master(host: str, file: str, start: datetime, end: datetime) -> Deadline:
     """The deadline of a master's certificate, which is valid from `start` to `end`."""
     notice = max((end - start) * _OVERDUE_SHARE, _MIN_MASTER_NOTICE)
-    step = Next(f"Renew it on {host}", "sudo kybern certs renew")
+    step = Next(f"Renew it on {host}", "sudo kybern certs renew", host)
     return Deadline(f"The certificate {file} on {host}", Ref(MASTER, host), end, notice, step)
 
 

@@ -57,7 +57,6 @@ _MAX_MISSED_BACKUPS = 2
 _SKEW_WARNING = 5.0
 _SKEW_CRITICAL = 60.0
 _WARNING = Severity.WARNING
-_MEMBERS = Next("On a master, see each member", "sudo kybern store status")
 
 
 class Certificate(View):
@@ -134,7 +133,8 @@ def findings(plane: ControlPlane, now: datetime) -> list[Finding]:
         found += _disk(name, status, alone=len(plane.members) == 1)
     for report in plane.reports:
         about = Ref(MASTER, report.name)
-        found += (replace(finding, object=finding.object or about) for finding in report.findings)
+        for own in report.findings:
+            found.append(replace(own, object=own.object or about, next=own.next.on(own.next.machine or report.name)))
         if report.ready:
             found += settings_differ(about, settings.differences(plane.settings, report.settings or {}))
     return merged([*found, *_space(plane.answering), *_certificates(plane, now), *_clocks(plane), *_open(plane)])
@@ -151,9 +151,19 @@ def no_quorum(members: Mapping[str, StoreStatus | None]) -> Finding:
         f"{len(members) // 2 + 1} of its {count(len(members), 'member')}: "
         f"{'; '.join(reasons) or 'they run, but do not reach each other'}."
     )
-    step = Next(f"Start the machine {silent[0]}, or run there", "sudo systemctl start kybern-store") if silent else None
+    step = _see_members(members)
+    if silent:
+        step = Next(f"Start the machine {silent[0]}, or run there", "sudo systemctl start kybern-store", silent[0])
     affected = tuple(Ref(STORE_MEMBER, name) for name in (*silent, *troubled))
-    return Finding(NO_QUORUM, cause, step or _MEMBERS, STORE, affected=affected)
+    return Finding(NO_QUORUM, cause, step, STORE, affected=affected)
+
+
+def _see_members(members: Mapping[str, StoreStatus | None]) -> Next:
+    return Next("On a master, see each member", "sudo kybern store status", _one_that_answers(members))
+
+
+def _one_that_answers(members: Mapping[str, StoreStatus | None]) -> str:
+    return min((name for name, status in members.items() if status is not None), default="MASTER")
 
 
 def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
@@ -167,29 +177,33 @@ def _absent(plane: ControlPlane, *, has_leader: bool) -> Iterator[Finding]:
         about = Ref(MASTER, name)
         if name in down and plane.members.get(name, True) is None:
             cause = f"Master {name} and its member of the store do not answer: the machine is off or cut off.{last}"
-            step = Next("Start the machine, or run on it", "sudo systemctl start kybern-store kybern-master")
+            step = Next("Start the machine, or run on it", "sudo systemctl start kybern-store kybern-master", name)
             yield Finding(MASTER_DOWN, cause, step, about, affected=(Ref(STORE_MEMBER, name),))
         elif name in down:
             step = Next(
-                f"Start the daemon on {name}; its log says why it stopped", "sudo systemctl start kybern-master"
+                f"Start the daemon on {name}; its log says why it stopped", "sudo systemctl start kybern-master", name
             )
             yield Finding(MASTER_DOWN, f"Master {name} does not answer: its daemon has stopped, or hangs.", step, about)
         elif report is None:
             cause = f"Master {name} is alive, but does not answer the other masters on its gRPC port."
-            yield not_checked(about, cause, Next(f"Check the firewall of {name}", "sudo nft list ruleset"))
+            yield not_checked(about, cause, Next(f"Check the firewall of {name}", "sudo nft list ruleset", name))
         elif not report.ready:
             cause = f"Master {name} runs, but refuses requests: it is starting, or does not reach the store."
-            step = Next(f"Check that {name} reaches the store's port; its log says more", "journalctl -u kybern-master")
+            step = Next(
+                f"Check that {name} reaches the store's port; its log says more", "journalctl -u kybern-master", name
+            )
             yield Finding(MASTER_NOT_READY, cause, step, about)
     # Without any answer, the fault lies with the one who asks.
     for name, status in plane.members.items() if plane.answering else ():
         about = Ref(STORE_MEMBER, name)
         if status is None and name not in down:
-            step = Next(f"Start the daemon on {name}; its log says why it stopped", "sudo systemctl start kybern-store")
+            step = Next(
+                f"Start the daemon on {name}; its log says why it stopped", "sudo systemctl start kybern-store", name
+            )
             yield Finding(STORE_MEMBER_DOWN, f"The store's member {name} does not answer.{last}", step, about)
         elif status is not None and has_leader and not status.leader and not _disk_fault(status):
             cause = f"The store's member {name} runs, but does not reach the leader on the members' port.{last}"
-            yield Finding(STORE_MEMBER_CUT_OFF, cause, _MEMBERS, about)
+            yield Finding(STORE_MEMBER_CUT_OFF, cause, _see_members(plane.members), about)
     if plane.leader == "":
         cause = "No master leads the controllers, so no pod is created, scheduled or replaced."
         yield Finding(NO_LEADER, cause, Next("Read a master's log", "journalctl -u kybern-master"), CLUSTER)
@@ -218,21 +232,21 @@ def _disk_fault(status: StoreStatus) -> bool:
 
 def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
     about, folder = Ref(STORE_MEMBER, name), status.data_dir or "its data_dir"
-    room = Next(f"Make room on {name}; the member goes on by itself", f"df -h {status.data_dir}".strip())
+    room = Next(f"Make room on {name}; the member goes on by itself", f"df -h {status.data_dir}".strip(), name)
     if status.disk_errno in (errno.ENOSPC, errno.EDQUOT):
         yield Finding(STORE_DISK_FULL, f"The disk of the store's member {name} is full ({folder}).", room, about)
     elif status.disk_errno == errno.ENOENT:
         cause = f"The data of the store's member {name} is gone from {folder}: it is deleted, or its disk is detached."
         rejoin = "sudo systemctl stop kybern-store && sudo kybern store join && sudo systemctl start kybern-store"
-        step = Next(f"If the other members are healthy, let {name} get a copy from them. On {name}", rejoin)
+        step = Next(f"If the other members are healthy, let {name} get a copy from them. On {name}", rejoin, name)
         if alone:
             text = f"The only copy is in the member's memory. Save a snapshot before you stop the member, on {name}"
-            step = Next(text, "sudo kybern store snapshot save FILE")
+            step = Next(text, "sudo kybern store snapshot save FILE", name)
         yield Finding(STORE_DATA_GONE, cause, step, about)
     elif _disk_fault(status):
         why = os.strerror(status.disk_errno).lower() if status.disk_errno else status.trouble
         cause = f"The store's member {name} cannot write to its disk ({folder}): {why}."
-        yield Finding(STORE_DISK_FAILING, cause, Next(f"See what the kernel of {name} says", "sudo dmesg"), about)
+        yield Finding(STORE_DISK_FAILING, cause, Next(f"See what the kernel of {name} says", "sudo dmesg", name), about)
     elif status.disk_free_bytes < min(status.disk_bytes * _FREE_FRACTION, _FREE_BYTES):
         free = f"{size(status.disk_free_bytes)} of {size(status.disk_bytes)}"
         cause = f"The disk of the store's member {name} is filling up: {free} are free ({folder})."
@@ -244,7 +258,9 @@ def _space(members: Mapping[str, StoreStatus]) -> Iterator[Finding]:
     limited = [status for status in members.values() if status.quota_bytes]
     fullest = max(limited, key=lambda status: status.used_bytes / status.quota_bytes, default=None)
     used = f": it uses {size(fullest.used_bytes)} of {size(fullest.quota_bytes)}" if fullest else ""
-    step = Next("Delete objects that are not needed, or raise quota_bytes in each store.yaml", _MEMBERS.command)
+    step = replace(
+        _see_members(members), text="Delete objects that are not needed, or raise quota_bytes in each store.yaml"
+    )
     if "NOSPACE" in alarms:
         cause = f"The store has reached its quota (alarm NOSPACE), so new objects are refused{used}."
         yield Finding(STORE_FULL, cause, step, STORE)
@@ -252,7 +268,7 @@ def _space(members: Mapping[str, StoreStatus]) -> Iterator[Finding]:
         cause = f"The store is nearing its quota, at which new objects are refused{used}."
         yield Finding(STORE_FILLING, cause, step, STORE, severity=_WARNING)
     if others := sorted(alarms - {"NOSPACE"}):
-        yield Finding(STORE_ALARM, f"The store's alarm {several(others)} is on.", _MEMBERS, STORE)
+        yield Finding(STORE_ALARM, f"The store's alarm {several(others)} is on.", _see_members(members), STORE)
 
 
 def newest_backup(members: Iterable[StoreStatus]) -> datetime | None:
@@ -270,13 +286,15 @@ def _store_backups(members: Mapping[str, StoreStatus], now: datetime) -> Iterato
         why = scheduled[failing[0]].backup_error
         cause = f"The store's scheduled backup fails on {several(failing)}{f': {why}' if why else ''}. {age}."
         affected = tuple(Ref(STORE_MEMBER, name) for name in failing)
-        step = Next(f"Check backup_directory in the store.yaml of {failing[0]}; its log says more", log)
+        step = Next(f"Check backup_directory in the store.yaml of {failing[0]}; its log says more", log, failing[0])
         yield Finding(STORE_BACKUP_FAILING, cause, step, STORE, severity=_WARNING, affected=affected)
     elif newest is not None:
         interval = timedelta(seconds=min(status.backup_interval for status in scheduled.values()))
         if now - newest > max(_MAX_MISSED_BACKUPS * interval, timedelta(minutes=1)):
             cause = f"The store's backups are overdue: one is due every {ago(now - interval, now)}. {age}."
-            yield Finding(STORE_BACKUP_OLD, cause, Next("Read a member's log", log), STORE, severity=_WARNING)
+            yield Finding(
+                STORE_BACKUP_OLD, cause, Next("Read a member's log", log, min(scheduled)), STORE, severity=_WARNING
+            )
 
 
 def certificates_of(plane: ControlPlane) -> list[tuple[str, Certificate]]:
@@ -322,7 +340,7 @@ def _clocks(plane: ControlPlane) -> Iterator[Finding]:
         if (skew := abs(offset - middle)) > _SKEW_WARNING:
             side = "ahead of" if offset > middle else "behind"
             cause = f"The clock of master {name} is {skew:.0f} s {side} that of {right}."
-            step = Next(f"On {name}, let the clock follow a time server", "sudo timedatectl set-ntp true")
+            step = Next(f"On {name}, let the clock follow a time server", "sudo timedatectl set-ntp true", name)
             severity = Severity.CRITICAL if skew > _SKEW_CRITICAL else _WARNING
             yield Finding(CLOCK_SKEW, cause, step, Ref(MASTER, name), severity=severity)
 
@@ -350,7 +368,11 @@ def settings_differ(about: Ref, names: Sequence[str]) -> list[Finding]:
     text = (
         f"Restart the daemon on {about.name}; if that does not help, correct its {kind}.yaml or use `kybern config set`"
     )
-    return [Finding(SETTINGS_DIFFER, cause, Next(text, f"sudo systemctl restart kybern-{kind}"), about, (), _WARNING)]
+    return [
+        Finding(
+            SETTINGS_DIFFER, cause, Next(text, f"sudo systemctl restart kybern-{kind}", about.name), about, (), _WARNING
+        )
+    ]
 
 
 def version_skew(versions: Iterable[str]) -> list[Finding]:

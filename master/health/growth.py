@@ -109,7 +109,7 @@ def _of_store(samples: Sequence[Sample], room: int) -> list[Finding]:
         f"The store will reach its quota {forecast.when}, and then refuses new objects: "
         f"it grows by {size(forecast.per_day)} a day{part}."
     )
-    command = f"kubectl get {argument(forecast.part)} -A" if forecast.part else "kybern store members"
+    command = f"kubectl get {argument(forecast.part)} -A" if forecast.part else "sudo kybern store status"
     step = Next("Delete objects that are not needed, or raise quota_bytes in each store.yaml", command)
     return [Finding(reasons.STORE_FULL_SOON, cause, step, STORE, severity=Severity.WARNING)]
 

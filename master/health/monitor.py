@@ -8,6 +8,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Generic, TypeVar
 
 import msgspec
@@ -19,6 +20,7 @@ from kybern.api.helpers.backups import backup_state, recovery
 from kybern.api.helpers.credentials import USERS_NAMESPACE
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.types import ConfigMap, Object, decode
+from kybern.bootstrap import managed
 from kybern.clock import Clock
 from kybern.config import settings
 from kybern.config.models import Cluster
@@ -27,6 +29,7 @@ from kybern.explain.cluster_state import AnyObject
 from kybern.explain.control_plane import ControlPlane
 from kybern.explain.dispatch import concerns, with_reported
 from kybern.explain.kinds import backups
+from kybern.explain.laptop import for_laptop
 from kybern.explain.model import Explanation
 from kybern.findings import CLUSTER, Finding, HealthReport, Next, Ref, Severity, across_namespaces, merged, not_checked
 from kybern.sites import Sample, Site
@@ -87,14 +90,19 @@ class _CachedValue(Generic[T]):
 class HealthMonitor:
     """Runs all health checks of the cluster on demand, and serves their findings.
 
-    `gather` queries the masters and the store. No node is queried until `agents` is set.
+    `gather` queries the masters and the store. No node is queried until `agents` is set. `folder` has the master's
+    files, which say whether the findings' steps are for a computer with a cluster file.
     """
 
-    def __init__(self, server: ApiServer, gather: Callable[[], Awaitable[ControlPlane]]) -> None:
+    def __init__(
+        self, server: ApiServer, gather: Callable[[], Awaitable[ControlPlane]], folder: Path | None = None
+    ) -> None:
         self._server = server
+        self._folder = folder
         clock = self._clock = server.clock
         self.agents: Agents | None = None
         self._plane = _CachedValue(gather, clock)
+        self._managed = _CachedValue(self._read_managed, clock)
         self._findings = _CachedValue(self._check, clock)
         self._nodes = Digest(lambda entry: nodes.facts_of(entry.raw, clock.now()))
         self._claims = Digest(lambda entry: decode(entry.raw, AnyObject))
@@ -129,6 +137,11 @@ class HealthMonitor:
 
     async def completed(self, explanation: Explanation, user: User) -> Explanation:
         """Add to an explanation the findings of masters and nodes about its object that the user may see."""
+        whole, machines = await self._with_reported(explanation, user), await self._managed.get(allow_stale=True)
+        others = tuple(for_laptop(finding, machines) for finding in whole.others)
+        return replace(whole, finding=whole.finding and for_laptop(whole.finding, machines), others=others)
+
+    async def _with_reported(self, explanation: Explanation, user: User) -> Explanation:
         try:
             reported = await self._daemon_findings(await self._plane.get(allow_stale=True))
             if explanation.object.kind == "PersistentVolumeClaim":
@@ -184,7 +197,9 @@ class HealthMonitor:
 
     async def control_plane(self) -> bytes:
         """Return the JSON for `/kybern/v1/control-plane`: a summary of each component of the control plane."""
-        components = control_plane_status.components(await self._plane.get(), self._clock.now())
+        components = control_plane_status.components(
+            await self._plane.get(), self._clock.now(), await self._managed.get()
+        )
         return msgspec.json.encode({"components": components})
 
     async def _check(self) -> list[Finding]:
@@ -205,7 +220,12 @@ class HealthMonitor:
             failures.append(error)
         for failure in failures:
             log.error("a health check has failed", exc_info=failure)
-        return merged([*found, _check_failed(CLUSTER)]) if failures else found
+        machines = await self._managed.get(allow_stale=True)
+        found = merged([*found, _check_failed(CLUSTER)]) if failures else found
+        return [for_laptop(finding, machines) for finding in found]
+
+    async def _read_managed(self) -> frozenset[str]:
+        return frozenset() if self._folder is None else await asyncio.to_thread(managed.machines, self._folder)
 
     def _corrected_for_restore(self, findings: Sequence[Finding]) -> list[Finding]:
         """Replace the findings about missing pushed images if a restored cluster is still getting its images back."""

@@ -195,7 +195,7 @@ class Peers(health_pb2_grpc.MasterHealthServicer):
             if error.code() is grpc.StatusCode.UNAVAILABLE and await has_expired(host, port, config.client_tls.ca):
                 cause = f"The certificate of master {name} has expired, so masters and nodes refuse it."
                 finding = Finding(
-                    reasons.CERTIFICATE_EXPIRED, cause, Next(f"Renew it on {name}", "sudo kybern certs renew")
+                    reasons.CERTIFICATE_EXPIRED, cause, Next(f"Renew it on {name}", "sudo kybern certs renew", name)
                 )
                 return replace(_NO_REPORT, findings=(finding,)), math.nan
             return _NO_REPORT if error.code() is grpc.StatusCode.UNIMPLEMENTED else None, math.nan

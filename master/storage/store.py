@@ -85,7 +85,7 @@ def store_errors() -> Iterator[None]:
         # Not 503: clients would try other masters, and again, before they show it.
         full = errors.internal(
             f"the store has reached its quota, so nothing can be added ({error}). Delete what is not needed, or raise "
-            "quota_bytes in every master's store.yaml; `sudo kybern store status` tells more"
+            "quota_bytes in every master's store.yaml; `kybern status` tells more"
         )
         full.causes = (errors.Cause("", str(error), "StoreFull"),)
         raise full from error

@@ -136,7 +136,7 @@ class Scraper:
             f"This master gets no answer from the Ready node {names[0]}{others}, so usage figures, and perhaps logs "
             f"and exec, are missing: {self._nodes[names[0]].silent}."
         )
-        step = Next("Read the agent's log on that node", "sudo journalctl -u kybern-node -n 100")
+        step = Next("Read the agent's log on that node", "sudo journalctl -u kybern-node -n 100", names[0])
         affected = tuple(Ref("Node", name) for name in names)
         return [Finding(reasons.NODE_UNREACHABLE, cause, step, severity=Severity.WARNING, affected=affected)]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
 from collections.abc import Sequence
@@ -33,11 +34,12 @@ def main(program: str, arguments: Sequence[str]) -> int:
     _add_restore(commands.add_parser("restore", help="create a data directory from a snapshot file"))
     _add_recover(commands.add_parser("recover", help="continue with a single member after losing quorum"))
     _add_join(commands.add_parser("join", help="create an empty data directory for a joining member"))
+    _add_config(commands.add_parser("position", help="print the last entry of a stopped member's log, as JSON"))
     options = parser.parse_args(arguments)
     logs.setup("warning", "text")
     try:
         failpoints.from_environment(os.environ)
-        {"restore": _restore, "recover": _recover, "join": _join}[options.command](options)
+        {"restore": _restore, "recover": _recover, "join": _join, "position": _position}[options.command](options)
     except StartupError as error:
         return daemon.fail(program, error)
     except KeyboardInterrupt:
@@ -198,6 +200,15 @@ def _recover(options: argparse.Namespace) -> None:
     print(f"{config.name} is now the only member of a new group, at revision {revision}.")
     print(f"The old data is kept in {old_data}; remove it when all is well.")
     print("Once kybern-store runs here, other members can join it: `kybern store join` on their hosts.")
+
+
+def _position(options: argparse.Namespace) -> None:
+    survivor = Survivor.open(load(options.config, StoreConfig))
+    try:
+        summary = survivor.summary()
+    finally:
+        survivor.close()
+    print(json.dumps({"term": summary.last_term, "index": summary.last_index}))
 
 
 def _join(options: argparse.Namespace) -> None:

@@ -6,6 +6,7 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 | module | what |
 |---|---|
 | `ssh.py`, `shell.py` | connecting to machines; running scripts there as root |
+| `calling.py`, `legacy.py` | asking a machine with `kybern call`; the same answers from versions that lack it |
 | `inventory.py` | the cluster file: which machines there should be |
 | `session.py`, `lock.py`, `record.py` | several people: one command at a time, and a stale file is corrected |
 | `facts.py`, `network.py` | look: what each machine has, and which addresses it reaches |
@@ -13,6 +14,6 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 | `up.py`, `maintenance.py`, `upgrading.py`, `configuring.py`, `masters.py` | act |
 | `recovering.py`, `restoring.py`, `destroying.py`, `journals.py` | `recover`, `restore`, `destroy` and `logs` |
 | `emptying.py`, `volumes.py` | the pods and volumes of a machine that leaves |
-| `advice.py` | findings' next steps for the user's computer |
+| `executing.py` | `exec` |
 | `package.py`, `kubeconfig.py` | the wheel that machines get; the user's kubeconfig |
 """

@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 import yaml
 
+from kybern.admin.fleet import calling
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.masters import access_options
 from kybern.admin.fleet.shell import HostError, Report, Shell
@@ -27,8 +28,6 @@ _MIN_TIME_LEFT = timedelta(days=122)
 _MAX_NAME_PREFIX_LENGTH = 40
 # Most CI systems set the first. Jenkins, Azure Pipelines and TeamCity set the others.
 _CI_VARIABLES = ("CI", "JENKINS_URL", "TF_BUILD", "TEAMCITY_VERSION")
-# Legacy (0.2.0): it has no `kybern user`, and a script that begins with this prints nothing there.
-_IF_SUPPORTED = "kybern user --help >/dev/null 2>&1 || exit 0; "
 
 
 def is_job(kubeconfig: Path) -> bool:
@@ -91,9 +90,11 @@ async def users(master: Shell, cluster: str) -> list[User] | None:
     Raises:
         HostError: when the master does not list them.
     """
-    output = await master.ask(_IF_SUPPORTED + _command(master, cluster, "list", "--output=json"))
+    if not await calling.abilities(master, "users"):
+        return None
+    output = await master.ask(_command(master, cluster, "list", "--output=json"))
     try:
-        return msgspec.json.decode(output, type=list[User]) if output.strip() else None
+        return msgspec.json.decode(output, type=list[User])
     except msgspec.MsgspecError as error:
         raise HostError(f"{master.name}: unexpected output of `kybern user list`: {error}") from error
 
@@ -118,8 +119,10 @@ async def revoke_machine(master: Shell, cluster: str, name: str, report: Report)
     """Revoke a removed machine's certificates. A failure is reported, and does not stop the removal."""
     command = _command(master, cluster, "remove", "--machine", "--gone", "--yes", name)
     try:
-        output = await master.ask(_IF_SUPPORTED + command)
-        problem = "" if output.strip() else f"The version on {master.name} cannot revoke certificates."
+        if await calling.abilities(master, "users"):
+            output, problem = await master.ask(command), ""
+        else:
+            output, problem = "", f"The version on {master.name} cannot revoke certificates."
     except HostError as error:
         output, problem = "", str(error)
     for line in (problem or output).splitlines():

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from kybern.admin.fleet import emptying, inventory, kubeconfig, maintenance, masters, up, volumes
+from kybern.admin.fleet import calling, inventory, kubeconfig, maintenance, masters, up, volumes
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
@@ -51,7 +51,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
         problem = f"no machine that answers is in the cluster of {request.file}; nothing was changed"
         raise UserError(problem, "see `kybern cluster status`; if the cluster has ended, delete that file")
     for machine in doomed if ending.keep_volumes else ():
-        if emptying.KEEP_VOLUMES not in await emptying.reset_options(shells[machine.name]):
+        if not await calling.abilities(shells[machine.name], "keep-volumes"):
             problem = f"the version of Kybern on {machine.name} cannot keep volumes; nothing was changed"
             raise UserError(problem, "run `kybern cluster upgrade` first")
     warning = [
@@ -69,7 +69,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
     inventory.save(request.file, wanted := replace(wanted, id=cluster_id))
     if fleet.masters:
         await _drop_contexts(request, shells[fleet.masters[0].name], report)
-    command = "kybern reset --yes --no-drain" + (f" {emptying.KEEP_VOLUMES}" if ending.keep_volumes else "")
+    command = "kybern reset --yes --no-drain" + (" --keep-volumes" if ending.keep_volumes else "")
     for group in ([m for m in doomed if not m.is_master], [m for m in doomed if m.is_master]):
         for machine in group:
             report(f"{machine.name}: resetting")

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from kybern.admin.fleet import masters, volumes
+from kybern.admin.fleet import calling, masters, volumes
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.shell import HostError, Report, Shell
 from kybern.admin.fleet.volumes import Storage
+from kybern.admin.host.calls import Ability
 from kybern.api.helpers.backups.volume_transfers import transfer_of
 from kybern.document import Document
 from kybern.errors import UserError
 from kybern.host.drain import require_other_copies
-
-KEEP_VOLUMES = "--keep-volumes"
-_DRAIN_ONLY = "--drain-only"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,8 +24,8 @@ class Emptying:
     machine: Shell
     master: Shell
     inventory: Inventory
-    # The options that `kybern reset` has there: the machine may run an older version than this client.
-    options: frozenset[str]
+    # The machine may run an older version than this client.
+    abilities: frozenset[Ability]
     drains: bool
     moves: bool
     # The lines that are shown before the user is asked to confirm.
@@ -44,9 +41,9 @@ class Emptying:
         """
         name = self.machine.name
         # The drain comes first, because a move stops pods without regard to their disruption budgets.
-        if self.drains and _DRAIN_ONLY in self.options:
+        if self.drains and "drain-only" in self.abilities:
             report(f"{name}: moving its pods")
-            await self.machine.change(f"kybern reset {_DRAIN_ONLY}", report, verbose=True)
+            await self.machine.change("kybern reset --drain-only", report, verbose=True)
         if self.moves:
             await volumes.move_off(name, self.master, self.inventory, report)
         # The volumes are checked again, because the drain and the moves may take hours, and a second copy may have
@@ -55,7 +52,7 @@ class Emptying:
         if self.drains:
             require_other_copies(name, storage.last_copies(name))
             _require_no_transfer(name, storage)
-        _require_kept(name, storage, self.options)
+        _require_kept(name, storage, self.abilities)
         if not (left := storage.describe(name, datetime.now(UTC), paths=True)):
             return []
         return [
@@ -72,10 +69,10 @@ class Emptying:
         data.
         """
         words = ["kybern", "reset", "--yes"]
-        if not self.drains or _DRAIN_ONLY in self.options:
+        if not self.drains or "drain-only" in self.abilities:
             words.append("--no-drain")
-        if KEEP_VOLUMES in self.options:
-            words.append(KEEP_VOLUMES)
+        if "keep-volumes" in self.abilities:
+            words.append("--keep-volumes")
         return " ".join(words)
 
 
@@ -86,7 +83,9 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
         UserError: when the volumes cannot be listed, or the machine must stay for the sake of a volume.
     """
     name = machine.name
-    options = await reset_options(machine)
+    abilities = await calling.abilities(machine, "reset", "drain-only", "keep-volumes")
+    if "reset" not in abilities:
+        raise UserError(f"the version of Kybern on {name} cannot reset it", "run `kybern cluster upgrade` first")
     storage = await volumes.look(master, inventory)
     if drain:
         require_other_copies(name, storage.last_copies(name))
@@ -95,15 +94,10 @@ async def plan(machine: Shell, master: Shell, inventory: Inventory, *, drain: bo
     if moves:
         heading = "These volumes will be moved while their pods are stopped. What cannot be moved stays on its disk:"
     else:
-        _require_kept(name, storage, options)
+        _require_kept(name, storage, abilities)
         reason = "A move needs a backup destination, and the cluster has none" if drain else "--no-drain moves nothing"
         heading = f"{reason}. These volumes will stay on its disk, and their pods cannot start:"
-    return Emptying(machine, master, inventory, options, drain, moves, [heading, *claims] if claims else [])
-
-
-async def reset_options(machine: Shell) -> frozenset[str]:
-    """The options that `kybern reset` has on a machine, which may run an older version than this client."""
-    return frozenset(re.findall(r"--[a-z-]+", await machine.ask("COLUMNS=200 TERM=dumb kybern reset --help")))
+    return Emptying(machine, master, inventory, abilities, drain, moves, [heading, *claims] if claims else [])
 
 
 async def warning_of_loss(name: str, master: Shell, inventory: Inventory) -> list[str]:
@@ -135,9 +129,9 @@ def _require_no_transfer(name: str, storage: Storage) -> None:
             raise UserError(problem, "run this again when that has ended")
 
 
-def _require_kept(name: str, storage: Storage, options: frozenset[str]) -> None:
+def _require_kept(name: str, storage: Storage, abilities: frozenset[Ability]) -> None:
     """Raise UserError if the machine has volumes, and its version of `kybern reset` cannot keep them."""
-    if KEEP_VOLUMES not in options and (claims := storage.describe(name, datetime.now(UTC))):
+    if "keep-volumes" not in abilities and (claims := storage.describe(name, datetime.now(UTC))):
         listed = ", ".join(claim.strip() for claim in claims)
         raise UserError(
             f"{name} stays in the cluster, because its version of Kybern would delete {listed}",

@@ -17,10 +17,10 @@ import msgspec
 from cryptography import x509
 
 from kybern import pki
-from kybern.admin.fleet import record
 from kybern.admin.fleet.inventory import MASTER, NODE
 from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import BUSY, LOCK_TIMEOUT, HostError, Report, Shell, resource
+from kybern.bootstrap.managed import RECORD_FILE, record_id
 from kybern.config import yaml_file
 
 # A shell function that prints a checksum of the machine's cluster membership: its CA and its roles.
@@ -63,7 +63,7 @@ class Membership:
     @property
     def id(self) -> str:
         """The cluster's id. It survives the replacement of all machines and of the CAs, but changes with a restore."""
-        return f"{self.ca_id}-{self.restore_id}" if self.restore_id else self.ca_id
+        return record_id(self.ca_id, self.restore_id)
 
     def is_same_cluster(self, other: Membership) -> bool:
         """Whether two machines are in one cluster. The CA is not enough: a restored cluster has the original's."""
@@ -231,9 +231,9 @@ def _membership(files: Mapping[str, bytes], flags: frozenset[str], addresses: se
         ca_id=_own_ca_id(files["pki/ca.crt"]),
     )
     try:
-        stored = msgspec.json.decode(files.get(record.FILE, b"{}"), type=Record)
+        stored = msgspec.json.decode(files.get(RECORD_FILE, b"{}"), type=Record)
     except msgspec.MsgspecError as error:
-        raise ValueError(f"{record.FILE}: {error}") from error
+        raise ValueError(f"{RECORD_FILE}: {error}") from error
     # The machine may have kept the record of an earlier cluster.
     return replace(found, record=stored if is_master and stored.id == found.id else Record(found.id))
 

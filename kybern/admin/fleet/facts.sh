@@ -40,10 +40,7 @@ cat /proc/net/udp /proc/net/udp6 | while read -r _ own _ state _; do
   [ "$state" != 07 ] || echo "udp $((16#${own##*:}))"
 done
 
-if has kybern; then
-  echo "version $("$(dirname "$(readlink -f "$(command -v kybern)")")/python" -P -c \
-    'from kybern.version import version; print(version())')"
-fi
+if has kybern; then echo "version $(kybern --version | cut -d ' ' -f 2)"; fi
 flag upgrading test -d /opt/kybern.previous/settings
 for file in cluster.yaml store.yaml master.yaml node.yaml pki/{ca,store,master,node}.crt record.json authentication.yaml audit-policy.yaml; do
   [ ! -e "/etc/kybern/$file" ] || echo "file $file $(base64 -w 0 "/etc/kybern/$file")"

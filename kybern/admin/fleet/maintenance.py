@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 import msgspec
 
 from kybern.admin.fleet import (
-    advice,
     emptying,
     facts,
     inventory,
@@ -39,6 +38,7 @@ from kybern.bootstrap.cluster_file import check_name
 from kybern.client.objects import ObjectsClient
 from kybern.config.validation import MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
+from kybern.explain.laptop import for_laptop
 from kybern.struct import replace
 from kybern.version import may_be_older, version
 
@@ -132,7 +132,7 @@ async def status(wanted: Inventory, connections: Connections) -> tuple[list[Mach
     for master in fleet.masters:
         try:
             state = await masters.status(shells[master.name])
-            state = replace(state, findings=list(map(advice.for_laptop, state.findings)))
+            state = replace(state, findings=[for_laptop(finding, wanted.hosts) for finding in state.findings])
             break
         except HostError as error:
             failures[master.name] = error

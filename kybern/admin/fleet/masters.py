@@ -7,36 +7,33 @@ import contextlib
 import json
 import shlex
 import sys
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 import yaml
 
-from kybern.admin.fleet import record
+from kybern.admin.fleet import calling, record
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.kubeconfig import Credentials
-from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
 from kybern.admin.host import status_report
+from kybern.admin.host.calls import Invitation, Listing, Lists
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap.cluster_file import parse_settings
+from kybern.bootstrap.managed import RECORD_FILE
 from kybern.config import paths
 from kybern.errors import UserError
-from kybern.host.dns_library import install_command
 
 SERVING_TIMEOUT = 180.0
 _POLL_INTERVAL = 2.0
 KUBECONFIG = "/etc/kybern/admin.kubeconfig"
-
-
-@dataclass(frozen=True, slots=True)
-class Invitation:
-    """The arguments with which a machine joins: a master's address, the CA's fingerprint and a join token."""
-
-    master: str
-    ca: str
-    token: str = field(repr=False)
+# No decision on this computer needs these fields. They are most of an object's size, and may hold secrets.
+_OMITTED = [
+    ("metadata", "managedFields"),
+    *(("spec", name) for name in ("containers", "initContainers", "ephemeralContainers", "template")),
+    *(("status", name) for name in ("containerStatuses", "initContainerStatuses", "images")),
+]
 
 
 async def status(master: Shell) -> ClusterStatus:
@@ -102,15 +99,14 @@ async def invitation(master: Shell, *, for_master: bool) -> AsyncIterator[Invita
     Raises:
         HostError: when the master cannot create a token.
     """
-    words = (await master.ask(f"kybern token create --ttl 30m{' --master' if for_master else ''}")).split()
-    address, ca, token = (words[words.index(option) + 1] for option in ("--master", "--ca", "--token"))
+    invited = await calling.ask(master, "invite", Invitation, for_master)
     try:
-        yield Invitation(address, ca, token)
+        yield invited
     finally:
         # After Ctrl-C the machines continue to join, and still need the token.
         if not isinstance(sys.exception(), asyncio.CancelledError):
             with contextlib.suppress(HostError):
-                await master.ask(shlex.join(["kybern", "token", "delete", token.partition(".")[0]]))
+                await master.ask(shlex.join(["kybern", "token", "delete", invited.token.partition(".")[0]]))
 
 
 async def write_record(masters: Sequence[Shell], content: record.Record) -> None:
@@ -119,7 +115,7 @@ async def write_record(masters: Sequence[Shell], content: record.Record) -> None
     Raises:
         HostError: when a master cannot write the file.
     """
-    path = f"/etc/kybern/{record.FILE}"
+    path = f"/etc/kybern/{RECORD_FILE}"
     script = f"cp content {path}.new; sync {path}.new; mv {path}.new {path}; sync /etc/kybern"
     await on_all(shell.ask(script, {"content": msgspec.json.encode(content)}) for shell in masters)
 
@@ -152,18 +148,29 @@ async def settings(master: Shell, inventory: Inventory) -> dict[str, Any]:
     return current
 
 
+async def objects(master: Shell, inventory: Inventory, api_paths: Iterable[str]) -> Lists:
+    """List the objects at these paths of the API, through a master, because this computer may reach only its sshd.
+
+    Raises:
+        HostError: when the master or its API does not answer.
+    """
+    listing = Listing(KUBECONFIG, own_context(master, inventory), list(api_paths), _OMITTED)
+    return await calling.ask(master, "list-objects", Lists, listing)
+
+
 async def check_settings(master: Shell, inventory: Inventory, report: Report | None = None) -> None:
     """Validate the cluster file's settings against the running cluster, with a dry run. `report` gets its warnings.
 
     Raises:
         UserError: when the cluster would refuse the settings.
     """
+    command = _config(master, inventory, "set", "--dry-run", *inventory.assignments())
     try:
-        said = await master.ask(_config(master, inventory, "set", "--dry-run", *inventory.assignments()) + " 2>&1")
+        warnings = await master.ask(f"{command} 2>&1 >/dev/null")
     except HostError as error:
         raise UserError(f"nothing was changed, because the cluster does not take the settings. {error}") from error
-    for line in said.splitlines():
-        if report is not None and line.startswith("warning: "):
+    for line in warnings.splitlines():
+        if report is not None:
             report(line)
 
 
@@ -191,14 +198,14 @@ async def _provide_dns_library(master: Shell, provider: str, report: Report) -> 
 
     A failure is only reported, because nothing but DNS-01 needs the library.
     """
-    check = "import sys; from kybern.host.dns_library import missing; print(*missing(sys.argv[1]))"
+    install = ["kybern", "install", "--dns-provider", provider]
     try:
-        if not (lacking := await master.ask(f"{PYTHON} -P -c {shlex.join([check, provider])}")):
+        if not (lacking := await calling.ask(master, "missing-dns-packages", list[str], provider)):
             return False
-        report(f"{master.name}: installing {lacking}, for DNS-01")
-        await master.change(shlex.join(["kybern", "install", "--dns-provider", provider]), report)
+        report(f"{master.name}: installing {' '.join(lacking)}, for DNS-01")
+        await master.change(shlex.join(install), report)
     except HostError as error:
-        for line in (*str(error).splitlines(), f"DNS-01 does not work until, there: {install_command(provider)}"):
+        for line in (*str(error).splitlines(), "DNS-01 does not work until `kybern cluster up` has installed that."):
             report(line)
         return False
     return True
@@ -237,4 +244,5 @@ async def credentials(master: Shell) -> tuple[Credentials, str]:
         return Credentials(*found), cluster["server"]
     except (yaml.YAMLError, LookupError, TypeError, StopIteration):
         # The cause is suppressed, because it may quote the private key.
-        raise HostError(f"{master.name}: {KUBECONFIG} is damaged", "`kybern certs renew` there writes it") from None
+        remedy = f"this writes it: kybern cluster exec {master.name} -- kybern certs renew"
+        raise HostError(f"{master.name}: {KUBECONFIG} is damaged", remedy) from None

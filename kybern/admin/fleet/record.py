@@ -18,7 +18,6 @@ from kybern.config import paths
 from kybern.config.paths import KeyPath
 from kybern.struct import Frozen, replace
 
-FILE = "record.json"
 _FIELDS = ("endpoint", *DAEMON_FIELDS)
 # Values by their place in a cluster file, such as ("endpoint",) or ("settings", "acme", "email").
 Values = dict[KeyPath, Any]

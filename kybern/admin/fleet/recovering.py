@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 
-from kybern.admin.fleet import maintenance, masters, plan, up
+from kybern.admin.fleet import calling, maintenance, masters, plan, up
 from kybern.admin.fleet.plan import Action, Step
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.shell import Report, Shell
 from kybern.admin.fleet.ssh import Connections
+from kybern.admin.host.calls import LogPosition
 from kybern.errors import UserError
 from kybern.struct import replace
 
@@ -70,7 +70,5 @@ def _why_lost(name: str, connections: Connections) -> str:
 
 async def _position(master: Shell) -> tuple[int, int]:
     """The term and the index of the last entry in a master's Raft log."""
-    output = await master.ask("kybern master recover --dry-run 2>&1")
-    if (entry := re.search(r"last entry +(\d+) of term (\d+)", output)) is None:
-        raise HostError(f"{master.name}: `kybern master recover --dry-run` does not say how far its data goes")
-    return int(entry[2]), int(entry[1])
+    position = await calling.ask(master, "log-position", LogPosition)
+    return position.term, position.index

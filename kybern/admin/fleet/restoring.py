@@ -6,6 +6,7 @@ as usual. The volumes wait for all machines, so that they spread.
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import shlex
 from collections.abc import Mapping
@@ -16,7 +17,7 @@ from kybern.admin.fleet import configuring, facts, kubeconfig, maintenance, mast
 from kybern.admin.fleet.facts import Facts
 from kybern.admin.fleet.inventory import NODE, Inventory
 from kybern.admin.fleet.plan import Action, Step
-from kybern.admin.fleet.shell import Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections, Login
 from kybern.errors import UserError
 from kybern.struct import replace
@@ -79,14 +80,13 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
         report(f"The original's cluster file is now {copy}.")
     await up.up(dataclasses.replace(request, inventory=wanted, has_changed=True), connections, report)
     options = ["--take-over"] if choice.takes_over else []
-    # The cluster may have taken over in an earlier run.
-    is_drill = False
     # The machine's lock is not taken, because this command only follows the masters' progress, perhaps for hours.
     async for line in first.lines(choice.command("--no-tokens", *options)):
         report(line)
-        is_drill = is_drill or line.startswith("It is a drill")
-    if is_drill:
-        report(f"To delete the drill afterwards: kybern cluster destroy --file {shlex.quote(str(request.file))}")
+    # The cluster may have taken over in an earlier run. The restore has succeeded, whatever this question does.
+    with contextlib.suppress(HostError):
+        if (await masters.settings(first, wanted)).get("drill"):
+            report(f"To delete the drill afterwards: kybern cluster destroy --file {shlex.quote(str(request.file))}")
 
 
 async def _require_lost(choice: Restore, original: Inventory, request: up.Request, login: Login) -> None:

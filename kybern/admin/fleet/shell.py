@@ -35,7 +35,8 @@ PYTHON = '"$(dirname "$(readlink -f "$(command -v kybern || echo /opt/kybern/bin
 _PROGRESS = "==> "
 # Seconds without a line, after which the user is told that a step goes on.
 _MAX_SILENCE = 20.0
-_MAX_LINE_LENGTH = 16 << 20
+# The result of a call is one line, which may list all pods of a large cluster.
+_MAX_LINE_LENGTH = 1 << 30
 _ERROR_LINES = 8
 _ARCHIVE_FOLLOWS = "kybern-archive"
 # The script is read at import, because `kybern upgrade` replaces its own installation before it goes to other machines.

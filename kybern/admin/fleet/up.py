@@ -29,6 +29,7 @@ from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
 from kybern.admin.fleet.shell import BusyError, HostError, Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections, Destination, UnreachableError
+from kybern.admin.host.calls import Invitation
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap.cluster_file import Ports
 from kybern.errors import UserError
@@ -324,7 +325,7 @@ def _describe_step(step: Step) -> str:
     }[step.action]
 
 
-def script(step: Step, wanted: Inventory, wheel: str = "", invitation: masters.Invitation | None = None) -> str:
+def script(step: Step, wanted: Inventory, wheel: str = "", invitation: Invitation | None = None) -> str:
     """Return the shell script for a step. The script expects the wheel or `token` in its working directory. Pure."""
     machine = step.machine
     if step.action is Action.START:

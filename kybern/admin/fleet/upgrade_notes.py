@@ -9,28 +9,24 @@ The builds between two releases have one number. What tells them apart is that e
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import re
-import shlex
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from kybern.admin.fleet import conditions_on_host, masters
+from kybern.admin.fleet import masters, upgrade_conditions
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.package import Wheel
-from kybern.admin.fleet.shell import PYTHON, HostError, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all, resource
 from kybern.formatting import several
 from kybern.version import may_be_older
 
 # For each condition that is known: what meets it, such as machines or objects. The empty string stands for the cluster.
 Met = Mapping[str, Sequence[str]]
 
-_SCRIPT = Path(conditions_on_host.__file__).read_bytes()
 _MARK = re.compile(r" *<!-- (check|ask):([^>]*?) *-->")
 _WIDTH = 116
 _DOWNGRADE = "This may be a downgrade. First prepare the cluster, as docs/upgrade.md says under Downgrade."
@@ -129,30 +125,41 @@ async def that_apply(
 ) -> list[str]:
     """The lines about the notes of a wheel, for machines of these versions. A condition that fails stays unknown."""
     warnings = [_DOWNGRADE] if any(may_be_older(wheel.version, each) for each in versions) else []
-    installed = await on_all(_installed_notes(shell) for shell in members)
+    machines = await on_all(map(_look, members))
     offered = (note for page in wheel.upgrade_pages().items() for note in notes_of(*page))
-    if not (notes := [note for note in offered if not all(note in each for each in installed)]):
+    if not (notes := [note for note in offered if not all(each and note in each.notes for each in machines)]):
         return warnings or describe([], {})
     met = dict(met_by_versions(versions))
     with contextlib.suppress(HostError, ValueError):
         met |= met_by_settings(await masters.settings(master, wanted))
-    met |= await _ask(master, "objects", masters.KUBECONFIG, masters.own_context(master, wanted))
-    answers = await on_all(_ask(shell, "machine") for shell in members)
-    for name in conditions_on_host.OF_MACHINE:
-        having = [shell.name for shell, answer in zip(members, answers, strict=True) if answer.get(name)]
-        if having or all(name in answer for answer in answers):
+    with contextlib.suppress(HostError):
+        lists = await masters.objects(master, wanted, upgrade_conditions.ApiPath)
+        met |= upgrade_conditions.of_objects(lists.items.__getitem__)
+    for name in upgrade_conditions.OF_MACHINE:
+        having = [shell.name for shell, each in zip(members, machines, strict=True) if each and name in each.holds]
+        if having or all(machines):
             met[name] = having
     return [*describe(notes, met), *warnings]
 
 
-async def _installed_notes(shell: Shell) -> set[Note]:
-    pages = await _ask(shell, "pages")
-    return {note for page, texts in pages.items() for text in texts for note in notes_of(page, text)}
+@dataclass(frozen=True, slots=True)
+class _Machine:
+    """The notes in the manual of a machine's version, and the conditions that the machine meets."""
+
+    notes: set[Note]
+    holds: set[str]
 
 
-async def _ask(shell: Shell, *arguments: str) -> Met:
+async def _look(shell: Shell) -> _Machine | None:
+    """Run upgrade_conditions.sh on a machine, and return None if that fails."""
+    machine = _Machine(set(), set())
     try:
-        output = await shell.ask(f"{PYTHON} -I conditions.py {shlex.join(arguments)}", {"conditions.py": _SCRIPT})
-        return msgspec.json.decode(output, type=dict[str, list[str]])
-    except (HostError, msgspec.MsgspecError):
-        return {}
+        for line in (await shell.ask(resource("upgrade_conditions.sh").decode())).splitlines():
+            match line.split():
+                case ["page", name, text]:
+                    machine.notes.update(notes_of(name, base64.b64decode(text).decode()))
+                case ["holds", name]:
+                    machine.holds.add(name)
+    except (HostError, ValueError):
+        return None
+    return machine

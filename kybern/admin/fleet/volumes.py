@@ -15,7 +15,7 @@ import msgspec
 
 from kybern.admin.fleet import masters
 from kybern.admin.fleet.inventory import Inventory
-from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
+from kybern.admin.fleet.shell import HostError, Report, Shell
 from kybern.api.helpers import replication
 from kybern.api.helpers.claims_at_stake import describe_volume
 from kybern.api.helpers.pods import node_affinity
@@ -26,31 +26,6 @@ from kybern.api.types import Node, Pod
 # How many nodes are tried for one move. The cluster refuses a node that has no room for the volume's pods.
 _MAX_TARGETS = 3
 _NODE_OF = PERSISTENT_VOLUMES.definition.fields["spec.nodeName"]
-# This script runs on a master of any version, so it uses only stable modules. It leaves out the pods' containers and
-# annotations, which may hold secrets, because an error message quotes the last lines of the output.
-_LIST_OBJECTS = b"""
-import asyncio, json, pathlib, sys
-from kybern.api import errors, resources
-from kybern.client.kubeconfig import read_access
-from kybern.client.objects import ObjectsClient
-
-async def main():
-    api = ObjectsClient(read_access([pathlib.Path(sys.argv[1])], sys.argv[2]))
-    core = {resource.plural: resource for resource in resources.BUILT_IN if not resource.group}
-    found = {}
-    for plural in ("persistentvolumes", "persistentvolumeclaims", "nodes", "pods"):
-        found[plural] = [json.loads(bytes(item)) for item in (await api.list(core[plural])).items]
-    for pod in found["pods"]:
-        pod["metadata"] = {key: pod["metadata"][key] for key in ("name", "namespace")}
-        pod["spec"] = {key: value for key, value in pod["spec"].items() if not key.lower().endswith("containers")}
-        pod["status"] = {"phase": pod.get("status", {}).get("phase", "")}
-    print(json.dumps(found, indent=0))
-
-try:
-    asyncio.run(main())
-except errors.StatusError as error:
-    sys.exit(error.message)
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,10 +127,12 @@ async def look(master: Shell, inventory: Inventory) -> Storage:
     Raises:
         HostError: when the master or its API does not answer.
     """
-    arguments = shlex.join([masters.KUBECONFIG, masters.own_context(master, inventory)])
-    output = await master.ask(f"no_proxy='*' NO_PROXY='*' {PYTHON} list.py {arguments}", {"list.py": _LIST_OBJECTS})
+    paths = {field.encode_name: f"/api/v1/{field.encode_name}" for field in msgspec.structs.fields(Storage)}
+    lists = await masters.objects(master, inventory, paths.values())
+    for error in lists.errors.values():
+        raise HostError(f"{master.name}: the volumes cannot be listed: {error}")
     try:
-        return msgspec.json.decode(output, type=Storage)
+        return msgspec.convert({plural: lists.items[path] for plural, path in paths.items()}, Storage)
     except msgspec.MsgspecError as error:
         raise HostError(f"{master.name}: its list of the volumes cannot be read: {error}") from error
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeAlias
 import msgspec
 from cryptography import x509
 
+from kybern.admin.host.calls import Invitation
 from kybern.admin.host.cluster_status import credentials
 from kybern.admin.host.discovery import JOIN_PORT, fingerprint
 from kybern.admin.host.masters import grpc_addresses
@@ -67,10 +68,15 @@ async def store_token(folder: Path, join_token: Token) -> None:
 
 def join_command(folder: Path, join_token: Token) -> str:
     """The command to run on the joining host."""
+    return _command(invitation(folder, join_token), join_token)
+
+
+def invitation(folder: Path, join_token: Token) -> Invitation:
+    """What a host needs in order to join through the master of this folder."""
     file = read_cluster(folder)
     address = file.members.get(local_master_name(folder)) or next(iter(file.members.values()))
     ca = load_certificates(Layout(folder, folder).cert("ca"))[0]
-    return _command(f"{address}:{file.ports.join}", ca, join_token)
+    return _invitation(f"{address}:{file.ports.join}", ca, join_token)
 
 
 async def invite(api: ObjectsClient, join_token: Token) -> str:
@@ -90,13 +96,18 @@ async def invite(api: ObjectsClient, join_token: Token) -> str:
     if not target.address:
         raise UserError(f"no machine can join through the master at {api.server}", "--context chooses another master")
     await api.create(resources.SECRETS, tokens.to_secret(join_token), tokens.NAMESPACE)
-    return _command(target.address, x509.load_pem_x509_certificate(target.authority.encode()), join_token)
+    ca = x509.load_pem_x509_certificate(target.authority.encode())
+    return _command(_invitation(target.address, ca, join_token), join_token)
 
 
-def _command(address: str, ca: x509.Certificate, join_token: Token) -> str:
-    master = address.removesuffix(f":{JOIN_PORT}")
+def _invitation(address: str, ca: x509.Certificate, join_token: Token) -> Invitation:
+    return Invitation(address.removesuffix(f":{JOIN_PORT}"), fingerprint(ca), join_token.text)
+
+
+def _command(invited: Invitation, join_token: Token) -> str:
     kind = "master" if join_token.masters else "node"
-    return f"sudo kybern join {kind} --master {master} --token {join_token.text} --ca {fingerprint(ca)}"
+    # Legacy (0.3.0): its `kybern cluster up` reads the three options from this line.
+    return f"sudo kybern join {kind} --master {invited.master} --token {invited.token} --ca {invited.ca}"
 
 
 def describe_validity(join_token: Token) -> str:

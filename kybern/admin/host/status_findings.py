@@ -87,7 +87,7 @@ def _unexplained(status: ClusterStatus, found: Sequence[Finding]) -> Iterator[Fi
     for row in status.daemons:
         if row.state == "Serving" or _ref(row) in explained or (no_quorum and row.state == "NotServing"):
             continue
-        step = Next(f"Check it on {row.name}, and the way there", f"systemctl status kybern-{row.kind}")
+        step = Next(f"Check it on {row.name}, and the way there", f"systemctl status kybern-{row.kind}", row.name)
         if row.kind == "address":
             step = Next("See why", VIRTUAL_ADDRESS_EVENTS)
         cause = f"Seen from this host, {row.kind} {row.name} at {row.address} does not serve: {row.detail}."

@@ -72,7 +72,9 @@ def describe_outages(status: ClusterStatus, excused: Collection[str] = ()) -> li
     """Return a line for each reason why a cluster is not serving, except for the daemons of `excused` machines."""
     down = [row for row in status.daemons if row.state != "Serving"]
     lines = [row.description for row in down if row.kind != "address" and row.name not in excused]
-    lines += [f"store: the alarm {alarm} is on: `kybern store status` tells more" for alarm in status.alarms]
+    lines += [
+        f"store: the alarm {alarm} is on: `kybern store status` on a master tells more" for alarm in status.alarms
+    ]
     if status.store_lacks_leader:
         lines.append("the store has no leader: nothing can be written")
     if not status.nodes_known:

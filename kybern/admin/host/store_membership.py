@@ -20,15 +20,22 @@ async def update_peer_address(config: StoreConfig) -> None:
         await etcd_admin.update_member(endpoints, int(member.id, 16), config.peer_address)
 
 
-async def has_quorum(config: StoreConfig) -> bool:
-    """Whether a majority of the store's members answers."""
+async def require_no_majority(config: StoreConfig) -> None:
+    """Go on only if the store has lost its majority.
+
+    Raises:
+        UserError: when most of its members answer.
+    """
     try:
         await etcd_admin.members(
             StoreEndpoints(sorted(config.clients.values()), config.tls, partial=True), linearizable=True
         )
     except UserError:
-        return False
-    return True
+        return
+    raise UserError(
+        "the store has a majority, so there is nothing to recover; nothing was changed",
+        "`kybern master remove NAME` takes a lost master out",
+    )
 
 
 def find_store_member(members: Sequence[MemberRow], plan: RemovalPlan) -> MemberRow | None:

@@ -1,28 +1,25 @@
-"""The steps that run on a master while keys are replaced: `python -m kybern.admin.keys.on_master STEP`.
+"""The steps that run on a master while keys are replaced, each as `kybern call STEP`.
 
-A step reads its argument as JSON from standard input, and writes its result as JSON. The caller has the same version.
+Unlike for other calls, the caller has the same version as the master.
 """
 
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Literal, cast
+from typing import Literal
 
 import msgspec
 
 from kybern.admin.host.cluster_status import gather_status
 from kybern.admin.host.join_tokens import AdminClient, api_client
-from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.host.systemd import Systemd
 from kybern.admin.keys import ca_files, encryption_files, held_backups, stored_credentials
 from kybern.admin.keys.encryption_files import EncryptionState
 from kybern.bootstrap import ca_replacement
 from kybern.bootstrap.ca_replacement import Replacement, Stage
 from kybern.bootstrap.membership import local_master_name
-from kybern.daemon import StartupError
 from kybern.errors import UserError
 from kybern.pki import utc_now
 from kybern.struct import replace
@@ -126,19 +123,3 @@ async def _until_masters_serve(folder: Path, excused: Collection[str] = ()) -> N
         if asyncio.get_running_loop().time() > deadline:
             raise UserError(f"not serving after {_SERVING_TIMEOUT:.0f} s: {'; '.join(problems)}")
         await asyncio.sleep(_POLL_INTERVAL)
-
-
-def main() -> None:
-    """Do the step that the command line names."""
-    try:
-        result = asyncio.run(perform(CONFIG_DIR, cast("Step", sys.argv[1]), sys.stdin.buffer.read()))
-    except UserError as error:
-        sys.exit("; ".join(filter(None, (str(error), error.hint))))
-    except (StartupError, OSError) as error:
-        sys.exit(str(error))
-    if result is not None:
-        sys.stdout.buffer.write(msgspec.json.encode(result))
-
-
-if __name__ == "__main__":
-    main()

@@ -7,14 +7,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TypeVar
 
-import msgspec
-
+from kybern.admin.fleet import calling
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell
+from kybern.admin.fleet.shell import Report, Shell
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.paths import CONFIG_DIR
-from kybern.admin.keys import on_master
 from kybern.admin.keys.on_master import Step
 from kybern.bootstrap.certificates import Files
 from kybern.bootstrap.cluster_file import Layout
@@ -67,13 +65,7 @@ async def ask(master: Shell, step: Step, kind: type[T], argument: object = None)
     Raises:
         HostError: when the step fails.
     """
-    try:
-        output = await master.ask(_script(step), {"argument": msgspec.json.encode(argument)})
-    except HostError as error:
-        # The error quotes the last lines of output, among which is the result if the connection broke after it.
-        lines = [line for line in str(error).splitlines() if not line.lstrip().startswith("{")]
-        raise HostError("\n".join(lines), error.hint) from None
-    return msgspec.json.decode(output or "null", type=kind)
+    return await calling.ask(master, step, kind, argument)
 
 
 async def change(master: Shell, step: Step, argument: object, report: Report) -> None:
@@ -82,7 +74,7 @@ async def change(master: Shell, step: Step, argument: object, report: Report) ->
     Raises:
         HostError: when the step fails.
     """
-    await master.change(_script(step), report, {"argument": msgspec.json.encode(argument)})
+    await calling.change(master, step, argument, report)
 
 
 async def check_node(node: Shell) -> None:
@@ -120,7 +112,3 @@ async def write_node(node: Shell, files: Files, report: Report) -> None:
         renames.append(["mv", temporary, str(target)])
     commands = [*copies, *renames, ["sync", str(CONFIG_DIR / "pki")]]
     await node.change("\n".join(map(shlex.join, commands)), report, files)
-
-
-def _script(step: Step) -> str:
-    return f"{PYTHON} -P -m {on_master.__name__} {step} <argument"

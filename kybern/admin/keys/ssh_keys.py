@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
-import msgspec
-
-from kybern.admin.fleet.shell import PYTHON, HostError, Shell
-from kybern.admin.keys import ssh_keys_on_host
+from kybern.admin.fleet import calling
+from kybern.admin.fleet.shell import Shell
+from kybern.admin.host import authorized_keys
 from kybern.errors import UserError
 from kybern.struct import Frozen
 
-_SCRIPT = Path(ssh_keys_on_host.__file__).read_bytes()
 _NEW_KEY = (
     "make a new key with ssh-keygen, install it on each machine with `ssh-copy-id -i NEW`, "
     "run `kybern cluster up --identity NEW`, and then run this again"
@@ -44,7 +41,7 @@ async def listed(shell: Shell) -> Found:
     Raises:
         HostError: when the machine fails.
     """
-    return await _run(shell, "list")
+    return await _take_out(shell)
 
 
 async def remove(shell: Shell, fingerprints: Collection[str]) -> Found:
@@ -53,17 +50,12 @@ async def remove(shell: Shell, fingerprints: Collection[str]) -> Found:
     Raises:
         HostError: when the machine fails.
     """
-    return await _run(shell, "remove", *fingerprints)
+    return await _take_out(shell, *fingerprints)
 
 
-async def _run(shell: Shell, *arguments: str) -> Found:
+async def _take_out(shell: Shell, *fingerprints: str) -> Found:
     # The machine's lock is not taken, because the thief could hold it.
-    script = f'python={PYTHON}; [ -x "$python" ] || python=python3; "$python" -I keys.py {shlex.join(arguments)}'
-    output = await shell.ask(script, {"keys.py": _SCRIPT})
-    try:
-        return msgspec.json.decode(output, type=Found)
-    except msgspec.MsgspecError as error:
-        raise HostError(f"{shell.name}: unexpected list of SSH keys: {error}") from error
+    return await calling.ask(shell, "ssh-keys", Found, fingerprints, even_if_broken=True)
 
 
 def chosen(selector: str, keys: Iterable[Key]) -> Key:
@@ -75,7 +67,7 @@ def chosen(selector: str, keys: Iterable[Key]) -> Key:
     in_file: set[str] = set()
     with contextlib.suppress(OSError, ValueError):
         if Path(selector).is_file():
-            in_file = {entry.fingerprint for entry in ssh_keys_on_host.entries(Path(selector).read_bytes())}
+            in_file = {entry.fingerprint for entry in authorized_keys.entries(Path(selector).read_bytes())}
     matching = {
         key.fingerprint: Key(key.fingerprint, key.comment)
         for key in sorted(keys, key=lambda key: key.comment)

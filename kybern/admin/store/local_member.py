@@ -54,7 +54,22 @@ async def join(config_file: Path, configured: StoreEndpoints, ask: Callable[[], 
 
 def run_offline(command: str, config_file: Path, arguments: Sequence[str] = ()) -> bool:
     """Run kybern-store, which alone knows the data's format. It prints its own errors; returns whether it succeeded."""
-    # -P keeps the current folder off sys.path.
-    program = [sys.executable, "-P", "-m", "store.main", command, f"--config={config_file.absolute()}"]
     sys.stdout.flush()
-    return subprocess.run([*program, *arguments], check=False).returncode == 0
+    return subprocess.run([*_offline(command, config_file), *arguments], check=False).returncode == 0
+
+
+def read_offline(command: str, config_file: Path) -> bytes:
+    """Run kybern-store like `run_offline`, and return its output.
+
+    Raises:
+        UserError: when it fails.
+    """
+    done = subprocess.run(_offline(command, config_file), check=False, stdout=subprocess.PIPE)
+    if done.returncode != 0:
+        raise UserError(f"`kybern-store {command}` has failed")
+    return done.stdout
+
+
+def _offline(command: str, config_file: Path) -> list[str]:
+    # -P keeps the current folder off sys.path.
+    return [sys.executable, "-P", "-m", "store.main", command, f"--config={config_file.absolute()}"]

@@ -7,6 +7,7 @@ from kybern.errors import UserError
 
 SNAPSHOT_PATH = "/kybern/v1/store/snapshot"
 JOINING_PATH = "/kybern/v1/joining"
+UPGRADE_HINT = "`kybern cluster upgrade` updates it; without a cluster file, `kybern upgrade` on a master does"
 
 
 class JoinTarget(View):
@@ -22,5 +23,5 @@ def too_old(server: str) -> UserError:
     """The error for a master that does not have these paths."""
     return UserError(
         f"the master at {server} is too old to do this through the API",
-        "until the cluster is upgraded, run this with sudo on a master",
+        "run `kybern cluster upgrade` first, or run this with sudo on a master",
     )

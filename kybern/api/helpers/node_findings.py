@@ -43,7 +43,7 @@ def encode(findings: Sequence[Finding]) -> str | None:
 
 
 def findings_of(node: str, annotations: Mapping[str, str]) -> list[Finding]:
-    """What a node has published; each finding names its object."""
+    """What a node has published; each finding names its object. Its commands for a server are for that node."""
     about = Ref("Node", node)
     try:
         findings = msgspec.json.decode(annotations.get(ANNOTATION, "[]"), type=list[Finding])
@@ -51,7 +51,7 @@ def findings_of(node: str, annotations: Mapping[str, str]) -> list[Finding]:
         cause = f"The annotation {ANNOTATION} of node {node} cannot be read."
         advice = Next("Remove it", f"kubectl annotate node {node} {ANNOTATION}-")
         return [Finding(UNREADABLE, cause, advice, about, severity=Severity.UNKNOWN)]
-    return [replace(finding, object=finding.object or about) for finding in findings[:MAX_FINDINGS]]
+    return [replace(each, object=each.object or about, next=each.next.on(node)) for each in findings[:MAX_FINDINGS]]
 
 
 def _namespace(finding: Finding) -> str:

@@ -14,6 +14,7 @@ import typer
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.api import resources
 from kybern.api.errors import StatusError
+from kybern.api.helpers.administration import UPGRADE_HINT
 from kybern.api.helpers.alerts import ALERTS_PATH, ALERTS_TEST_PATH, AlertList, ListedAlert, Probe
 from kybern.bootstrap import settings_editor
 from kybern.cli.util.console import run_with_spinner
@@ -207,5 +208,5 @@ def _call(request: Coroutine[Any, Any, T]) -> T:
         return run_with_spinner("asking a master", request)
     except StatusError as error:
         if error.code == 404:
-            raise UserError("this master does not know alerts", "`kybern upgrade` updates it") from error
+            raise UserError("this master does not know alerts", UPGRADE_HINT) from error
         raise UserError(error.message.rpartition(f"data[{settings.KEY}]: ")[2]) from error

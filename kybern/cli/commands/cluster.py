@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.admin.fleet import destroying, inventory, journals, maintenance, recovering, restoring
+from kybern.admin.fleet import destroying, executing, inventory, journals, maintenance, recovering, restoring
 from kybern.admin.fleet import up as bringing_up
 from kybern.admin.fleet.inventory import DEFAULT_FILE, Inventory
 from kybern.admin.fleet.maintenance import Removal, Upgrade
@@ -236,8 +236,7 @@ def logs(
     Exits with 1 if a machine does not answer. For the logs of applications, use `kybern logs`.
     """
     wanted = existing(file)
-    if unknown := [name for name in machines or () if name not in wanted.hosts]:
-        raise UserError(f"{file} has no machine {unknown[0]}; it has {', '.join(wanted.hosts)}")
+    _require_listed(machines or [], wanted, file)
     selection = journals.Selection(machines or (), log, tail, follow)
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
     others = wanted.hosts.keys() - set(machines or wanted.hosts)
@@ -245,6 +244,35 @@ def logs(
         Request(wanted, file, []), login, lambda _, reached: journals.show(selection, reached, say, warn), skip=others
     ):
         raise typer.Exit(1)
+
+
+@cluster.command("exec")
+def execute(
+    words: Annotated[
+        list[str], typer.Argument(metavar="NAME -- COMMAND...", help="A machine, and the command with its arguments.")
+    ],
+    everywhere: Annotated[
+        bool, typer.Option("--all", help="Instead of NAME: one machine after the other, until the command fails.")
+    ] = False,
+    file: FileOption = DEFAULT_FILE,
+    accept_host_keys: HostKeysOption = False,
+    sudo_password_file: PasswordOption = None,
+) -> None:
+    """Run a command as root on a machine, and show its text output.
+
+    The command starts in root's home folder, and has no terminal and no input. Exits with the command's exit code.
+    """
+    machine, command = (None, words) if everywhere else (words[0], words[1:])
+    if not command:
+        raise typer.BadParameter("name a machine or give --all, and then the command, as in: n1 -- df -h")
+    wanted = existing(file)
+    _require_listed([] if machine is None else [machine], wanted, file)
+    login = login_for(wanted, file, accept_host_keys, sudo_password_file)
+    others = () if machine is None else wanted.hosts.keys() - {machine}
+    request = Request(wanted, file, [])
+    raise typer.Exit(
+        run(request, login, lambda _, reached: executing.execute(machine, command, reached, say, warn), skip=others)
+    )
 
 
 @cluster.command("recover")
@@ -329,6 +357,11 @@ def destroy(
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
     work = partial(destroying.destroy, destroying.Ending(asking(wanted.name, yes=yes), keep_volumes), report=say)
     run(Request(wanted, file, kubeconfigs(kubeconfig), dry_run=dry_run), login, work, action="ending the cluster")
+
+
+def _require_listed(machines: list[str], wanted: Inventory, file: Path) -> None:
+    if unknown := [name for name in machines if name not in wanted.hosts]:
+        raise UserError(f"{file} has no machine {unknown[0]}; it has {', '.join(wanted.hosts)}")
 
 
 def _with(wanted: Inventory, assignments: list[str] | None, **options: str) -> Inventory:

@@ -173,6 +173,7 @@ def _report(changed: list[str], *, dry_run: bool) -> None:
         typer.echo(volume_backups.KEEP_PASSWORD)
     if pending := [name for name in changed if name in settings.NODE_RESTART]:
         typer.echo(
-            f"Nodes read {', '.join(pending)} when they start: run `systemctl restart kybern-node` on each. "
+            f"Nodes read {', '.join(pending)} when they start: run `systemctl restart kybern-node` on each, "
+            "as with `kybern cluster exec --all -- systemctl restart kybern-node`. "
             "Pods keep running, and `kybern status` shows the nodes that are left."
         )

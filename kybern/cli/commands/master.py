@@ -11,7 +11,12 @@ import typer
 from kybern.admin.host import discovery
 from kybern.admin.host.paths import CONFIG_DIR, DATA_DIR
 from kybern.admin.host.remove_member import RemovalPlan, plan_removal
-from kybern.admin.host.store_membership import find_store_member, has_quorum, remaining_endpoints, update_peer_address
+from kybern.admin.host.store_membership import (
+    find_store_member,
+    remaining_endpoints,
+    require_no_majority,
+    update_peer_address,
+)
 from kybern.admin.host.systemd import service_manager
 from kybern.admin.store import etcd_admin, local_member
 from kybern.admin.store.etcd_admin import MemberRow, StoreEndpoints
@@ -97,11 +102,7 @@ def recover(
     members, config = bundles.read_cluster(folder).members, load_config(folder / "store.yaml", StoreConfig)
     if config is None:
         raise UserError("this machine is not a master", "run this on a master that is left")
-    if run_with_spinner("looking for a majority", has_quorum(config)):
-        raise UserError(
-            "the store has a majority, so there is nothing to recover; nothing was changed",
-            "`kybern master remove NAME` takes a lost master out",
-        )
+    run_with_spinner("looking for a majority", require_no_majority(config))
     lost = [name for name in members if name != config.name]
     services = service_manager(Layout(folder, data.absolute()))
     services.stop(["kybern-master", "kybern-store"])

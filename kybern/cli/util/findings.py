@@ -40,7 +40,10 @@ def report_for(access: Access) -> HealthReport:
     import_aiohttp()
     from kybern.client.rest import Api  # noqa: PLC0415 - half a second, which a host can do without
 
-    step = Next("Run `sudo kybern status` on a master, or ask the machines over SSH", "kybern cluster status")
+    step = Next(
+        "Ask the machines over SSH. Without a cluster file, run `sudo kybern status` on a master instead",
+        "kybern cluster status",
+    )
     try:
         return msgspec.convert(run_with_spinner("checking the cluster", Api(access).get(PATH, {})), HealthReport)
     except KubeconfigError as error:

@@ -78,7 +78,9 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Find
         case "CertificateInvalid":
             cause = f"The certificate of the registry {host} is not valid for its name or for this time: {why}."
             step = Next(
-                "Renew the certificate, or set the node's clock. To try again on the node", _by_hand(image).command
+                "Renew the certificate, or set the node's clock. To try again on the node",
+                _by_hand(image).command,
+                "NODE",
             )
             return Finding(reasons.REGISTRY_CERTIFICATE_INVALID, cause, step, about)
         case "CAUntrusted":
@@ -164,6 +166,7 @@ def _by_hand(image: str) -> Next:
     return Next(
         "On the node, try the pull by hand (with crictl if it has no Docker)",
         command_line("docker", "pull", argument(image)),
+        "NODE",
     )
 
 

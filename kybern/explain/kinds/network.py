@@ -39,7 +39,7 @@ def _refused(world: ClusterState, subject: Object, kind: str) -> Finding | None:
         if event.reason == RULES_REFUSED and (world.now - world.time_of(event)).total_seconds() < _MAX_AGE:
             if FAULT_OF_NODE in event.metadata.annotations:
                 step = Next(
-                    f"Fix the problem on node {node}; its log says more", "sudo journalctl -u kybern-node -n 100"
+                    f"Fix the problem on node {node}; its log says more", "sudo journalctl -u kybern-node -n 100", node
                 )
             else:
                 where = home(world, subject, kind)

@@ -64,7 +64,7 @@ def published(node: Node) -> list[Finding]:
 
 
 def _proxy_and_network(node: Node, verdict: Diagnosis) -> Diagnosis:
-    step = Next("On that machine, read the agent's log", "journalctl -u kybern-node")
+    step = Next("On that machine, read the agent's log", "journalctl -u kybern-node", node.name)
     degraded = next((c for c in node.status.conditions if c.type == NETWORK_DEGRADED and c.true), None)
     # An agent that publishes findings has one for each part of its network.
     if degraded is not None and node_findings.FEATURE not in node.status.declared_features:
@@ -82,7 +82,9 @@ def _twin(node: Node, twin: Twin) -> Finding:
     if twin.asks == (claim.generation if claim else 0):
         cause = f"{both}: it starts no pods, and takes over if the masters find the first one lost."
         step = Next(
-            f"If it is not meant to replace the first, run on {twin.address}", "sudo systemctl stop kybern-node"
+            f"If it is not meant to replace the first, run on {twin.address}",
+            "sudo systemctl stop kybern-node",
+            twin.address,
         )
         return Finding(reasons.NODE_CONTESTED, cause, step)
     cause = f"{both}: it is refused, and runs no pods."
@@ -98,7 +100,7 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
     ready = next((c for c in node.status.conditions if c.type == "Ready"), None)
     if ready is None:
         cause = f"Node {node.name} has never reported ready."
-        step = Next("On that machine, check that the agent is running", "systemctl status kybern-node")
+        step = Next("On that machine, check that the agent is running", "systemctl status kybern-node", node.name)
         return "has not reported yet", Finding(reasons.NODE_NEVER_READY, cause, step)
     lasts = ago(ready.last_transition_time, now)
     if ready.status == "Unknown":
@@ -106,7 +108,7 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
             f"The masters have heard nothing from node {node.name} for {lasts}: "
             "the machine is off, cut off from the network, or its agent is not running."
         )
-        step = Next("Check that the machine is reachable, then run on it", "systemctl status kybern-node")
+        step = Next("Check that the machine is reachable, then run on it", "systemctl status kybern-node", node.name)
         if ready.last_heartbeat_time is not None and now - ready.last_heartbeat_time > _SHORTEST_CERTIFICATE:
             cause += (
                 f" It last reported {ago(ready.last_heartbeat_time, now)} ago, so its certificate may have expired."
@@ -117,7 +119,9 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
         return "is lost", Finding(reasons.NODE_LOST, cause, step, severity=severity)
     if not ready.true:
         cause = f"Node {node.name} reports that it cannot run pods: {sentence(ready.message or ready.reason)}."
-        step = Next("On that machine, fix the reported problem", "systemctl status kybern-node docker containerd")
+        step = Next(
+            "On that machine, fix the reported problem", "systemctl status kybern-node docker containerd", node.name
+        )
         return f"has not been ready for {lasts}", Finding(reasons.NODE_NOT_READY, cause, step)
     pressed = [c for c in node.status.conditions if c.type in _PRESSURES and c.true]
     if pressed:

@@ -35,7 +35,7 @@ def findings(record: Replication, claim: Ref, ready: Container[str]) -> Iterator
         text = "Repair or replace the disk"
         if record.needs(node):
             text = "The disk may have writes that no other copy has, so reboot the machine before you replace it"
-        step = Next(f"{text}. On the node, see what the kernel says", "sudo dmesg --level=err,warn")
+        step = Next(f"{text}. On the node, see what the kernel says", "sudo dmesg --level=err,warn", node)
         yield Finding(reasons.VOLUME_DISK_FAILING, cause, step, Ref("Node", node), severity=Severity.WARNING)
     if not record.primary:
         return
@@ -89,7 +89,7 @@ def can_be_promoted(record: Replication, node: str) -> bool:
 
 def _look(node: str) -> Next:
     return Next(
-        f"Fix the problem on node {node}; the volume recovers by itself", "sudo journalctl -u kybern-node -n 100"
+        f"Fix the problem on node {node}; the volume recovers by itself", "sudo journalctl -u kybern-node -n 100", node
     )
 
 
@@ -97,7 +97,7 @@ def _repair(record: Replication, node: str) -> Next:
     """The step for a ready node whose copy is of no use."""
     if record.faults.get(node) == DEVICE_HANGS:
         text = f"The copy on node {node} keeps its data. Reboot that machine, and reset it if its shutdown hangs"
-        return Next(text, "sudo systemctl reboot")
+        return Next(text, "sudo systemctl reboot", node)
     return _look(node)
 
 
@@ -118,7 +118,7 @@ def _lossless_step(record: Replication, node: str, ready: Container[str]) -> Nex
     if fault == OTHER_FILES or fault.message.startswith(FILES_FAULT_PREFIX) or has_failed:
         return None
     text = f"Fix the problem on node {node}, or reboot it; the volume then recovers by itself. {_LAST_RESORT}"
-    return Next(f"{text}. On the node, read the agent's log", _look(node).command)
+    return Next(f"{text}. On the node, read the agent's log", _look(node).command, node)
 
 
 def _promote(claim: Ref, node: str) -> str:
@@ -141,7 +141,9 @@ def _is_cut_off(record: Replication, node: str) -> bool:
 
 def _no_connection(record: Replication) -> tuple[str, Next]:
     text = f"Let pod traffic pass between them, and keep TCP port {FIRST_PORT + record.minor} free and open. On either"
-    return f"nodes {record.primary} and {record.peer} cannot connect", Next(text, "sudo dmesg | grep drbd")
+    return f"nodes {record.primary} and {record.peer} cannot connect", Next(
+        text, "sudo dmesg | grep drbd", record.primary
+    )
 
 
 def _unusable(record: Replication, claim: Ref, ready: Container[str]) -> Finding | None:
@@ -203,7 +205,7 @@ def _degraded(record: Replication, claim: Ref, ready: Container[str]) -> Finding
         why, step = _no_connection(record)
     else:
         why = f"the copy on node {behind} is catching up"
-        step = Next("Wait for the copy. On either node, see its progress", "cat /proc/drbd")
+        step = Next("Wait for the copy. On either node, see its progress", "cat /proc/drbd", record.primary)
     if record.blank:
         if record.minor < 0 and record.peer:
             why, step = f"the cluster has {MAX_VOLUMES} replicated volumes, which is the limit", Next("Delete one")

@@ -115,7 +115,7 @@ def finding_of(fault: VolumeFault) -> Finding:
         return Finding(reasons.VOLUME_NOT_MOUNTED, cause, Next("See what the volume needs", line))
     cause = f"The file system of {fault.path} does not answer on the pod's node."
     step = "Bring its server or disk back, and the pod starts by itself. On the node, see what is mounted"
-    return Finding(reasons.VOLUME_HANGS, cause, Next(step, "findmnt"))
+    return Finding(reasons.VOLUME_HANGS, cause, Next(step, "findmnt", fault.node or "NODE"))
 
 
 def nodes_with_driver(world: ClusterState, name: str) -> int | None:

@@ -24,7 +24,7 @@ def findings(state: State, settings: Reboots, now: datetime, *, blocked: bool) -
     """The findings about a state. `blocked` says that the current turn has waited for too long."""
     if settings.hours and (problem := zone_problem(settings)):
         cause = f"The window for reboots never opens, because on the leading master {problem}."
-        step = Next("Install the time zones on each master", "sudo apt-get install tzdata")
+        step = Next("Install the time zones on each master", "sudo apt-get install -y tzdata")
         yield Finding(reasons.REBOOT_WINDOW_UNUSABLE, cause, step, CLUSTER, severity=Severity.WARNING)
     run = state.under_way
     if run is None:

@@ -87,7 +87,7 @@ def _not_locked(now: Situation) -> str:
 
 def _no_upgrade(now: Situation) -> str:
     if now.upgrading and not now.run.force:
-        return f"an upgrade has begun on {several(now.upgrading)}; `kybern upgrade` finishes it"
+        return f"an upgrade has begun on {several(now.upgrading)}; run the upgrade again to finish it"
     of_nodes = (node.status.node_info.kubelet_version for node in now.nodes.values() if node.ready)
     versions = {*now.masters.serving.values(), *(from_git_version(v) for v in of_nodes if "+kybern" in v)}
     if len(versions) > 1 and not now.run.force:

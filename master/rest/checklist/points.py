@@ -333,7 +333,7 @@ def _secrets(facts: Facts) -> _Verdict:
         return _Verdict("open", detail, "kybern cluster encrypt")
     if older := [report.name for report in reports if report.encrypts_secrets is None]:
         detail = f"These masters are too old to say whether they encrypt: {several(older)}."
-        return _Verdict("unchecked", detail, "sudo kybern encryption status")
+        return _Verdict("unchecked", detail, "kybern cluster upgrade")
     return _Verdict("done", "All masters encrypt the Secrets that they write.")
 
 

@@ -140,7 +140,7 @@ class Story:
         for master in self.lab.file.masters:
             for pid in commands.run("ip", "netns", "pids", self.lab.names.namespace(master)).split():
                 with contextlib.suppress(OSError):
-                    if b"kybern.admin.keys.on_master" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    if b"kybern\0call\0" in Path(f"/proc/{pid}/cmdline").read_bytes():
                         os.kill(int(pid), signal.SIGKILL)
 
     def _encrypt(self) -> None:

@@ -139,7 +139,9 @@ async def test_a_store_without_a_leader_is_a_problem(first: Path, node: Path) ->
 async def test_an_alarm_of_the_store_is_a_problem(first: Path, node: Path) -> None:
     async with cluster(first, node, errors=["memberID:7 alarm:NOSPACE "]):
         cluster_status = await gather_status(first)
-    assert describe_outages(cluster_status) == ["store: the alarm NOSPACE is on: `kybern store status` tells more"]
+    assert describe_outages(cluster_status) == [
+        "store: the alarm NOSPACE is on: `kybern store status` on a master tells more"
+    ]
 
 
 async def test_a_slow_daemon_is_not_down(first: Path) -> None:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import sysconfig
 import zipfile
+from collections.abc import Mapping
 from pathlib import Path
 
 from kybern.host.installer import COMMANDS
@@ -57,9 +58,14 @@ def build(source: Path) -> Path:
 
 def broken(wheel: Path, folder: Path) -> None:
     """Write a version whose node agent does not start."""
-    with zipfile.ZipFile(wheel) as good, zipfile.ZipFile(folder / wheel.name, "w") as bad:
-        for name in good.namelist():
-            bad.writestr(name, "raise SystemExit(1)" if name == "node/main.py" else good.read(name))
+    edited(wheel, folder, {"node/main.py": "raise SystemExit(1)"})
+
+
+def edited(wheel: Path, folder: Path, files: Mapping[str, str]) -> None:
+    """Write a copy of a wheel, in which these files have other contents."""
+    with zipfile.ZipFile(wheel) as original, zipfile.ZipFile(folder / wheel.name, "w") as copy:
+        for name in original.namelist():
+            copy.writestr(name, files.get(name) or original.read(name))
 
 
 def copy_program(one: Host, other: Host) -> None:

@@ -87,7 +87,7 @@ def test_a_reset_drains_the_node_first(site: Site) -> None:
 def test_the_same_machines_become_a_new_cluster(site: Site) -> None:
     m1, n1 = site["m1"], site["n1"]
     n1(f"{typed('sudo deploy/install.sh --node --runtime containerd')} {WHEEL}")
-    n1(typed("sudo apt-get install --no-install-recommends wireguard-tools wireguard-go") + " --no-upgrade")
+    n1("apt-get install --no-install-recommends --no-upgrade wireguard-tools wireguard-go")
     output = m1.timed(typed("sudo kybern init --name m1 --address 192.168.1.11"))
     n1.timed(join_line(output, "node") + " --cri unix:///run/containerd/containerd.sock")
     until_serving(m1, 3)

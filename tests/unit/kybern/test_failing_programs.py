@@ -1,14 +1,12 @@
 """The failure of another program is not taken for success, or for an empty answer."""
 
 import asyncio
-import json
 import os
 
 import pytest
 
-from kybern.admin.host import identity
+from kybern.admin.host import authorized_keys, identity
 from kybern.admin.host.systemd import Systemd
-from kybern.admin.keys import ssh_keys_on_host
 from kybern.admin.volumes import archives
 from kybern.backups import steps
 from kybern.backups.errors import BackupError
@@ -54,11 +52,10 @@ def test_the_error_of_ip_is_passed_on(program):
         identity.default_address()
 
 
-def test_keys_are_not_taken_for_complete_if_sshd_does_not_tell_its_settings(program, monkeypatch, capsys):
+def test_keys_are_not_taken_for_complete_if_sshd_does_not_tell_its_settings(program, monkeypatch):
     program("sshd", "echo Bad configuration option >&2; exit 255")
-    monkeypatch.setattr(ssh_keys_on_host, "files_of", lambda *_: [])
-    ssh_keys_on_host.main(["list"])
-    assert json.loads(capsys.readouterr().out)["errors"] == ["sshd -T: Bad configuration option"]
+    monkeypatch.setattr(authorized_keys, "files_of", lambda *_: [])
+    assert authorized_keys.take_out([])["errors"] == ["sshd -T: Bad configuration option"]
 
 
 def test_a_share_that_cannot_be_read_is_not_taken_for_an_empty_one(program, tmp_path):

@@ -14,7 +14,7 @@ const MAX_AFFECTED = 5;
 
 function notChecked(error) {
   const cause = `The findings cannot be read: ${error.message}`;
-  const next = { text: "On a master, ask every daemon", command: "sudo kybern status" };
+  const next = { text: "Ask the machines over SSH, or run `sudo kybern status` on a master", command: "kybern cluster status" };
   return [{ reason: "NotChecked", severity: "Unknown", object: { kind: "Cluster", name: "cluster" }, cause, next, lines: [], affected: [] }];
 }
 

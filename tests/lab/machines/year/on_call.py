@@ -18,6 +18,8 @@ _PATIENCE = 240.0
 _REACTION = 60.0
 _INTERVAL = 2.0
 _ON_LAPTOP = ("kybern ", "kubectl ")
+# The first two only look, so they end no fault. The third stands for a login on a server.
+_NOT_TYPED = ("kybern cluster logs", "kybern cluster status", "kybern cluster exec")
 
 
 def type_in(world: World, command: str) -> None:
@@ -70,5 +72,5 @@ def _read_alerts(world: World) -> None:
     for request in requests:
         message = Received(request.at, request.body["title"], request.body["message"])
         print(f"  alert: {message.title}: {message.body.splitlines()[0]}", flush=True)
-        if message.command.startswith(_ON_LAPTOP):
+        if message.command.startswith(_ON_LAPTOP) and not message.command.startswith(_NOT_TYPED):
             world.advised.add(message.command)

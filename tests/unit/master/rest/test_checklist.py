@@ -156,7 +156,7 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"users": []}, "accounts", "open", "kybern user add"),
         ({"namespaces": [namespace({})]}, "accounts", "open", "label namespace shop"),
         ({"plane": plane(encrypts=False)}, "secrets", "open", "kybern cluster encrypt"),
-        ({"plane": plane(encrypts=None)}, "secrets", "unchecked", "kybern encryption status"),
+        ({"plane": plane(encrypts=None)}, "secrets", "unchecked", "kybern cluster upgrade"),
     ],
 )
 def test_one_omission_affects_one_point(change: dict[str, Any], point_id: str, state: str, command: str) -> None:

@@ -2,25 +2,22 @@
 
 import asyncio
 import dataclasses
-import json
 import subprocess
 from unittest.mock import AsyncMock
 
 import pytest
 
-from kybern.admin.fleet import advice, destroying, facts, inventory, masters, recovering, restoring, up
+from kybern.admin.fleet import destroying, facts, inventory, masters, recovering, restoring, up
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.record import Record
 from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Connections, Login
 from kybern.clock import SystemClock
 from kybern.errors import UserError
-from kybern.explain import control_plane
 from kybern.formats.trash import Removal
-from kybern.pki import utc_now
 from node.volumes.trash import Trash
 from tests.unit.kybern.admin.fleet.machines import bare, member, refusals
-from tests.unit.kybern.admin.fleet.volumes import CLAIMS, VOLUMES, claim, volume
+from tests.unit.kybern.admin.fleet.volumes import claim, listed, volume
 
 
 class Site:
@@ -51,7 +48,7 @@ def site(tmp_path, monkeypatch):
         if "/var/lib/kybern/volumes" in script:
             script = script.replace("/var/lib/kybern/volumes", str(tmp_path / shell.name))
             return await asyncio.to_thread(subprocess.check_output, ["sh", "-ec", script], text=True)
-        return site.answers.get(shell.name, "")
+        return site.answers.get(shell.name, "[]")
 
     async def change(shell, script, *_):
         site.changes.append(f"{shell.name}: {script}")
@@ -80,7 +77,7 @@ async def test_no_write_is_given_up_while_most_masters_are_only_stopped(site):
 
 async def test_of_two_survivors_the_higher_term_wins(site):
     five = {f"m{number}": f"10.0.0.{number}" for number in range(1, 6)}
-    site.answers = {"m1": "last entry  900 of term 9", "m2": "last entry  800 of term 10"}
+    site.answers = {"m1": '{"term": 9, "index": 900}', "m2": '{"term": 10, "index": 800}'}
     await recovering.recover(print, *site.arguments(m1=ours(1, masters=five), m2=ours(2, masters=five)))
     assert site.changes == ["m2: kybern master recover --yes", "m1: systemctl stop kybern-master kybern-store"]
 
@@ -95,9 +92,7 @@ def test_lost_masters_that_start_again_do_not_outvote_the_recovered_one():
 
 async def test_an_ending_names_replicated_claims_too_and_spares_other_clusters(site):
     stored = [volume("db", "m1"), volume("twice", "m4", standing="Current")]
-    site.answers["m1"] = json.dumps(
-        {VOLUMES.plural: stored, CLAIMS.plural: [claim("db"), claim("twice")], "nodes": [], "pods": []}
-    )
+    site.answers["m1"] = listed(stored, [claim("db"), claim("twice")])
     arguments = site.arguments(m1=ours(1), m2=ours(2, restore_id="drill"), m4=ours(4), m5=None)
     with pytest.raises(UserError, match="were not reset: m5"):
         await destroying.destroy(destroying.Ending(site.warning.extend), *arguments)
@@ -108,7 +103,7 @@ async def test_an_ending_names_replicated_claims_too_and_spares_other_clusters(s
 
 async def test_an_ending_names_the_data_that_the_api_does_not_know(site, tmp_path):
     stored = [volume("pvc-known", "m1")]
-    site.answers["m1"] = json.dumps({VOLUMES.plural: stored, CLAIMS.plural: [], "nodes": [], "pods": []})
+    site.answers["m1"] = listed(stored, [])
     for name in ("known", "forgotten", "deleted", "aside"):
         (tmp_path / f"m1/pvc-{name}").mkdir(parents=True)
     for name, reason in (("deleted", Removal.DELETED), ("aside", Removal.UNKNOWN)):
@@ -140,14 +135,15 @@ async def test_a_drill_takes_neither_a_machine_nor_the_file_of_the_original(site
     assert site.changes == []
 
 
-async def restore_again(site, monkeypatch, revision, file_id, said="", *, takes_over=False):
+async def restore_again(site, monkeypatch, revision, file_id, *, is_drill=False, takes_over=False):
     """Name a machine that has a restored cluster already; returns the output."""
 
     async def lines(*_):
-        yield said
+        yield "The cluster is restored."
 
     monkeypatch.setattr(Shell, "lines", lines)
     monkeypatch.setattr(up, "up", AsyncMock())
+    monkeypatch.setattr(masters, "settings", AsyncMock(return_value={"drill": True} if is_drill else {}))
     first = ours(1, restore_id="1", record=Record("abc-1", revision))
     request, reached, _ = site.arguments(m1=dataclasses.replace(first, files={"master.yaml": b"{}"}))
     request = dataclasses.replace(request, loaded=Inventory(id=file_id) if file_id else None)
@@ -164,12 +160,6 @@ async def test_an_earlier_restore_is_not_taken_for_an_interrupted_one(site, monk
         await restore_again(site, monkeypatch, 1, file_id, takes_over=takes_over)
 
 
-@pytest.mark.parametrize(("said", "is_drill"), [("It is a drill: ...", True), ("The cluster is restored.", False)])
-async def test_only_a_drill_gets_the_advice_to_destroy_it(site, monkeypatch, said, is_drill):
-    assert ("cluster destroy" in await restore_again(site, monkeypatch, 1, "abc-1", said)) == is_drill
-
-
-def test_the_advice_for_lost_masters_needs_no_login():
-    plane = control_plane.ControlPlane(dict.fromkeys(("m1", "m2", "m3")), dict.fromkeys(("m1", "m2", "m3")))
-    found = [*control_plane.findings(plane, utc_now()), *control_plane.version_skew(["1", "2"])]
-    assert {" ".join(advice.for_laptop(finding).next.command.split()[:2]) for finding in found} == {"kybern cluster"}
+@pytest.mark.parametrize("is_drill", [True, False])
+async def test_only_a_drill_gets_the_advice_to_destroy_it(site, monkeypatch, is_drill):
+    assert ("cluster destroy" in await restore_again(site, monkeypatch, 1, "abc-1", is_drill=is_drill)) == is_drill

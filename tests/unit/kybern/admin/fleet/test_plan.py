@@ -10,8 +10,8 @@ import pytest
 from kybern.admin.fleet import maintenance, plan, up, upgrading
 from kybern.admin.fleet.facts import Facts
 from kybern.admin.fleet.inventory import Host, Inventory
-from kybern.admin.fleet.masters import Invitation
 from kybern.admin.fleet.plan import Action, RefusedError
+from kybern.admin.host.calls import Invitation
 from kybern.admin.host.status_report import ClusterStatus, DaemonRow
 from kybern.errors import UserError
 from kybern.findings import Finding, Next, Ref

@@ -14,7 +14,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer
 from kybern.errors import UserError
 from tests.unit.kybern.admin.fleet.machines import member
-from tests.unit.kybern.admin.fleet.volumes import CLAIMS, VOLUMES, claim, node, volume
+from tests.unit.kybern.admin.fleet.volumes import claim, listed, node, volume
 
 RESET = "kybern reset --yes --no-drain --keep-volumes"
 
@@ -33,23 +33,22 @@ class Site:
         self.after_drain = {}
         self.pods = []
         self.destination = "/backup"
-        self.options = "--drain-only --keep-volumes"
+        self.abilities = ["reset", "drain-only", "keep-volumes"]
         self.api_answers = True
         # Pairs of a claim and a node that refuses it.
         self.refused = set()
         self.changes, self.asked, self.said = [], [], []
 
     async def ask(self, script, files=None):
-        if "--help" in script:
-            return self.options
+        if "call abilities" in script:
+            return json.dumps(self.abilities)
         if not self.api_answers:
             raise HostError("m1: the API does not answer")
         if "config get" in script:
             return json.dumps({"volume_backup": {"destination": self.destination}})
         tainted = node("a2", taints=[{"key": "gpu", "effect": "NoSchedule"}])
         nodes = [node("a1", unschedulable=True), node("m1"), node("m2"), node("m4"), *([tainted] if self.pods else [])]
-        storage = {VOLUMES.plural: list(self.volumes.values()), CLAIMS.plural: list(map(claim, self.volumes))}
-        return json.dumps(storage | {"nodes": nodes, "pods": self.pods})
+        return listed(self.volumes.values(), map(claim, self.volumes), nodes, self.pods)
 
     async def change(self, script, *_, **__):
         if "volume move" in script:
@@ -107,12 +106,19 @@ async def test_the_question_says_that_volumes_will_not_move(site, destination, d
 
 
 async def test_an_older_machine_is_reset_only_once_its_volumes_have_moved(site):
-    site.options, site.refused = "--drain-only", {("db", "m1"), ("db", "m2")}
+    site.abilities, site.refused = ["reset", "drain-only"], {("db", "m1"), ("db", "m2")}
     with pytest.raises(UserError, match="would delete default/db"):
         await site.remove()
     site.refused = set()
     await site.remove()
     assert site.changes[2:] == ["move db to m1", "kybern reset --yes --no-drain"]
+
+
+async def test_a_machine_whose_version_cannot_reset_it_stays_as_it_is(site):
+    site.abilities = []
+    with pytest.raises(UserError, match="cannot reset it"):
+        await site.remove()
+    assert site.changes == []
 
 
 async def test_the_last_copy_is_looked_for_again_after_the_drain(site):

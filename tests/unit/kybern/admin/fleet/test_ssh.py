@@ -122,9 +122,9 @@ class Master(Shell):
     """One of a cluster with a DNS provider. Only m1 has the library."""
 
     async def ask(self, script: str, files: object = None) -> str:
-        return (
-            '{"acme": {"dns": {"provider": "ddns"}}}' if "config get" in script else "dns-lexicon" * (self.name != "m1")
-        )
+        if "config get" in script:
+            return '{"acme": {"dns": {"provider": "ddns"}}}'
+        return "[]" if self.name == "m1" else '["dns-lexicon"]'
 
     async def change(self, script: str, report: Report, files: object = None, *, verbose: bool = False) -> None:
         report(f"{self.name} ran {script}")

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
-import json
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from kybern.admin.fleet import conditions_on_host, maintenance, masters, package, up, upgrade_notes, upgrading
+from kybern.admin.fleet import maintenance, masters, package, up, upgrade_conditions, upgrade_notes, upgrading
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import Host, Inventory
 from kybern.admin.fleet.plan import Machine
@@ -31,8 +31,8 @@ def met(installed: str, *settings: str, objects: Any = None) -> dict[str, Any]:
     return {
         **upgrade_notes.met_by_versions([installed]),
         **upgrade_notes.met_by_settings(to_builtins(parse_settings(settings))),
-        **conditions_on_host.of_objects(lambda path: (objects or {}).get(path.rpartition("/")[2], [])),
-        **{name: [] for name in conditions_on_host.OF_MACHINE},
+        **upgrade_conditions.of_objects(lambda path: (objects or {}).get(path.rpartition("/")[2], [])),
+        **{name: [] for name in upgrade_conditions.OF_MACHINE},
     }
 
 
@@ -163,19 +163,16 @@ def test_a_long_step_says_that_it_goes_on():
     ],
     ids=["same rows", "one is older", "one does not answer", "an older build"],
 )
-async def test_a_build_has_the_changes_that_its_own_manual_describes(on_machines, in_wheel, target, printed, tmp_path):
+async def test_a_build_has_the_changes_that_its_own_manual_describes(on_machines, in_wheel, target, printed):
     def page(rows: str) -> str:
         heading = "| if you have <!-- check: before-0.4 --> | do this |\n|---|---|\n"
         return heading + "".join(f"| {row} <!-- check: --> | this |\n" for row in rows)
 
     def shell(rows: str | None) -> Any:
         async def ask(script: str, *_: object) -> str:
-            if rows is None or not script.endswith(" pages"):
+            if rows is None or "upgrade-to-" not in script:
                 raise HostError("no answer")
-            folder = tmp_path / rows / "share/doc/kybern/docs/reference"
-            folder.mkdir(parents=True, exist_ok=True)
-            (folder / "upgrade-to-0.4.md").write_text(page(rows))
-            return json.dumps(conditions_on_host.pages(tmp_path / rows))
+            return f"page upgrade-to-0.4.md {base64.b64encode(page(rows).encode()).decode()}"
 
         return Mock(ask=ask)
 

@@ -15,6 +15,12 @@ def node(name, **spec):
     return {"metadata": {"name": name}, "spec": spec, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
 
+def listed(volumes, claims, nodes=(), pods=()):
+    """A master's answer to the call `list-objects`."""
+    lists = {VOLUMES.plural: volumes, CLAIMS.plural: claims, "nodes": nodes, "pods": pods}
+    return json.dumps({"items": {f"/api/v1/{plural}": list(items) for plural, items in lists.items()}})
+
+
 def claim(name):
     now = datetime.now(UTC)
     notes = {LAST_BACKUP: encode(LastBackup(now, "the last attempt failed", now - timedelta(days=30)))}

@@ -34,7 +34,7 @@ class Robbed:
         self.passwords: list[bytes] = []
         self._ask_site = remote.ask
         for owner, attribute, fake in (
-            (ssh_keys, "_run", self._ssh_keys),
+            (ssh_keys, "_take_out", self._ssh_keys),
             (lock_out_record, "write", self._write),
             (lock.Lock, "take", AsyncMock()),
             (credentials, "users", AsyncMock(side_effect=lambda *_: [User(name, [], "") for name in self.users])),
@@ -54,9 +54,9 @@ class Robbed:
     def has_new_ca(self) -> bool:
         return self.site.file("m1", "ca.key") != self.ca
 
-    async def _ssh_keys(self, shell: Shell, action: str, *fingerprints: str) -> Found:
+    async def _ssh_keys(self, shell: Shell, *fingerprints: str) -> Found:
         before = self.keys[shell.name]
-        if action == "remove":
+        if fingerprints:
             self.keys[shell.name] = [key for key in before if key.fingerprint not in fingerprints]
             self.site.after_change(f"keys {shell.name}")
         return Found(before)

@@ -33,6 +33,7 @@ from kybern.pki import utc_now
 from master.auth.service_account_tokens import BoundObject, TokenSigner, TokenSubject
 
 TIME = "2020-01-01T00:00:00Z"
+HAS_USERS = '["users"]'
 REVOKED = {"kubernetes-admin": TIME, "kybern.join-tokens": TIME}
 
 
@@ -167,7 +168,7 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
     assert claims is not None
     user = {"name": "ada", "rights": [], "state": "valid", "uid": "1", "key_id": claims.key_id, **stored}
     down, master = AsyncMock(ask=AsyncMock(side_effect=HostError("down"))), AsyncMock()
-    master.ask.side_effect = [msgspec.json.encode([user]).decode(), "users: [{user: {token: new}}]"]
+    master.ask.side_effect = [HAS_USERS, msgspec.json.encode([user]).decode(), "users: [{user: {token: new}}]"]
     assert await credentials.laptop_token([down, master], "shop", present, print) == (
         present if command == "user list" else "new"
     )
@@ -176,16 +177,16 @@ async def test_a_laptop_keeps_renews_or_gets_its_token(days, stored, command):
 
 async def test_a_cluster_that_refuses_a_new_user_still_lets_its_administrator_in():
     master, lines = AsyncMock(), list[str]()
-    master.ask.side_effect = ["[]", HostError("m1: failed calling webhook")]
+    master.ask.side_effect = [HAS_USERS, "[]", HostError("m1: failed calling webhook")]
     assert await credentials.laptop_token([master], "shop", "", lines.append) == ""
     assert "failed calling webhook" in lines[0]
     assert "gets the shared key" in lines[1]
 
 
-@pytest.mark.parametrize("answer", ["", HostError("m1: nothing was revoked")])
-async def test_a_removal_says_when_the_certificates_still_work(answer):
+@pytest.mark.parametrize("answers", [["[]"], [HAS_USERS, HostError("m1: nothing was revoked")]])
+async def test_a_removal_says_when_the_certificates_still_work(answers):
     master, lines = AsyncMock(), list[str]()
-    master.ask.side_effect = [answer]
+    master.ask.side_effect = answers
     await credentials.revoke_machine(master, "shop", "n1", lines.append)
     assert lines[-1].endswith("kybern user remove --machine n1 --gone")
 
@@ -208,6 +209,6 @@ async def test_a_job_leaves_no_administrator_behind(variable, terminal, file, ge
     monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path), variable: "true"})
     monkeypatch.setattr(os, "isatty", lambda _: terminal)
     master = AsyncMock()
-    master.ask.side_effect = ["[]", "users: [{user: {token: new}}]"]
+    master.ask.side_effect = [HAS_USERS, "[]", "users: [{user: {token: new}}]"]
     token = await credentials.laptop_token([master], "shop", "", print, job=credentials.is_job(tmp_path / file))
     assert (token, "user add" in master.ask.call_args.args[0]) == (("new", True) if gets_user else ("", False))

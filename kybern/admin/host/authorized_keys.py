@@ -1,6 +1,6 @@
-"""Lists a machine's authorized SSH keys, takes keys out, and ends their sessions: `python FILE ACTION FINGERPRINT...`.
+"""Lists a machine's authorized SSH keys, takes keys out, and ends their sessions.
 
-The file is sent to the machine and uses only the standard library, because the machine may have any version of Kybern.
+Legacy (0.3.0): its machines are sent this file, which therefore uses only the standard library.
 """
 
 from __future__ import annotations
@@ -8,14 +8,12 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
-import json
 import os
 import pwd
 import re
 import signal
 import stat
 import subprocess
-import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -176,9 +174,8 @@ def _end_sessions(accounts: Collection[str], fingerprints: Collection[str]) -> i
     return len(sessions)
 
 
-def main(arguments: Sequence[str]) -> None:
-    """Do `list` or `remove`, and print as JSON the keys as they were, the ended sessions and the files' errors."""
-    fingerprints = arguments[1:] if arguments[0] == "remove" else ()
+def take_out(fingerprints: Sequence[str]) -> dict[str, object]:
+    """Take these keys out, and return all keys as they were, the number of ended sessions and the files' errors."""
     errors: list[str] = []
     keys, accounts = [], set()
     for account, path in files_of(pwd.getpwall(), _sshd_configuration(errors)):
@@ -190,8 +187,4 @@ def main(arguments: Sequence[str]) -> None:
         keys += [{**entry._asdict(), "account": account} for entry in found]
         accounts |= {account for entry in found if entry.fingerprint in fingerprints}
     ended = _end_sessions(accounts, fingerprints) if accounts else 0
-    print(json.dumps({"keys": keys, "ended": ended, "errors": errors}))
-
-
-if __name__ == "__main__":
-    main(sys.argv[1:])
+    return {"keys": keys, "ended": ended, "errors": errors}

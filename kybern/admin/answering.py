@@ -1,0 +1,100 @@
+"""A machine's side of `kybern call`: carries out the calls that `kybern.admin.host.calls` lists."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, cast, get_args
+
+import msgspec
+
+from kybern.admin.host import authorized_keys, join_tokens
+from kybern.admin.host.calls import Ability, Call, Listing, Lists, LogPosition
+from kybern.admin.host.paths import DATA_DIR
+from kybern.admin.host.store_membership import require_no_majority
+from kybern.admin.host.systemd import service_manager
+from kybern.admin.keys import on_master
+from kybern.admin.store import local_member
+from kybern.api.errors import StatusError
+from kybern.bootstrap.cluster_file import Layout
+from kybern.client.kubeconfig import KubeconfigError, read_access
+from kybern.client.rest import Api
+from kybern.config.loading import load
+from kybern.config.models import StoreConfig
+from kybern.errors import UserError
+from kybern.host import dns_library
+
+CALLS = frozenset({*get_args(Call), *get_args(on_master.Step)})
+# The caller deletes its token. This is for a caller that is killed.
+_TOKEN_TTL = timedelta(minutes=30)
+_PAGE_SIZE = 500
+
+
+async def answer(folder: Path, call: str, argument: bytes) -> object:
+    """Carry out one of `CALLS` on the machine of this folder, and return its result.
+
+    Raises:
+        UserError: when the call fails.
+        msgspec.DecodeError: when the argument does not fit the call.
+    """
+    result: object
+    match call:
+        case "abilities":
+            result = [name for name in msgspec.json.decode(argument, type=list[str]) if name in get_args(Ability)]
+        case "list-objects":
+            result = await _lists(msgspec.json.decode(argument, type=Listing))
+        case "invite":
+            token = join_tokens.new_token(master=msgspec.json.decode(argument, type=bool), ttl=_TOKEN_TTL)
+            await join_tokens.store_token(folder, token)
+            result = join_tokens.invitation(folder, token)
+        case "log-position":
+            await require_no_majority(load(folder / "store.yaml", StoreConfig))
+            result = await asyncio.to_thread(_log_position, folder)
+        case "missing-dns-packages":
+            result = dns_library.missing(msgspec.json.decode(argument, type=str))
+        case "ssh-keys":
+            result = await asyncio.to_thread(authorized_keys.take_out, msgspec.json.decode(argument, type=list[str]))
+        case _:
+            result = await on_master.perform(folder, cast("on_master.Step", call), argument)
+    return result
+
+
+async def _lists(listing: Listing) -> Lists:
+    try:
+        api = Api(read_access([Path(listing.kubeconfig)], listing.context))
+    except KubeconfigError as error:
+        raise UserError(str(error)) from error
+    lists = Lists({}, {})
+    for path in listing.paths:
+        try:
+            lists.items[path] = await _objects(api, path, listing.omit)
+        except StatusError as error:
+            # An API that does not answer would make each further path wait too.
+            if error.code == 503:
+                raise UserError(error.message) from error
+            lists.errors[path] = error.message
+    return lists
+
+
+async def _objects(api: Api, path: str, omit: list[tuple[str, str]]) -> list[Any]:
+    # Kybern's own paths take no parameters.
+    objects, query = list[Any](), {} if path.startswith("/kybern/") else {"limit": str(_PAGE_SIZE)}
+    while True:
+        page = await api.get(path, query)
+        for item in page["items"] or ():
+            for section, name in omit:
+                (item.get(section) or {}).pop(name, None)
+            objects.append(item)
+        if not (token := page.get("metadata", {}).get("continue")):
+            return objects
+        query["continue"] = token
+
+
+def _log_position(folder: Path) -> LogPosition:
+    services = service_manager(Layout(folder, DATA_DIR))
+    services.stop(["kybern-master", "kybern-store"])
+    try:
+        return msgspec.json.decode(local_member.read_offline("position", folder / "store.yaml"), type=LogPosition)
+    finally:
+        services.start(["kybern-store", "kybern-master"])

@@ -1,0 +1,68 @@
+"""The one way in which this computer asks a machine what no ordinary command says in JSON: `kybern call NAME`.
+
+`kybern.admin.host.calls` lists the calls. For a machine whose version lacks one, `legacy.py` answers.
+"""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+
+from kybern.admin.fleet import legacy
+from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.host.calls import Ability
+
+T = TypeVar("T")
+
+# A version that lacks the command or the call exits with 2, and a shell that finds no `kybern` with 127.
+_UNLESS_UNKNOWN = '{ code=$?; [ "$code" = 2 ] || [ "$code" = 127 ] || exit "$code"; }'
+
+
+async def ask(shell: Shell, call: str, kind: type[T], argument: object = None, *, even_if_broken: bool = False) -> T:
+    """Return the result of a call. It may hold keys, so it goes neither into the machine's journal nor into an error.
+
+    With `even_if_broken`, a machine whose Kybern fails is treated like one that lacks the call.
+
+    Raises:
+        HostError: when the call fails, or the machine's version cannot answer it.
+    """
+    script = f"{_command(call)} || {'true' if even_if_broken else _UNLESS_UNKNOWN}"
+    try:
+        output = await shell.ask(script, _files(argument)) or await legacy.answer(shell, call, argument)
+    except HostError as error:
+        # The error quotes the last lines of output, among which is the result if the connection broke after it.
+        lines = [line for line in str(error).splitlines() if not line.lstrip().startswith("{")]
+        raise HostError("\n".join(lines), error.hint) from None
+    try:
+        return msgspec.json.decode(output, type=kind)
+    except msgspec.MsgspecError as error:
+        raise HostError(f"{shell.name}: unexpected answer to `kybern call {call}`: {error}") from error
+
+
+async def change(shell: Shell, call: str, argument: object, report: Report) -> None:
+    """Make a call that changes the machine. It runs to its end even if this process does not.
+
+    Raises:
+        HostError: when the call fails.
+    """
+    await shell.change(f"{_command(call)} >/dev/null", report, _files(argument))
+
+
+async def abilities(shell: Shell, *wanted: Ability) -> frozenset[Ability]:
+    """Return those of the wanted abilities that a machine's version has.
+
+    Raises:
+        HostError: when the machine does not say.
+    """
+    had = await ask(shell, "abilities", list[str], wanted)
+    return frozenset(ability for ability in wanted if ability in had)
+
+
+def _command(call: str) -> str:
+    # A call reaches only the cluster's own machines, and the machine may have a proxy for apt and pip.
+    return f"no_proxy='*' NO_PROXY='*' kybern call {call} <argument"
+
+
+def _files(argument: object) -> dict[str, bytes]:
+    return {"argument": msgspec.json.encode(argument)}

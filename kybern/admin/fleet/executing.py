@@ -1,0 +1,49 @@
+"""`kybern cluster exec`: runs a command of the user's as root on machines, for what no other command does."""
+
+from __future__ import annotations
+
+import secrets
+import shlex
+from collections.abc import Sequence
+
+from kybern.admin.fleet.shell import Report, Shell
+from kybern.admin.fleet.ssh import Connections
+from kybern.errors import UserError
+
+
+async def execute(
+    machine: str | None, command: Sequence[str], connections: Connections, report: Report, warn: Report
+) -> int:
+    """Run a command on one machine, or on all in turn if `machine` is None, and return its exit code.
+
+    The first failure stops it, so that a command that breaks a daemon does so on only one machine.
+
+    Raises:
+        UserError: when a machine cannot be reached.
+    """
+    for name, error in connections.failures.items():
+        if machine in (None, name):
+            raise UserError(f"{error}; nothing was run", error.hint)
+    shells = [shell for name, shell in connections.shells.items() if machine in (None, name)]
+    if not shells:
+        raise UserError(f"{machine} is not in the cluster; nothing was run", "see `kybern cluster status`")
+    for number, shell in enumerate(shells):
+        if code := await _run(shell, command, "" if machine else f"{shell.name}: ", report):
+            if machine is None:
+                left = ", ".join(other.name for other in shells[number + 1 :])
+                warn(f"The command has failed on {shell.name}{f', and was not run on {left}' if left else ''}.")
+            return code
+    return 0
+
+
+async def _run(shell: Shell, command: Sequence[str], prefix: str, report: Report) -> int:
+    # The machine's lock is not taken, so that a user can look at a machine while another command works on it. The
+    # script's own folder is deleted afterwards, so the command must not write its files there.
+    mark, code = f"exit-{secrets.token_hex(8)}:", 1
+    script = f"set +e; cd ~ && env -- {shlex.join(command)} 2>&1; printf '\\n{mark}%s\\n' $?"
+    async for line in shell.lines(script):
+        if line.startswith(mark):
+            code = int(line.removeprefix(mark))
+        else:
+            report(prefix + line.expandtabs())
+    return code

@@ -1,0 +1,190 @@
+"""The conditions of the upgrade notes that are about a cluster's objects or its machines. Pure.
+
+They are decided on the user's computer, because the machines' version is older than the notes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ipaddress
+import json
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import StrEnum
+from typing import Any
+
+# These are checked by upgrade_conditions.sh.
+OF_MACHINE = ("swap", "linux-6.12", "before-linux-5.10", "no-dmsetup", "proxy", "firewall", "swarm-live-restore")
+_MAX_EXAMPLES = 100
+
+
+class ApiPath(StrEnum):
+    """The lists that the conditions read."""
+
+    NODES = "/api/v1/nodes"
+    PODS = "/api/v1/pods"
+    SERVICES = "/api/v1/services"
+    CLAIMS = "/api/v1/persistentvolumeclaims"
+    VOLUMES = "/api/v1/persistentvolumes"
+    QUOTAS = "/api/v1/resourcequotas"
+    DEPLOYMENTS = "/apis/apps/v1/deployments"
+    STATEFUL_SETS = "/apis/apps/v1/statefulsets"
+    DAEMON_SETS = "/apis/apps/v1/daemonsets"
+    JOBS = "/apis/batch/v1/jobs"
+    INGRESSES = "/apis/networking.k8s.io/v1/ingresses"
+    NETWORK_POLICIES = "/apis/networking.k8s.io/v1/networkpolicies"
+    ROLES = "/apis/rbac.authorization.k8s.io/v1/roles"
+    CLUSTER_ROLES = "/apis/rbac.authorization.k8s.io/v1/clusterroles"
+    ROLE_BINDINGS = "/apis/rbac.authorization.k8s.io/v1/rolebindings"
+    CLUSTER_ROLE_BINDINGS = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"
+    IMAGES = "/kybern/v1/images"
+
+
+# Returns the objects at a path, or raises LookupError if they could not be read.
+Lister = Callable[[ApiPath], list[Any]]
+
+
+def _names(items: Iterable[Any]) -> list[str]:
+    return ["/".join(filter(None, (item["metadata"].get("namespace"), item["metadata"]["name"]))) for item in items]
+
+
+def _annotations(item: Any) -> Any:
+    return item["metadata"].get("annotations") or {}
+
+
+def _compose(listed: Lister) -> list[str]:
+    label = "compose.kybern.io/project"
+    kinds = (ApiPath.DEPLOYMENTS, ApiPath.STATEFUL_SETS, ApiPath.DAEMON_SETS, ApiPath.JOBS)
+    items = (item["metadata"] for kind in kinds for item in listed(kind))
+    return sorted({item["labels"][label] for item in items if label in (item.get("labels") or {})})
+
+
+def _pods_by_claims(listed: Lister, tell_apart: Callable[[Any], object]) -> Iterator[Any]:
+    """The pods whose claims are not all alike."""
+    claims = dict(zip(_names(listed(ApiPath.CLAIMS)), listed(ApiPath.CLAIMS), strict=True))
+    for pod in listed(ApiPath.PODS) if len(claims) > 1 else ():
+        sources = filter(None, (volume.get("persistentVolumeClaim") for volume in pod["spec"].get("volumes") or ()))
+        keys = {f"{pod['metadata']['namespace']}/{source['claimName']}" for source in sources}
+        if len({tell_apart(claims[key]) for key in keys & claims.keys()}) > 1:
+            yield pod
+
+
+def _hosts(listed: Lister) -> dict[str, set[str]]:
+    """The namespaces that use each host of the Ingresses."""
+    hosts: dict[str, set[str]] = {}
+    for ingress in listed(ApiPath.INGRESSES):
+        for rule in ingress["spec"].get("rules") or ():
+            hosts.setdefault(rule.get("host") or "", set()).add(ingress["metadata"]["namespace"])
+    return hosts
+
+
+def _shared_hosts(listed: Lister) -> list[str]:
+    hosts = _hosts(listed)
+    return [host for host, using in hosts.items() if len(using | hosts.get(f"*.{host.partition('.')[2]}", set())) > 1]
+
+
+def _roles(listed: Lister, matches: Callable[[Any], object]) -> list[Any]:
+    roles = [*listed(ApiPath.CLUSTER_ROLES), *listed(ApiPath.ROLES)]
+    return [role for role in roles if any(map(matches, role.get("rules") or ()))]
+
+
+def _writes_namespaces(rule: Any) -> object:
+    wanted = {"apiGroups": {"", "*"}, "resources": {"namespaces", "*"}, "verbs": {"update", "patch", "delete", "*"}}
+    return all(values.intersection(rule.get(field) or ()) for field, values in wanted.items())
+
+
+def _namespace_writers(listed: Lister) -> Iterator[Any]:
+    roles = _names(_roles(listed, _writes_namespaces))
+    for binding in listed(ApiPath.ROLE_BINDINGS):
+        prefix = f"{binding['metadata']['namespace']}/" if binding["roleRef"]["kind"] == "Role" else ""
+        if prefix + binding["roleRef"]["name"] in roles:
+            yield binding
+
+
+def _tagged_builds(listed: Lister) -> list[str]:
+    """The repositories of pushed images that have several tags."""
+    tags = Counter(image["name"].rpartition(":")[0] for image in listed(ApiPath.IMAGES))
+    return [repository for repository, number in tags.items() if number > 1]
+
+
+def _is_public(node: Any) -> bool:
+    addresses = (each for each in node.get("status", {}).get("addresses") or () if each["type"] == "InternalIP")
+    return any(ipaddress.ip_address(each["address"]).is_global for each in addresses)
+
+
+def _private_ports(listed: Lister) -> Iterator[str]:
+    """The ports that load balancers serve on nodes which have a public address besides their internal one."""
+    internal = {
+        each["address"]
+        for node in listed(ApiPath.NODES)
+        if json.loads(_annotations(node).get("kybern.io/network") or "{}").get("endpoints")
+        for each in node.get("status", {}).get("addresses") or ()
+        if each["type"] == "InternalIP"
+    }
+    for service in listed(ApiPath.SERVICES) if internal else ():
+        entries = service.get("status", {}).get("loadBalancer", {}).get("ingress") or ()
+        if entry := next((entry for entry in entries if entry.get("ip") in internal), None):
+            for port in entry.get("ports") or service["spec"]["ports"]:
+                if not port.get("error"):
+                    yield f"{port['port']}/{port.get('protocol', 'TCP')} of {_names([service])[0]}"
+
+
+def _as_one(texts: Sequence[str]) -> list[str]:
+    """Join texts, because a note names only three of the things that meet its condition."""
+    more = f" and {len(texts) - _MAX_EXAMPLES} more" if len(texts) > _MAX_EXAMPLES else ""
+    return [", ".join(texts[:_MAX_EXAMPLES]) + more] if texts else []
+
+
+OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
+    "claims": lambda listed: _names(listed(ApiPath.CLAIMS)),
+    "replicated": lambda listed: _names(
+        volume for volume in listed(ApiPath.VOLUMES) if "kybern.io/replication" in _annotations(volume)
+    ),
+    "several-claims": lambda listed: _names(_pods_by_claims(listed, lambda claim: claim["metadata"]["name"])),
+    "mixed-schedules": lambda listed: _names(
+        _pods_by_claims(listed, lambda claim: _annotations(claim).get("backup.kybern.io/schedule"))
+    ),
+    "placed-device-claims": lambda listed: _names(
+        pod for pod in listed(ApiPath.PODS) if pod["spec"].get("nodeName") and pod["spec"].get("resourceClaims")
+    ),
+    "compose": _compose,
+    "ingresses": lambda listed: _names(listed(ApiPath.INGRESSES)),
+    "auth-url": lambda listed: _names(
+        each for each in listed(ApiPath.INGRESSES) if any(key.endswith("/auth-url") for key in _annotations(each))
+    ),
+    "rate-limits": lambda listed: _names(
+        each
+        for each in listed(ApiPath.INGRESSES)
+        if any(key.endswith(("/limit-rps", "/limit-rpm", "/limit-connections")) for key in _annotations(each))
+    ),
+    "shared-hosts": _shared_hosts,
+    "wildcard-hosts": lambda listed: [host for host in _hosts(listed) if host.startswith("*")],
+    "network-policies": lambda listed: _names(listed(ApiPath.NETWORK_POLICIES)),
+    "namespace-writers": lambda listed: _names(_namespace_writers(listed)),
+    "named-deletecollection": lambda listed: _names(
+        _roles(listed, lambda rule: rule.get("resourceNames") and {"deletecollection", "*"} & set(rule["verbs"]))
+    ),
+    "editors": lambda listed: _names(
+        binding
+        for binding in (*listed(ApiPath.ROLE_BINDINGS), *listed(ApiPath.CLUSTER_ROLE_BINDINGS))
+        if binding["roleRef"]["name"] in ("edit", "admin")
+    ),
+    "tagged-builds": _tagged_builds,
+    "quotas": lambda listed: _names(listed(ApiPath.QUOTAS)),
+    "tainted-nodes": lambda listed: _names(
+        node for node in listed(ApiPath.NODES) if node.get("spec", {}).get("taints")
+    ),
+    "several-nodes": lambda listed: [""] if len(listed(ApiPath.NODES)) > 1 else [],
+    "thousand-nodes": lambda listed: [""] if len(listed(ApiPath.NODES)) >= 1000 else [],
+    "private-ports": lambda listed: _as_one(list(_private_ports(listed))),
+    "public-nodes": lambda listed: _names(filter(_is_public, listed(ApiPath.NODES))),
+}
+
+
+def of_objects(listed: Lister) -> dict[str, list[str]]:
+    """The objects that meet each condition. A condition that cannot be checked is left out."""
+    met = {}
+    for name, find in OF_OBJECTS.items():
+        with contextlib.suppress(ValueError, LookupError, TypeError, AttributeError):
+            met[name] = find(listed)[:_MAX_EXAMPLES]
+    return met

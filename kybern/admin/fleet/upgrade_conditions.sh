@@ -1,0 +1,28 @@
+# Prints what upgrade_notes.py wants to know about a machine: the upgrade pages of the installed version, and the
+# conditions that the machine meets. It changes nothing.
+holds() { name=$1; shift; if "$@" >/dev/null 2>&1; then echo "holds $name"; fi; }
+kernel_from() { printf '%s\n' "$1" "$(uname -r)" | sort --version-sort --check=quiet; }
+
+prefix=$(dirname "$(dirname "$(readlink -f "$(command -v kybern || echo /opt/kybern/bin/kybern)")")")
+for page in "$prefix"/share/doc/kybern/docs/reference/upgrade-to-*.md; do
+  [ ! -f "$page" ] || echo "page ${page##*/} $(base64 -w 0 "$page")"
+done
+
+has_swap() { [ -e /sys/fs/cgroup/cgroup.controllers ] && [ "$(wc -l </proc/swaps)" -gt 1 ]; }
+has_old_kernel() { ! kernel_from 5.10; }
+lacks_dmsetup() { ! command -v dmsetup; }
+has_firewall() {
+  grep -x ENABLED=yes /etc/ufw/ufw.conf || systemctl is-active firewalld nftables netfilter-persistent
+}
+has_swarm_with_live_restore() {
+  settings=$(tr -d '\n' </etc/docker/daemon.json)
+  root=$(sed -n 's/.*"data-root"\s*:\s*"\([^"]*\)".*/\1/p' <<<"$settings")
+  grep -E '"live-restore"\s*:\s*true' <<<"$settings" && [ -e "${root:-/var/lib/docker}/swarm/state.json" ]
+}
+holds swap has_swap
+holds linux-6.12 kernel_from 6.12
+holds before-linux-5.10 has_old_kernel
+holds no-dmsetup lacks_dmsetup
+holds proxy grep -Ei "^(export )?https?_proxy=[\"']?\w" /etc/environment
+holds firewall has_firewall
+holds swarm-live-restore has_swarm_with_live_restore

@@ -1,0 +1,62 @@
+"""What the user's computer can ask of a machine with `kybern call NAME`, and the JSON that each call takes and gives.
+
+The two sides may have different versions. So an argument or a result only ever gains fields, and a call whose meaning
+changes gets a new name. The steps that replace keys are calls too, and are listed in `kybern.admin.keys.on_master`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from kybern.struct import Frozen
+
+Call = Literal[
+    # Takes a list of `Ability`, and gives those that the machine has.
+    "abilities",
+    # Takes a `Listing`, and gives `Lists`.
+    "list-objects",
+    # Takes whether the token is for a master, and gives an `Invitation`.
+    "invite",
+    # Gives a `LogPosition`. It restarts the master's daemons, and fails while the store has a majority.
+    "log-position",
+    # Takes a DNS provider's name, and gives the Python packages that the master lacks for it.
+    "missing-dns-packages",
+    # Takes the fingerprints of the keys to take out, if any, and gives what `authorized_keys.take_out` returns.
+    "ssh-keys",
+]
+# What the ordinary commands of a machine can do: `kybern reset`, two options of it, and `kybern user`.
+Ability = Literal["reset", "drain-only", "keep-volumes", "users"]
+
+
+class Listing(Frozen):
+    """The lists to read from the API, with a kubeconfig on the master."""
+
+    kubeconfig: str
+    context: str
+    paths: list[str]
+    # The fields to leave out of each object, each as a section and a name, such as ("spec", "template").
+    omit: list[tuple[str, str]] = []
+
+
+class Lists(Frozen):
+    """For each path of a `Listing`, either its objects or why they cannot be read."""
+
+    items: dict[str, list[Any]]
+    errors: dict[str, str] = {}
+
+
+@dataclass(frozen=True, slots=True)
+class Invitation:
+    """The arguments with which a machine joins: a master's address, the CA's fingerprint and a join token."""
+
+    master: str
+    ca: str
+    token: str = field(repr=False)
+
+
+class LogPosition(Frozen):
+    """The last entry in the Raft log of a master's store."""
+
+    term: int
+    index: int

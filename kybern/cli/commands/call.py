@@ -1,0 +1,29 @@
+"""`kybern call`: how `kybern cluster` asks a machine. It is for programs, so the help does not list it."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated
+
+import msgspec
+import typer
+
+from kybern.admin import answering
+from kybern.admin.host.paths import CONFIG_DIR
+from kybern.cli.util.kubeconfig import call_api
+from kybern.cli.util.options import FolderOption
+from kybern.errors import UserError
+
+
+def call(name: Annotated[str, typer.Argument(help="The call.")], folder: FolderOption = CONFIG_DIR) -> None:
+    """Read a call's argument as JSON from standard input, and print its result as one line of JSON.
+
+    Exits with 2 if this version does not have the call.
+    """
+    if name not in answering.CALLS:
+        raise typer.BadParameter(f"there is no call {name}; there are {', '.join(sorted(answering.CALLS))}")
+    try:
+        result = call_api(answering.answer(folder.absolute(), name, sys.stdin.buffer.read()))
+    except msgspec.DecodeError as error:
+        raise UserError(f"the argument of {name} is not valid: {error}") from error
+    typer.echo(msgspec.json.encode(result))

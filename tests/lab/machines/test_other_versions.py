@@ -1,0 +1,108 @@
+"""This client manages machines of the latest release and upgrades them. Then the released client manages them."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from tests.lab.machines import earlier, packages
+from tests.lab.machines.hosts import CHECKOUT, Site, admit, hosts, make_key
+from tests.lab.machines.laptop import Laptop
+from tests.lab.machines.team import PATIENT, shown
+from tests.manual import typed
+
+pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1500)]
+
+ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "n1": "192.168.1.101", "laptop": "192.168.1.2"}
+RELEASED = "released/bin/python released/bin/kybern"
+ADD = f"cluster add root@{ADDRESSES['n1']}"
+
+
+@pytest.fixture(scope="module")
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    source = packages.checkout(tmp_path_factory.mktemp("checkout"))
+    wheel, key = packages.build(source), make_key(tmp_path_factory.mktemp("key"))
+    released = earlier.wheel(earlier.LATEST, tmp_path_factory.mktemp("released"))
+    with hosts(tmp_path_factory.mktemp("hosts"), ADDRESSES, source) as site:
+        laptop = Laptop(site["laptop"])
+        laptop.set_up(key)
+        shutil.copy(released, laptop.home)
+        laptop.install()
+        laptop("echo 'StrictHostKeyChecking accept-new' >.ssh/config")
+        for host in (site["m1"], site["n1"]):
+            packages.prepare(host)
+            admit(host, key)
+        shown(laptop, f"kybern cluster up root@{ADDRESSES['m1']} root@{ADDRESSES['n1']} {PATIENT}")
+        laptop("mv .local released")
+        shutil.copy(wheel, laptop.home)
+        laptop.install()
+        yield site
+
+
+def test_released_machines_are_asked_and_removed(site: Site) -> None:
+    laptop = Laptop(site["laptop"])
+    assert "(this computer)" in shown(laptop, "kybern cluster lock-out", fails=True)
+    assert "API does not answer" not in shown(laptop, "kybern cluster destroy --dry-run --keep-volumes")
+    said = shown(laptop, "kybern cluster remove n1 --yes")
+    assert "n1: moving its pods" in said
+    assert "may still work" not in said
+
+
+def test_the_upgraded_master_lets_a_node_join(site: Site) -> None:
+    laptop = Laptop(site["laptop"])
+    assert "m1: from 0.3.0+" in shown(laptop, "kybern cluster upgrade")
+    shown(laptop, f"kybern {ADD}")
+    assert "(this computer)" in shown(laptop, "kybern cluster lock-out", fails=True)
+    assert "API does not answer" not in shown(laptop, "kybern cluster destroy --dry-run --keep-volumes")
+    assert site["n1"]("ls /opt").split().count("kybern.previous") == 0
+
+
+def test_the_step_of_a_finding_works_on_the_laptop(site: Site) -> None:
+    laptop = Laptop(site["laptop"])
+    restart = typed("kybern cluster exec --all -- systemctl restart kybern-node")
+    assert restart in laptop("kybern config set node_port_last=32000")
+    step = restart.replace("--all", "n1")
+    laptop.wait_until(f"kybern status | grep -F '{step}'")
+    laptop.wait_until(f"kybern why node/n1 | grep -F '{step}'")
+    shown(laptop, step)
+    laptop.wait_until(f"! kybern status | grep -F '{step}'")
+    shown(laptop, restart)
+    laptop.wait_until("kybern status && ! kybern status | grep SettingsPending")
+    assert "SchedulingDisabled" in shown(
+        laptop, "kybern cluster exec n1 -- kybern reset --drain-only; kubectl get nodes"
+    )
+
+
+def test_the_released_client_still_manages_the_machines(site: Site) -> None:
+    laptop = Laptop(site["laptop"])
+    shown(laptop, f"{RELEASED} cluster up")
+    assert "API does not answer" not in shown(laptop, f"{RELEASED} cluster destroy --dry-run --keep-volumes")
+    assert "n1: moving its pods" in shown(laptop, f"{RELEASED} cluster remove n1 --yes")
+
+
+def test_the_installer_keeps_the_version_that_has_served_last(site: Site) -> None:
+    m1, kept = site["m1"], "/opt/kybern.previous"
+
+    def install(build: str) -> None:
+        source = m1.root / CHECKOUT
+        packages.edited(next(source.glob(packages.WHEEL)), source, {"kybern/BUILD": build})
+        m1("deploy/install.sh kybern-*.whl", timeout=600)
+
+    install("second")
+    assert ".yaml" not in m1(f"ls {kept}/settings")
+    m1("systemctl restart kybern-store kybern-master kybern-node")
+    m1.wait_until("test $(kybern status | grep -c 'Serving.*+second') = 3")
+    install("third")
+    assert m1(f"{kept}/bin/python {kept}/bin/kybern --version").strip().endswith("+second")
+    m1(f"rm -r {kept}; deploy/install.sh kybern-*.whl && test ! -e {kept}", timeout=600)
+
+
+def test_a_master_without_a_majority_says_how_far_its_log_goes(site: Site) -> None:
+    m1 = site["m1"]
+    assert "has a majority" in m1.run("kybern call log-position").stderr
+    m1("systemctl stop kybern-store")
+    assert min(json.loads(m1("kybern call log-position")).values()) > 0
+    m1("systemctl is-active kybern-store && systemctl is-active kybern-master")

@@ -1,0 +1,144 @@
+"""How this computer asks a machine and runs the user's commands there, with stand-ins for the machine's `kybern`."""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import os
+import re
+import subprocess
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Any, get_args
+
+import pytest
+
+from kybern.admin.fleet import calling, executing, upgrade_conditions
+from kybern.admin.fleet.shell import Files, HostError, Shell, resource
+from kybern.admin.fleet.ssh import Connections
+from kybern.admin.host.calls import Ability, Invitation, LogPosition
+from kybern.errors import UserError
+from tests.manual import ROOT
+
+# The late 0.2.0, which has neither `kybern call` nor `kybern user`, and whose reset cannot keep volumes.
+RELEASED = """case "$*" in
+    "reset --help" | "reset --drain-only --help") echo Usage ;;
+    "token create --ttl 30m --master") echo sudo kybern join master --master 192.0.2.1 --token a.b --ca sha256:c ;;
+    "master recover --dry-run") echo "  last entry  800 of term 10" ;;
+    *) exit 2 ;;
+    esac"""
+
+
+class Machine(Shell):
+    """Runs scripts in a folder of its own, where `kybern` is the given script."""
+
+    def __init__(self, folder: Path, kybern: str = "", name: str = "m1") -> None:
+        super().__init__(name)
+        self.folder = folder / name
+        (self.folder / "home").mkdir(parents=True)
+        (self.folder / "kybern").write_text(f"#!/bin/sh\n{kybern}\n")
+        (self.folder / "kybern").chmod(0o755)
+
+    async def lines(self, script: str, files: Files | None = None, **_: Any) -> AsyncGenerator[str, None]:
+        for name, content in (files or {}).items():
+            (self.folder / name).write_bytes(content)
+        environment = {"PATH": f"{self.folder}:{os.defpath}", "HOME": str(self.folder / "home")}
+        done = await asyncio.to_thread(
+            subprocess.run, ["bash", "-ec", script], cwd=self.folder, env=environment, capture_output=True, text=True
+        )
+        for line in filter(None, done.stdout.splitlines()):
+            yield line
+        self._check(done.returncode, (done.stdout + done.stderr).splitlines())
+
+
+async def test_a_machine_that_has_the_call_is_asked_nothing_else(tmp_path):
+    machine = Machine(tmp_path, """[ "$*" = "call abilities" ] && cat""")
+    assert await calling.abilities(machine, "users") == {"users"}
+
+
+async def test_a_released_machine_gives_the_same_answers(tmp_path):
+    machine = Machine(tmp_path, RELEASED)
+    assert await calling.abilities(machine, *get_args(Ability)) == {"reset", "drain-only"}
+    assert await calling.ask(machine, "invite", Invitation, True) == Invitation("192.0.2.1", "sha256:c", "a.b")
+    assert await calling.ask(machine, "log-position", LogPosition) == LogPosition(term=10, index=800)
+    with pytest.raises(HostError, match="lacks the call read-encryption"):
+        await calling.ask(machine, "read-encryption", dict)
+
+
+@pytest.mark.parametrize("kybern", ['[ "$1" != call ]', '[ "$1" != call ] || exit 2; exit 1'])
+async def test_a_failure_is_not_taken_for_an_older_version(tmp_path, kybern):
+    with pytest.raises(HostError, match="m1: failed"):
+        await calling.abilities(Machine(tmp_path, kybern), "keep-volumes")
+
+
+async def test_an_error_does_not_quote_the_result(tmp_path):
+    with pytest.raises(HostError, match="broken") as raised:
+        await calling.ask(Machine(tmp_path, """echo '{"token": "secret"}'; echo broken >&2; exit 1"""), "invite", dict)
+    assert "secret" not in str(raised.value)
+
+
+async def test_a_machine_says_which_conditions_of_the_upgrade_notes_it_meets(tmp_path):
+    script = resource("upgrade_conditions.sh").decode()
+    assert tuple(re.findall(r"(?m)^holds (\S+)", script)) == upgrade_conditions.OF_MACHINE
+    machine = Machine(tmp_path)
+    for release, expected in (("5.4.0-9", {"before-linux-5.10"}), ("6.2.0", set()), ("6.12.1+deb13", {"linux-6.12"})):
+        said = await machine.ask(f"uname() {{ echo {release}; }}\n{script}")
+        assert {word for word in said.split() if "linux" in word} == expected
+
+
+async def test_a_command_gets_its_words_as_they_are_and_starts_in_the_home_folder(tmp_path):
+    said, reached = list[str](), Connections({"m1": Machine(tmp_path)}, {"m2": HostError("m2: no route")})
+    command = ["sh", "-c", 'echo "$1" >&2; touch kept; exit 75', "-", "$(id); 'a b'"]
+    assert await executing.execute("m1", command, reached, said.append, print) == 75
+    assert (said, (tmp_path / "m1/home/kept").exists()) == (["$(id); 'a b'"], True)
+    with pytest.raises(UserError, match="m2: no route; nothing was run"):
+        await executing.execute(None, ["true"], reached, print, print)
+
+
+async def test_a_command_for_all_machines_stops_at_the_first_failure(tmp_path):
+    scripts, said = {"m1": "echo fine", "m2": "exit 3", "m3": "echo fine"}, list[str]()
+    reached = Connections({name: Machine(tmp_path, script, name) for name, script in scripts.items()}, {})
+    assert await executing.execute(None, ["kybern"], reached, said.append, said.append) == 3
+    assert said == ["m1: fine", "The command has failed on m2, and was not run on m3."]
+
+
+def sources() -> dict[str, ast.Module]:
+    """The modules that run scripts on machines, except the one for released versions."""
+    files = (path for folder in ("admin", "cli") for path in (ROOT / "kybern" / folder).rglob("*.py"))
+    texts = {path.name: text for path in files if "fleet.shell import" in (text := path.read_text())}
+    return {name: ast.parse(text) for name, text in texts.items() if name != "legacy.py"}
+
+
+def test_no_python_is_sent_and_no_help_is_read():
+    forbidden = re.compile(r"python|\.py\b|--help|__file__", re.IGNORECASE)
+    found = {path.name for path in (ROOT / "kybern/admin/fleet").glob("*.sh") if "python" in path.read_text()}
+    for name, module in sources().items():
+        docstrings = {node.value for node in ast.walk(module) if isinstance(node, ast.Expr)}
+        for node in (node for node in ast.walk(module) if node not in docstrings):
+            if isinstance(node, ast.Constant | ast.Name | ast.Attribute):
+                found |= {name} if forbidden.search(ast.unparse(node)) else set()
+    # An upgrade runs the installer of the wheel that it installs.
+    assert found == {"upgrading.py"}
+
+
+def test_nothing_is_picked_out_of_what_a_command_prints_for_people():
+    picking = re.compile(r"\bre\.\w+\(|\.(split|r?partition|index|find|startswith|endswith)\(")
+    found = {
+        f"{name} {function.name}"
+        for name, module in sources().items()
+        for function in ast.walk(module)
+        if isinstance(function, ast.AsyncFunctionDef)
+        and re.search(r"(?<!calling)(?<!remote)\.(ask|lines)\(", text := ast.unparse(function))
+        and picking.search(text)
+    }
+    # These read the output of scripts that this computer has sent.
+    of_own_scripts = {
+        "destroying.py _volume_warnings",
+        "facts.py look",
+        "network.py try_out",
+        "network.py dial",
+        "executing.py _run",
+        "upgrade_notes.py _look",
+    }
+    # These take the id from a token, and leave lines out of an error and of the progress that they pass on.
+    assert found - of_own_scripts == {"masters.py invitation", "calling.py ask", "upgrading.py upgrade"}

@@ -54,8 +54,9 @@ class _Change:
     old: Document | None
 
 
-@dataclass
+@dataclass(eq=False)
 class _Watcher:
+    resource: Resource
     queue: asyncio.Queue[_Change | errors.StatusError] = field(default_factory=asyncio.Queue)
 
 
@@ -92,7 +93,7 @@ class FakeClient(Client):
 
     def all(self, resource: Resource) -> list[Document]:
         """Every stored object of a resource, in order of creation."""
-        return [_copy(d) for (r, _), d in self._objects.items() if r == resource]
+        return [_copy(d) for d in self._of(resource)]
 
     def fail_next(self, verb: str, error: Exception, times: int = 1) -> None:
         """Make the next calls of a verb (`get`, `create`, ...; `*` for any) raise `error` and change nothing."""
@@ -120,7 +121,7 @@ class FakeClient(Client):
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
         await self._enter("list")
         chosen = _Selection(resource, namespace, labels, fields)
-        items = [_encode(d) for (r, _), d in self._objects.items() if r == resource and chosen.matches(d)]
+        items = [_encode(d) for d in self._of(resource) if chosen.matches(d)]
         return ListResult(items, self.revision)
 
     @override
@@ -131,9 +132,9 @@ class FakeClient(Client):
         if since < self._compacted:
             raise errors.expired(f"too old resource version: {since} ({self._compacted})")
         chosen = _Selection(resource, namespace, labels, fields)
-        watcher = _Watcher()
+        watcher = _Watcher(resource)
         for change in self._history:
-            if change.revision > since:
+            if change.revision > since and change.resource == resource:
                 watcher.queue.put_nowait(change)
         self._watchers.append(watcher)
         try:
@@ -142,8 +143,7 @@ class FakeClient(Client):
                 change_or_error = await watcher.queue.get()
                 if isinstance(change_or_error, errors.StatusError):
                     raise change_or_error
-                if change_or_error.resource == resource:
-                    yield [chosen.event(change_or_error)]
+                yield [chosen.event(change_or_error)]
         finally:
             self._watchers.remove(watcher)
 
@@ -284,6 +284,10 @@ class FakeClient(Client):
         if self._failures and self._failures[0][0] in (verb, "*"):
             raise self._failures.popleft()[1]
 
+    def _of(self, resource: Resource) -> Sequence[Document]:
+        plural = resource.plural
+        return [d for (r, _), d in self._objects.items() if r.plural == plural and r == resource]
+
     def _find(self, resource: Resource, key: Key) -> Document:
         stored = self._objects.get((resource, key))
         if stored is None:
@@ -356,8 +360,11 @@ class FakeClient(Client):
 
     def _publish(self, change: _Change) -> None:
         self._history.append(change)
+        # Controllers have a hundred watches, and comparing names is much quicker than comparing resources.
+        plural = change.resource.plural
         for watcher in self._watchers:
-            watcher.queue.put_nowait(change)
+            if watcher.resource.plural == plural and watcher.resource == change.resource:
+                watcher.queue.put_nowait(change)
 
 
 _POLICIES = {Propagation.FOREGROUND: "foregroundDeletion", Propagation.ORPHAN: "orphan"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 from collections.abc import Mapping, Sequence
+from functools import cache
 from typing import Any
 
 from msgspec import inspect
@@ -17,13 +18,19 @@ from kybern.duration import parse_duration
 KeyPath = tuple[str, ...]
 
 
+@cache
+def cluster_type() -> inspect.Type:
+    """The type of all settings. Describing it evaluates every annotation of every model."""
+    return inspect.type_info(Cluster)
+
+
 def resolve(name: str) -> tuple[KeyPath, inspect.Type]:
     """The keys that a dotted name stands for, and the type of its value. Keys of a mapping may contain dots.
 
     Raises:
         ValueError: when there is no such setting.
     """
-    words, path, kind = name.removeprefix("cluster.").split("."), list[str](), _plain(inspect.type_info(Cluster))
+    words, path, kind = name.removeprefix("cluster.").split("."), list[str](), _plain(cluster_type())
     while words:
         if isinstance(kind, inspect.DictType):
             kind = _plain(kind.value_type)

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-from msgspec import inspect
 
 from kybern.config import changes, paths, yaml_file
 from kybern.config.loading import to_builtins
@@ -111,7 +110,7 @@ def known(stored: Mapping[str, Any]) -> Document:
 
     Those of a later version are left out, and a number beyond this version's bounds counts as the nearest one within.
     """
-    return dict(paths.known_fields(stored, inspect.type_info(Cluster)))
+    return dict(paths.known_fields(stored, paths.cluster_type()))
 
 
 def check_change(base: Cluster, old: Cluster, new: Cluster) -> None:

@@ -17,9 +17,10 @@ def parse(data: bytes) -> Any:
     Raises:
         ValueError: naming the line and the cause.
     """
-    check(data)
+    nodes = _checked_nodes(data)
     try:
-        return next((document for document in yaml.safe_load_all(data) if document is not None), None)
+        documents = map(yaml.constructor.SafeConstructor().construct_document, nodes)
+        return next((document for document in documents if document is not None), None)
     except (yaml.YAMLError, ValueError) as error:
         raise ValueError(_one_line(error)) from error
 
@@ -30,6 +31,8 @@ def refuse_aliases(data: bytes) -> None:
     Raises:
         ValueError: naming the line.
     """
+    if b"*" not in data:
+        return
     with contextlib.suppress(yaml.YAMLError):
         aliases = (token for token in yaml.scan(data, yaml.SafeLoader) if isinstance(token, yaml.AliasToken))
         if (token := next(aliases, None)) is not None:
@@ -44,8 +47,12 @@ def check(data: bytes) -> None:
     Raises:
         ValueError: naming the line and the cause.
     """
+    _checked_nodes(data)
+
+
+def _checked_nodes(data: bytes) -> list[yaml.Node]:
     try:
-        documents = [node for node in yaml.compose_all(data, yaml.SafeLoader) if node.value != ""]
+        nodes = list(yaml.compose_all(data, yaml.SafeLoader))
     except yaml.reader.ReaderError as error:
         form = "YAML" if error.encoding == "unicode" else "a text in UTF-8"
         raise ValueError(f"it is not {form} (at position {error.position}: {error.reason})") from error
@@ -54,11 +61,13 @@ def check(data: bytes) -> None:
         raise ValueError(f"it is not YAML: {_one_line(error)}{hint}") from error
     except RecursionError as error:
         raise ValueError("its values are nested too deeply") from error
+    documents = [node for node in nodes if node.value != ""]
     if len(documents) > 1:
         raise ValueError(f"line {documents[1].start_mark.line + 1}: a second document begins; remove the `---`")
     for document in documents:
         for problem in _duplicates(document, "", set()):
             raise ValueError(problem)
+    return nodes
 
 
 def _duplicates(node: yaml.Node, path: str, visited: set[int]) -> Iterator[str]:

@@ -68,7 +68,7 @@ def test_the_file_holds_for_what_is_not_stored():
         ("- event_ttl", "must be a mapping"),
         ("a: &a [1]\nb: *a", "line 2: aliases are not allowed"),
         pytest.param("#" * (settings.MAX_BYTES + 1), "at most 128 KiB", id="too-long"),
-        pytest.param("[" * 5000, "nested", id="too-deep"),
+        pytest.param("[" * 600, "nested", id="too-deep"),
         ("load_balancer_addresses: [10.96.3.0/28]", "overlap"),
         ("pod_transport: cni", "to or from cni"),
         ("node_grace_period: 1\nnode_lease_interval: 0.2", "at least 3 seconds"),

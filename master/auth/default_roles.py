@@ -112,7 +112,7 @@ def reconcile_role(current: Document, desired: Document) -> Document | None:
     if "rules" in desired:
         rules = current.get("rules") or []
         owned = [_view(r) for r in rules]
-        new["rules"] = rules + [r for r in desired["rules"] if uncovered(owned, [_view(r)])]
+        new["rules"] = rules + [r for r in desired["rules"] if r not in rules and uncovered(owned, [_view(r)])]
     if "aggregationRule" in desired:
         existing_selectors = (current.get("aggregationRule") or {}).get("clusterRoleSelectors") or []
         more = [s for s in desired["aggregationRule"]["clusterRoleSelectors"] if s not in existing_selectors]

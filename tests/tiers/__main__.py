@@ -16,7 +16,7 @@ from lab.paths import kybern_home
 from lab.system import ADMIN_PATH
 from tests.needs import obstacle
 from tests.tiers.parts import PARTS, TIERS
-from tests.tiers.report import succeeded, summary
+from tests.tiers.report import clock, succeeded, summary
 from tests.tiers.running import Run
 
 
@@ -60,7 +60,8 @@ def main() -> int:
             signal.signal(number, lambda *_: run.interrupt())
     with netns_mount_removed():
         run.run()
-    run.say("interrupted: the results are incomplete\n" if run.interrupted else "finished\n")
+    finished = f"finished, with {clock(sum(report.cpu_time for report in run.reports))} of CPU time\n"
+    run.say("interrupted: the results are incomplete\n" if run.interrupted else finished)
     text = summary(run.reports, in_ci=in_ci)
     (folder / "summary.txt").write_text(text + "\n")
     print(text)

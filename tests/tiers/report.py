@@ -17,6 +17,8 @@ class PartReport:
 
     part: Part
     collected: int = 0
+    # Seconds, with the processes that it has waited for. A lab's daemons are not among those.
+    cpu_time: float = 0.0
     results: dict[str, Result] = field(default_factory=dict)
     kept_folders: list[Path] = field(default_factory=list)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -24,6 +25,11 @@ PROGRESS_INTERVAL = 20.0
 # How much of a failure is printed. The part's log has the rest.
 MAX_LINES = 60
 MAX_LINE_LENGTH = 1000
+
+
+def _cpu_time_of_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 class Job:
@@ -67,7 +73,10 @@ class Job:
 
     def poll(self) -> tuple[list[Result], bool]:
         """The results since the last call, and whether the part has ended."""
+        # Reaping a process adds its CPU time to that of our children.
+        before = _cpu_time_of_children()
         code = self._process.poll()
+        self.report.cpu_time += _cpu_time_of_children() - before
         results = self._read_events()
         if code is not None:
             if result := self._result_of_process(code):
@@ -169,4 +178,5 @@ class Run:
                 self.say("\n".join([f"FAILED {result.test or name}", *lines]))
         if ended:
             self._running.remove(job)
-            self.say(f"{name} took {clock(time.monotonic() - job.began)}: {totals([job.report])}")
+            took = f"{clock(time.monotonic() - job.began)} ({clock(job.report.cpu_time)} of CPU time)"
+            self.say(f"{name} took {took}: {totals([job.report])}")

@@ -82,6 +82,13 @@ def test_a_run_in_which_no_test_ran_has_failed(run):
     assert not succeeded(run("def test_good(): raise UnmetNeedError('no root')"), in_ci=False)
 
 
+def test_a_part_is_charged_with_its_own_cpu_time(tmp_path):
+    busy = "import time\nwhile time.process_time() < 0.2: pass"
+    running = Run([Part("busy", ("python", "-c", busy)), Part("absent", ("no-such-program",))], 1, tmp_path)
+    running.run()
+    assert running.reports[0].cpu_time >= 0.2 > running.reports[1].cpu_time
+
+
 def test_a_missing_program_fails_its_part_and_no_other(tmp_path):
     running = Run([Part("absent", ("no-such-program",)), Part("present", ("python", "-V"))], 2, tmp_path)
     running.run()

@@ -42,9 +42,10 @@ $(VENV)/.run: pyproject.toml constraints.txt hatch_build.py $(PROTO)
 	@$(BIN)/python -m kybern.host.restic >/dev/null || echo "backups will not work in the lab" >&2
 	@touch $@
 
+# Tests import a small part of these packages, so Python compiles only that, at its first use.
 $(VENV)/.dev: $(VENV)/.run
 	@echo "... tools for development and tests" >&2
-	@set -o pipefail; $(PIP) install --editable '.[dev]' 2>&1 | $(SHORT)
+	@set -o pipefail; $(PIP) install --no-compile --editable '.[dev]' 2>&1 | $(SHORT)
 	@touch $@
 
 venv: $(VENV)/.dev ## Make the virtual environment

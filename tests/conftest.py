@@ -7,20 +7,26 @@ import pytest
 
 from kybern.problems import PROBLEMS, Problems
 from tests.needs import pytest_runtest_setup
+from tests.seeds import pytest_sessionstart
 from tests.task_guard import crashes, pytest_configure, pytest_runtest_teardown
 
-__all__ = ["crashes", "pytest_configure", "pytest_runtest_setup", "pytest_runtest_teardown"]
+__all__ = ["crashes", "pytest_configure", "pytest_runtest_setup", "pytest_runtest_teardown", "pytest_sessionstart"]
 
 # A failed `assert` in a helper module shows its values, as one in a test does.
 pytest.register_assert_rewrite("tests.conformance", "tests.integration", "tests.lab", "tests.property", "tests.unit")
 
 
-def pytest_collection_finish():
-    """Modules and collected tests live to the end, so the garbage collector need not look at them again."""
-    gc.collect()
-    gc.freeze()
-    # The daemons collect young objects as seldom.
-    gc.set_threshold(20_000)
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and collected tests live to the end, so the garbage collector need not look at them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        # The daemons collect young objects as seldom.
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)
@@ -40,6 +46,5 @@ def own_problems():
 @pytest.fixture
 def frozen_heap():
     """As in a daemon (`tune_gc`): a full collection of what all other tests hold would count as a stall."""
+    gc.collect()
     gc.freeze()
-    yield
-    gc.unfreeze()

@@ -7,10 +7,21 @@ from collections.abc import Sequence
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 # With this variable, property tests try all their examples. A part of `make test-slow` sets it.
 ALL_EXAMPLES = "KYBERN_ALL_EXAMPLES"
 _QUICK_SHARE = 0.25
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Only the runs that search widely draw examples from the literals in our source too.
+
+    Hypothesis parses every imported module for them, and a test's examples then depend on which files were collected.
+    It has no setting for this.
+    """
+    if session.config.getoption("--hypothesis-profile") == "ci" and not os.environ.get(ALL_EXAMPLES):
+        vars(providers)["is_local_module_file"] = lambda _path: False
 
 
 def tiered(cases: Sequence[object], quick: int = 1) -> list[object]:

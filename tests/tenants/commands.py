@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from tests.tenants.sources import is_constant
 
@@ -18,9 +18,9 @@ _VALIDATED = re.compile(r"argument\(.*|(?:.*\.)?namespace|(?:pod|node|claim|volu
 _NO_OPTION = re.compile(r"str\((?:about|where|named|owner|definition|ref\(.*\))\)|patch|labels\(.*")
 
 
-def unvalidated_parts(tree: ast.AST) -> Iterator[ast.expr]:
+def unvalidated_parts(nodes: Iterable[ast.AST]) -> Iterator[ast.expr]:
     """The expressions that could add an option or shell syntax to a command."""
-    for node in ast.walk(tree):
+    for node in nodes:
         match node:
             case ast.Call(func=ast.Name(id=name)) if name in _BUILDERS:
                 yield from _of_words(node.args[_BUILDERS[name] :])

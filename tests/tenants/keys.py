@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from tests.tenants.sources import listed
 
@@ -20,9 +20,9 @@ def listed_keys() -> Iterator[tuple[str, str, str]]:
         yield from ((writer, place, key) for key in keys.split())
 
 
-def named_keys(tree: ast.AST) -> Iterator[str]:
+def named_keys(nodes: Iterable[ast.AST]) -> Iterator[str]:
     """Every text that has the form of a key with a domain, and every literal that is looked up as a key."""
-    for node in ast.walk(tree):
+    for node in nodes:
         match node:
             case ast.Constant(value=str(text)) if _KEY.fullmatch(text) and not _API_VERSION.fullmatch(text):
                 yield text

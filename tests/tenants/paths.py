@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from tests.tenants.sources import is_constant
 
@@ -14,9 +14,9 @@ _SYSTEM_FOLDER = re.compile(r"/(?:dev|etc|mnt|opt|proc|run|sys|tmp|usr|var)/")
 _FOLDER_VARIABLE = re.compile(r"(?:folder|directory|dir|root|parent|point|path)$", re.IGNORECASE)
 
 
-def unvalidated_parts(tree: ast.AST) -> Iterator[ast.expr]:
+def unvalidated_parts(nodes: Iterable[ast.AST]) -> Iterator[ast.expr]:
     """The variable parts of paths that `below` does not build. A syntax tree has no types, so divisors count too."""
-    return (part for node in ast.walk(tree) for part in _joined(node) if not is_constant(part))
+    return (part for node in nodes for part in _joined(node) if not is_constant(part))
 
 
 def _joined(node: ast.AST) -> list[ast.expr]:

@@ -9,12 +9,17 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def modules(*folders: str) -> Iterator[tuple[str, ast.Module]]:
-    """The path and the tree of each module in the folders, without generated code."""
+def modules(*folders: str) -> Iterator[tuple[str, list[ast.AST]]]:
+    """The path and the nodes of each module in the folders, without generated code."""
     for folder in folders:
         for path in sorted((ROOT / folder).rglob("*.py")):
             if not path.is_relative_to(ROOT / "kybern/pb"):
-                yield str(path.relative_to(ROOT)), ast.parse(path.read_bytes())
+                yield str(path.relative_to(ROOT)), nodes_of(path.read_bytes())
+
+
+def nodes_of(source: str | bytes) -> list[ast.AST]:
+    """Every node of a module's syntax tree, beginning with the module."""
+    return list(ast.walk(ast.parse(source)))
 
 
 def is_constant(node: ast.expr) -> bool:

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 import ast
+from dataclasses import dataclass, field
 
 import pytest
 
 from tests.tenants import commands, keys, paths
-from tests.tenants.sources import listed, modules
+from tests.tenants.sources import listed, modules, nodes_of
+
+_SUGGESTS_COMMANDS = ("kybern/explain/", "master/", "node/")
+_MATCHES_TENANTS_TEXT = ("kybern/explain/", "kybern/backups/", "kybern/api/helpers/", "master/", "node/")
 
 
-def test_the_node_builds_paths_from_validated_names() -> None:
-    parts = {f"{path}: {ast.unparse(part)}" for path, tree in modules("node") for part in paths.unvalidated_parts(tree)}
-    unlisted = parts.difference(listed("paths.txt"))
-    assert not unlisted, "use below(folder, FileName(...)), or give the reason in tests/tenants/paths.txt"
+@dataclass
+class Found:
+    """What the checks have found in the source."""
 
-
-def test_suggested_commands_are_built_from_validated_parts() -> None:
-    trees = modules("kybern/explain", "master", "node")
-    parts = {f"{path}: {ast.unparse(part)}" for path, tree in trees for part in commands.unvalidated_parts(tree)}
-    unlisted = parts.difference(listed("commands.txt"))
-    assert not unlisted, "use argument(...), or give the reason in tests/tenants/commands.txt"
+    path_parts: set[str] = field(default_factory=set)
+    command_parts: set[str] = field(default_factory=set)
+    users_of_re: set[str] = field(default_factory=set)
+    readers_of_events: set[str] = field(default_factory=set)
+    keys: set[str] = field(default_factory=set)
 
 
 def imports_re(node: ast.AST) -> bool:
@@ -30,20 +32,46 @@ def imports_re(node: ast.AST) -> bool:
     return isinstance(node, ast.Import) and any(alias.name == "re" for alias in node.names)
 
 
-def test_only_listed_modules_use_backtracking_patterns() -> None:
-    trees = modules("kybern/explain", "kybern/backups", "kybern/api/helpers", "master", "node")
-    unlisted = {path for path, tree in trees if any(map(imports_re, ast.walk(tree)))}.difference(listed("patterns.txt"))
-    assert not unlisted, "use RE2, or see tests/tenants/patterns.txt"
+@pytest.fixture(scope="module")
+def found() -> Found:
+    """Parsing takes seconds, and all trees together would take much memory, so the checks share one pass."""
+    found = Found()
+    for path, nodes in modules("kybern", "master", "node"):
+        found.keys.update(keys.named_keys(nodes))
+        if path.startswith("node/"):
+            found.path_parts.update(f"{path}: {ast.unparse(part)}" for part in paths.unvalidated_parts(nodes))
+        if path.startswith(_SUGGESTS_COMMANDS):
+            found.command_parts.update(f"{path}: {ast.unparse(part)}" for part in commands.unvalidated_parts(nodes))
+        if path.startswith(_MATCHES_TENANTS_TEXT) and any(map(imports_re, nodes)):
+            found.users_of_re.add(path)
+        if path.startswith("kybern/explain/") and "'EVENTS'" in ast.dump(nodes[0]):
+            found.readers_of_events.add(path)
+    return found
 
 
-def test_explainers_read_events_only_through_the_cluster_state() -> None:
-    readers = {path for path, tree in modules("kybern/explain") if "'EVENTS'" in ast.dump(tree)}
-    assert readers == {"kybern/explain/cluster_state.py"}
+def test_the_node_builds_paths_from_validated_names(found: Found) -> None:
+    unlisted = found.path_parts.difference(listed("paths.txt"))
+    assert found.path_parts
+    assert not unlisted, "use below(folder, FileName(...)), or give the reason in tests/tenants/paths.txt"
 
 
-def test_every_key_that_the_code_names_is_listed_with_its_writer() -> None:
-    named = {key for _, tree in modules("kybern", "master", "node") for key in keys.named_keys(tree)}
-    assert named == {key for _, _, key in keys.listed_keys()}, "update tests/tenants/keys.txt"
+def test_suggested_commands_are_built_from_validated_parts(found: Found) -> None:
+    unlisted = found.command_parts.difference(listed("commands.txt"))
+    assert found.command_parts
+    assert not unlisted, "use argument(...), or give the reason in tests/tenants/commands.txt"
+
+
+def test_only_listed_modules_use_backtracking_patterns(found: Found) -> None:
+    assert found.users_of_re
+    assert not found.users_of_re.difference(listed("patterns.txt")), "use RE2, or see tests/tenants/patterns.txt"
+
+
+def test_explainers_read_events_only_through_the_cluster_state(found: Found) -> None:
+    assert found.readers_of_events == {"kybern/explain/cluster_state.py"}
+
+
+def test_every_key_that_the_code_names_is_listed_with_its_writer(found: Found) -> None:
+    assert found.keys == {key for _, _, key in keys.listed_keys()}, "update tests/tenants/keys.txt"
     assert {writer for writer, _, _ in keys.listed_keys()} == {"tenant", "owner", "server", "node", "cluster", "none"}
 
 
@@ -64,5 +92,5 @@ def test_every_key_that_the_code_names_is_listed_with_its_writer() -> None:
     ],
 )
 def test_the_checks_tell_bad_code_from_good(find, bad: str, good: str) -> None:
-    assert list(find(ast.parse(bad)))
-    assert not list(find(ast.parse(good)))
+    assert list(find(nodes_of(bad)))
+    assert not list(find(nodes_of(good)))

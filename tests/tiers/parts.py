@@ -45,7 +45,7 @@ _UNIT = {
     "unit": ["tests/unit"],
     "property": ["tests/property"],
 }
-_CLUSTER = {"cluster": [f"tests/lab/cluster/test_{name}.py" for name in ("kubectl", "faults", "volume_backups")]}
+_CLUSTER = {"cluster": ["tests/lab/cluster/test_kubectl.py", "tests/lab/cluster/test_faults.py"]}
 _INTEGRATION = {
     "control-plane": ["tests/integration/apiserver", "tests/integration/control"],
     "integration": ["tests"],
@@ -61,13 +61,14 @@ _SLOW = {
     "upgrades": ["tests/lab/machines/test_upgrade.py"],
     "oldest-upgrade": ["tests/lab/machines/test_upgrade_under_load.py"],
     "tutorial": ["tests/lab/machines/test_tutorial.py"],
+    "volume-backups": ["tests/lab/cluster/test_volume_backups.py"],
     "store-commands": ["tests/conformance"],
     "network": ["tests/lab/network"],
     "browser": ["tests/integration/ui"],
     "guides": ["tests/lab/guides"],
 }
 # The slow parts that CI runs for every change.
-_CORE = ("guides", "tutorial", "upgrades", "browser")
+_CORE = ("guides", "tutorial", "upgrades", "volume-backups", "browser")
 # The parts that mostly wait begin early, so that no core is idle at the end.
 _QUICK_ORDER = ("unit-kybern", "unit-node", "cluster", "store", "integration", "control-plane", "unit", "property")
 _PATHS = _UNIT | _CLUSTER | _INTEGRATION | _SLOW

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+# Go would collect garbage several times while kubectl starts, which is a quarter of a short command's work.
+FEWER_COLLECTIONS = {"GOGC": "800"}
 
 
 def find_kubectl() -> str | None:
@@ -52,7 +54,7 @@ class KubectlRunner(ABC):
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env=self.environment(**environment),
+            env=self.environment(**FEWER_COLLECTIONS, **environment),
         )
         async with asyncio.timeout(60):
             out, err = await process.communicate(stdin.encode())

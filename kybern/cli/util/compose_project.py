@@ -33,7 +33,7 @@ from kybern.formatting import count, printable, several
 T = TypeVar("T")
 
 # Each needs a connection, and a TLS handshake takes more CPU time than ten requests.
-_MAX_PARALLEL_REQUESTS = 6
+MAX_PARALLEL_REQUESTS = 6
 _SCREEN_ROWS = 20
 _SCREEN_COLUMNS = 120
 _MAX_NAMED_SERVICES = 5
@@ -117,7 +117,7 @@ def run_with_client(access: Access, project: str, namespace: str, work: Callable
     """Do something with a project. Without a namespace, it is in its own."""
 
     async def act() -> T:
-        async with ObjectsClient(access, max_requests=_MAX_PARALLEL_REQUESTS) as api:
+        async with ObjectsClient(access, max_requests=MAX_PARALLEL_REQUESTS) as api:
             return await work(ProjectClient(api, project, namespace or project))
 
     return asyncio.run(act())

@@ -15,11 +15,10 @@ from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
 from kybern.client.interface import EventType, PatchType, WatchEvent
 from kybern.document import Document
-from master.apiserver.bootstrap.controller import BootstrapController
-from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.interface import Body, Deleted, DeleteOptions, Listed, ListOptions, Target, User, WatchOptions, WriteOptions
+from tests.integration.apiserver.bootstrapping import bootstrap
 
 ADMIN = User("kubernetes-admin", ("system:masters",))
 
@@ -43,8 +42,7 @@ class Api:
 
     async def bootstrap(self) -> None:
         """What every cluster has from the start, default roles included."""
-        own = LocalClient(self.handlers, users.APISERVER)
-        await BootstrapController(own, self.server.storage.store, self.server.cluster).make()
+        await bootstrap(self.server)
 
     async def create(
         self, resource: Resource, document: Mapping[str, Any], namespace: str = "default", **options: Any

@@ -19,7 +19,7 @@ from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.resources import Resource
-from kybern.cli.util.compose_project import format_notes, user_errors
+from kybern.cli.util.compose_project import MAX_PARALLEL_REQUESTS, format_notes, user_errors
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document
@@ -79,6 +79,6 @@ async def open_shop(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         serving(1) as world,
         world.reign("m1"),
         serve(world.server.handlers, world.server.authenticator, folder) as served,
-        ObjectsClient(read_access([served.kubeconfig()])) as client,
+        ObjectsClient(read_access([served.kubeconfig()]), max_requests=MAX_PARALLEL_REQUESTS) as client,
     ):
         yield Shop(world, ProjectClient(client, "shop", "shop"), folder, served.kubeconfig())

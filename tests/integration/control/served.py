@@ -16,11 +16,11 @@ from kybern.client.store import StoreClient
 from kybern.clock import LoopClock
 from kybern.config.models import Cluster, ControllersConfig
 from kybern.document import Document
-from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.leader_election import LeaderElectedComponents
+from tests.integration.apiserver.bootstrapping import bootstrap
 from tests.unit.master.cluster import CA, Agents, World, node
 
 SIGNING_KEY = ec.generate_private_key(ec.SECP256R1())
@@ -84,13 +84,19 @@ class ServedWorld(World):
 
 @contextlib.asynccontextmanager
 async def serving(
-    nodes: int = 2, *, clock: LoopClock | None = None, store: StoreClient | None = None, **agents: float
+    nodes: int = 2,
+    *,
+    clock: LoopClock | None = None,
+    store: StoreClient | None = None,
+    cluster: Cluster | None = None,
+    **agents: float,
 ) -> AsyncIterator[ServedWorld]:
     """An API server with nodes whose agents run; nobody leads yet."""
-    clock, store, cluster = clock or LoopClock(), store or MemoryStore(), Cluster(default_toleration_seconds=5)
+    clock, store = clock or LoopClock(), store or MemoryStore()
+    cluster = cluster or Cluster(default_toleration_seconds=5)
     async with ApiServer(store, cluster=cluster, signing_key=SIGNING_KEY, clock=clock, rng=random.Random(1)) as server:
         world = ServedWorld(server, cluster, clock, **agents)
-        await BootstrapController(world.client, store, cluster).make()
+        await bootstrap(server)
         for number in range(1, nodes + 1):
             await world.join(f"n{number}")
         async with world.agents_running():

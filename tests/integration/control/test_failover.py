@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 import pytest
@@ -15,18 +14,15 @@ from kybern.api import resources
 from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, NOT_READY, UNREACHABLE
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
-from kybern.client.memory_store import MemoryStore
-from kybern.clock import LoopClock, run_virtual
+from kybern.clock import run_virtual
 from kybern.config.models import Cluster
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
-from master.apiserver.bootstrap.controller import BootstrapController
-from master.apiserver.server import ApiServer
 from master.controllers.nodes import power_off
 from master.controllers.nodes.legacy_tolerations import rewrite_at_start
 from tests.integration.control.power_off import HOOKED, Switch
-from tests.integration.control.served import SIGNING_KEY, ServedWorld
+from tests.integration.control.served import ServedWorld, serving
 from tests.integration.control.workloads import CLAIMS, JOBS, SETS, create, kind, template
 from tests.seeds import tiered
 from tests.unit.master.cluster import NAMESPACE, is_ready
@@ -36,17 +32,9 @@ OUT_OF_SERVICE = {"key": "node.kubernetes.io/out-of-service", "value": "nodeshut
 Start = Callable[[ServedWorld], Awaitable[object]]
 
 
-@contextlib.asynccontextmanager
-async def cluster(**settings: Any) -> AsyncIterator[ServedWorld]:
+def cluster(**settings: Any) -> contextlib.AbstractAsyncContextManager[ServedWorld]:
     """Only n1 so far, so that pods start there; nobody leads yet."""
-    clock, store, config = LoopClock(), MemoryStore(), Cluster(**settings)
-    async with ApiServer(store, cluster=config, signing_key=SIGNING_KEY, clock=clock, rng=random.Random(1)) as server:
-        world = ServedWorld(server, config, clock)
-        await BootstrapController(world.client, store, config).make()
-        await world.join("n1")
-        async with world.agents_running():
-            yield world
-    await store.close()
+    return serving(1, cluster=Cluster(**settings))
 
 
 async def lose_n1(world: ServedWorld, pods: int = 1, **n2: Any) -> set[str]:

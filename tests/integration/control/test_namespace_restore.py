@@ -80,7 +80,7 @@ async def cluster(tmp_path):
     async with (
         serving(0) as world,
         serve(world.server.handlers, world.server.authenticator, tmp_path) as served,
-        ObjectsClient(read_access([served.kubeconfig()])) as api,
+        ObjectsClient(read_access([served.kubeconfig()]), max_requests=4) as api,
     ):
         yield Cluster(world.client, api)
 

@@ -22,13 +22,13 @@ from kybern.images import push as client
 from kybern.images.manifests import digest_of
 from kybern.rpc.agents import AgentDialer
 from kybern.rpc.server import RpcServer
-from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.images.service import ImageService
 from master.rest.server import RestServer
 from node.images.service import BLOBS_FOLDER, BlobService
+from tests.integration.apiserver.bootstrapping import bootstrap
 from tests.integration.control.served import SIGNING_KEY
 from tests.integration.rest.serving import Served, make_config, node_tls, tls
 from tests.ports import free_port
@@ -67,7 +67,7 @@ class World:
             self._stack.push_async_callback(part.stop, 0)
         self.served = Served(rest, self.config, self.folder)
         self.access = read_access([self.served.kubeconfig()], "")
-        self.api = Api(self.access)
+        self.api = await self._stack.enter_async_context(Api(self.access))
 
     def grpc(self, certificate: str) -> GrpcClient:
         made = GrpcClient([self.config.grpc_address], tls(self.folder, certificate))
@@ -136,7 +136,7 @@ async def empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
         contextlib.AsyncExitStack() as stack,
     ):
         world = World(tmp_path, server, store, stack)
-        await BootstrapController(world.client, store, cluster).make()
+        await bootstrap(server)
         await world.start()
         yield world
     await store.close()

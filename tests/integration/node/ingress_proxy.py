@@ -33,12 +33,11 @@ from node.proxy.ingress.server import IngressServer
 from tests.needs import require
 from tests.ports import free_port
 from tests.unit.node.proxy.objects import service_document
+from tests.waiting import eventually_async
 
 
 async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(90):
-        while not await holds():  # noqa: ASYNC110 - another process decides
-            await asyncio.sleep(0.05)
+    await eventually_async(holds, timeout=90)
 
 
 class Proxy:

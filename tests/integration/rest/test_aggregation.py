@@ -26,7 +26,6 @@ from kybern.api.kinds.apiregistration import API_SERVICES
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.client.memory_store import MemoryStore
-from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.bootstrap.front_proxy import ClusterAuthenticationTrustController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -35,6 +34,7 @@ from master.controllers.api.namespaces import NamespaceController
 from master.rest.aggregation import availability
 from master.rest.aggregation.namespace_cleanup import sweep
 from master.rest.server import RestServer
+from tests.integration.apiserver.bootstrapping import bootstrap
 from tests.integration.rest.agent import FakeAgent, start_agent
 from tests.integration.rest.serving import Served, make_config, tls
 from tests.ports import free_port
@@ -155,7 +155,7 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
     agent = await start_agent(FakeAgent(), f"127.0.0.1:{agent_port}", tls(tmp_path, "node"))
     async with ApiServer(store) as server, listening(extension.answer, port, tmp_path):
         client = LocalClient(server.handlers, users.APISERVER)
-        await BootstrapController(client, store, server.cluster).make()
+        await bootstrap(server)
         await ClusterAuthenticationTrustController(client, config.client_tls, server.lookup).write()
         node = {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}]}
         node["daemonEndpoints"] = {"kubeletEndpoint": {"Port": agent_port}}  # type: ignore[assignment]

@@ -18,12 +18,12 @@ from kybern.client.objects import ObjectsClient
 from kybern.config.models import Cluster
 from kybern.explain.control_plane import ControlPlane
 from kybern.explain.fetch import fetch_and_explain
-from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth.users import APISERVER
 from master.health.monitor import HealthMonitor
 from master.rest.server import RestServer
+from tests.integration.apiserver.bootstrapping import bootstrap
 from tests.integration.control.served import SIGNING_KEY
 from tests.integration.rest.serving import Served, make_config
 
@@ -66,7 +66,7 @@ class Users:
 async def users(tmp_path, monkeypatch):
     store, config = MemoryStore(), make_config(tmp_path)
     async with ApiServer(store, cluster=Cluster(), signing_key=SIGNING_KEY) as server:
-        await BootstrapController(LocalClient(server.handlers, APISERVER), store, Cluster()).make()
+        await bootstrap(server)
         rest = RestServer(server.handlers, server.authenticator, config)
         await rest.start()
         yield Users(server, Served(rest, config, tmp_path), monkeypatch)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from tests.integration.store.members import command, configure_all, environment
 from tests.integration.store.serving import Certificates, Endpoint, etcdctl
+from tests.waiting import eventually_async
 
 
 async def start(file: Path, ready: Path, log: Path) -> asyncio.subprocess.Process:
@@ -35,9 +36,7 @@ class Daemons:
         )
 
     async def until_ready(self, name: str) -> None:
-        async with asyncio.timeout(60):
-            while not (self.folder / f"{name}.ready").exists():  # noqa: ASYNC110 - another process writes it
-                await asyncio.sleep(0.05)
+        await eventually_async((self.folder / f"{name}.ready").exists, f"{name} serves")
 
     async def statuses(self) -> dict[str, dict[str, int]]:
         """What each member that runs says of itself."""
@@ -54,11 +53,14 @@ class Daemons:
 
     async def leader(self) -> str:
         """The name of the leading member."""
-        async with asyncio.timeout(60):
-            while True:
-                for name, status in (await self.statuses()).items():
-                    if status.get("leader") == status["header"]["member_id"]:  # type: ignore[index]
-                        return name
+
+        async def leading() -> str | None:
+            for name, status in (await self.statuses()).items():
+                if status.get("leader") == status["header"]["member_id"]:  # type: ignore[index]
+                    return name
+            return None
+
+        return await eventually_async(leading, "a member leads", interval=0.2)
 
 
 @contextlib.asynccontextmanager

@@ -22,6 +22,7 @@ from lab.cluster.state import KYBERN_STORE, Lab
 from lab.cluster.status import healthy, status
 from lab.demo import Answers, count, request_node_port
 from lab.environment import environment
+from tests.integration.kubectl import FEWER_COLLECTIONS
 from tests.lab.labs import ROOT, LabCommand
 from tests.waiting import eventually
 
@@ -63,7 +64,7 @@ class Cluster:
     ) -> subprocess.CompletedProcess[str]:
         """Run kubectl to its end."""
         command = [str(self.program), f"--cache-dir={self.lab.folder / 'kubectl-cache'}", *words]
-        given = {**os.environ, "KUBECONFIG": str(self.lab.kubeconfig), **(environment or {})}
+        given = {**os.environ, **FEWER_COLLECTIONS, "KUBECONFIG": str(self.lab.kubeconfig), **(environment or {})}
         return subprocess.run(
             command, cwd=ROOT, env=given, input=stdin, capture_output=True, text=True, check=False, timeout=timeout
         )

@@ -49,6 +49,7 @@ class Watch:
     def find_spec(self, name, path=None, target=None):
         if name == "grpc":
             print(os.environ.get("GRPC_VERBOSITY"))
+            sys.exit()
 
 sys.meta_path.insert(0, Watch())
 importlib.import_module(sys.argv[1])

@@ -17,10 +17,11 @@ from kybern.client.kubeconfig import read_access
 from kybern.client.memory_store import MemoryStore
 from kybern.client.rest import Api
 from kybern.clock import SystemClock
-from kybern.config.models import Cluster, NodeConfig
+from kybern.config.models import Cluster, NodeConfig, Tls
 from kybern.images import push as client
 from kybern.images.manifests import digest_of
-from kybern.rpc.agents import AgentDialer
+from kybern.rpc.agents import AgentAddress, AgentDialer
+from kybern.rpc.connections import Connection, Options
 from kybern.rpc.server import RpcServer
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -44,6 +45,33 @@ class MovableClock(SystemClock):
         return super().now() + timedelta(seconds=self.skipped)
 
 
+class _KeptConnection(Connection):
+    async def close(self) -> None:
+        pass
+
+
+class KeepingDialer(AgentDialer):
+    """With `keeps`, it connects to each agent only once, which saves a test of many rounds most of its work.
+
+    That is not for tests of failures: closing its connection is what ends an interrupted call.
+    """
+
+    def __init__(self, tls: Tls, stack: contextlib.AsyncExitStack) -> None:
+        super().__init__(tls)
+        self.keeps = False
+        self._stack = stack
+        self._kept: dict[AgentAddress, Connection] = {}
+
+    async def connect(self, agent: AgentAddress, options: Options = (), **timeouts: float) -> Connection:
+        if not self.keeps:
+            return await super().connect(agent, options, **timeouts)
+        if agent not in self._kept:
+            connection = await super().connect(agent, options, **timeouts)
+            self._stack.push_async_callback(connection.close)
+            self._kept[agent] = _KeptConnection(connection.channel)
+        return self._kept[agent]
+
+
 class World:
     """The nodes n1, n2 and n3 are of this age order."""
 
@@ -52,9 +80,8 @@ class World:
         self.clock = MovableClock()
         self.config = make_config(folder)
         self.client = LocalClient(server.handlers, users.APISERVER)
-        self.images = ImageService(
-            self.config, server.settings, store, server.lookup, self.clock, AgentDialer(self.config.client_tls)
-        )
+        self.dialer = KeepingDialer(self.config.client_tls, stack)
+        self.images = ImageService(self.config, server.settings, store, server.lookup, self.clock, self.dialer)
         self.agents: dict[str, RpcServer] = {}
         self.blobs: dict[str, BlobService] = {}
 

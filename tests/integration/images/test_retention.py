@@ -28,6 +28,7 @@ TTL = Cluster().image_ttl
 @pytest.fixture
 async def builds(world):
     """The builds app:1 to app:4, an hour apart, in a cluster that keeps one."""
+    world.dialer.keeps = True
     world.server.settings.set(Cluster(image_keep_last=1))
     for number in range(1, 5):
         await world.push(saved(f"app:{number}", b"layer %d" % number))

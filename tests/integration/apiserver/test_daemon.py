@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,10 @@ from kybern import atomic_file
 from kybern.config.loading import dump
 from kybern.config.models import MasterConfig, Tls
 from kybern.pki import Identity, issue, new_ca, new_private_key_pem
+from master.main import main
 from tests.integration.apiserver.certificates import Certificates, free_address
+
+Refusal = Callable[[Path], tuple[int, str]]
 
 
 async def run(config: Path) -> tuple[int, str]:
@@ -27,6 +31,12 @@ async def run(config: Path) -> tuple[int, str]:
         _, err = await process.communicate()
     assert process.returncode is not None
     return process.returncode, err.decode()
+
+
+@pytest.fixture
+def refusal(capsys: pytest.CaptureFixture[str]) -> Refusal:
+    """The same for a start that ends before the daemon opens anything, which needs no process of its own."""
+    return lambda config: (main(["--config", str(config)]), capsys.readouterr().err)
 
 
 @pytest.fixture
@@ -59,27 +69,29 @@ def _one_line(err: str) -> str:
     return err
 
 
-async def test_missing_or_invalid_configuration(tmp_path: Path, settings: dict[str, Any]) -> None:
-    code, err = await run(tmp_path / "none.yaml")
+def test_missing_or_invalid_configuration(tmp_path: Path, settings: dict[str, Any], refusal: Refusal) -> None:
+    code, err = refusal(tmp_path / "none.yaml")
     assert code == 78
     assert "cannot read the configuration" in _one_line(err)
-    code, err = await run(write(tmp_path, settings, "rest_adress: 127.0.0.1:1\n"))
+    code, err = refusal(write(tmp_path, settings, "rest_adress: 127.0.0.1:1\n"))
     assert code == 78
     assert "rest_adress" in _one_line(err)
 
 
-async def test_a_certificate_that_has_expired_or_is_of_another_ca(tmp_path: Path, settings: dict[str, Any]) -> None:
+def test_a_certificate_that_has_expired_or_is_of_another_ca(
+    tmp_path: Path, settings: dict[str, Any], refusal: Refusal
+) -> None:
     past = datetime.now(UTC) - timedelta(days=10)
     authority = new_ca("old", past)
     pair = issue(authority, Identity("kube-apiserver"), past, server=True, lifetime=timedelta(days=1))
     old = Tls(tmp_path / "old.crt", tmp_path / "old.key", tmp_path / "old-ca.crt")
     pair.write(old.cert, old.key)
     old.ca.write_bytes(authority.cert_pem)
-    code, err = await run(write(tmp_path, settings | {"tls": old}))
+    code, err = refusal(write(tmp_path, settings | {"tls": old}))
     assert code == 1, "the clock may be set or the certificate renewed, so systemd must try again"
     assert "expired" in _one_line(err)
     foreign = Tls(settings["tls"].cert, settings["tls"].key, old.ca)
-    code, err = await run(write(tmp_path, settings | {"client_tls": foreign}))
+    code, err = refusal(write(tmp_path, settings | {"client_tls": foreign}))
     assert code == 78
     assert "was not issued by the CA" in _one_line(err)
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 
 import pytest
+
+from tests.unit.kybern.imports import modules_after
 
 # Libraries of a megabyte or more. The rest of pyroute2 comes with `pyroute2.iproute`.
 HEAVY = {
@@ -58,8 +59,7 @@ def output_of(program: str) -> str:
     ],
 )
 def test_a_daemon_starts_with_only_the_heavy_libraries_that_it_always_needs(daemon: str, loaded: set[str]) -> None:
-    modules = json.loads(output_of(f"import json, sys, {daemon}.main; print(json.dumps(list(sys.modules)))"))
-    assert HEAVY.intersection(modules) == loaded
+    assert HEAVY.intersection(modules_after(f"import {daemon}.main")) == loaded
 
 
 def test_a_daemon_does_not_keep_the_megabytes_that_a_thread_has_freed() -> None:

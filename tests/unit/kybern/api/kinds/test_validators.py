@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 from kybern.api.kinds import validators
+from tests.unit.kybern.imports import modules_after
 
 SERVER_ONLY = ("kybern.api.validation", "kybern.api.cel", "kybern.api.custom")
-
-
-def modules_after(code: str) -> set[str]:
-    """The modules that a new interpreter has loaded after running some code."""
-    command = [sys.executable, "-c", f"{code}\nimport sys\nprint(*sys.modules)"]
-    return set(subprocess.run(command, capture_output=True, text=True, check=True).stdout.split())
 
 
 def test_the_node_loads_neither_validation_nor_cel() -> None:

@@ -27,7 +27,11 @@ def mutate(area: Area, size: int, seed: int) -> tuple[list[Mutant], int]:
     """Rewrite the area's files below the current directory. Returns the sample, and the number of all mutants."""
     files = {path: create_mutations(path, Path(path).read_text())[:2] for path in area.code}
     ranked = sorted(
-        (ranked for path, file in files.items() for ranked in _ranked(path, *file, area.code[path].split(), seed)),
+        (
+            ranked
+            for path, file in files.items()
+            for ranked in _ranked(path, file[0], file[1], area.code[path].split(), seed)
+        ),
         key=lambda ranked: ranked[0],
     )
     chosen = {id(mutation) for _, mutation in ranked[:size]}

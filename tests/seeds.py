@@ -29,6 +29,11 @@ def tiered(cases: Sequence[object], quick: int = 1) -> list[object]:
     return [*cases[:quick], *(pytest.param(case, marks=pytest.mark.slow) for case in cases[quick:])]
 
 
+def thinned(steps: Sequence[object], every: int) -> list[object]:
+    """The moments at which a test interrupts some work: `make test` takes a spread, and `make test-slow` the rest."""
+    return [pytest.param(step, marks=pytest.mark.slow) if at % every else step for at, step in enumerate(steps)]
+
+
 def examples(count: int) -> settings:
     """The settings of a property test that tries `count` examples in `make test-slow`, and fewer in `make test`."""
     tried = count if os.environ.get(ALL_EXAMPLES) else round(count * _QUICK_SHARE)

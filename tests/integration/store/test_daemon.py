@@ -24,6 +24,7 @@ from store.main import main
 from store.server.core import GROUP_STORE
 from tests.integration.store.daemons import Daemons, start
 from tests.integration.store.serving import HOST, Certificates, Endpoint, etcdctl, store_config
+from tests.seeds import tiered
 from tests.waiting import eventually_async
 
 EX_CONFIG = 78
@@ -202,7 +203,7 @@ async def test_missing_configuration_is_a_one_line_error(tmp_path: Path) -> None
     assert "absent.yaml" in output
 
 
-@pytest.mark.parametrize("how", ["SIGKILL", "SIGSTOP"])
+@pytest.mark.parametrize("how", tiered(["SIGSTOP", "SIGKILL"]))
 @pytest.mark.needs("etcdctl")
 async def test_leader_failover_loses_no_writes(daemons: Daemons, how: str) -> None:
     leader = await daemons.leader()

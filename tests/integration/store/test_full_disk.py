@@ -13,6 +13,7 @@ import pytest
 from kybern.config.loading import dump
 from tests.integration.store.daemons import start
 from tests.integration.store.serving import Certificates, Endpoint, etcdctl, store_config
+from tests.seeds import tiered
 
 EXIT_FAILURE = 1
 
@@ -42,7 +43,7 @@ def leave(path: Path, what: str, spare: int) -> None:
     mount("-o", f"remount,{limit}", str(path))
 
 
-@pytest.mark.parametrize("what", ["pages", "files"])
+@pytest.mark.parametrize("what", tiered(["pages", "files"]))
 @pytest.mark.needs("namespaces", "etcdctl")
 async def test_first_start_on_a_full_disk_is_retried(
     certificates: Certificates, disk: Path, tmp_path: Path, what: str

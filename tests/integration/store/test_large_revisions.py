@@ -13,13 +13,14 @@ import pytest
 from kybern.pb.etcd import kv_pb2, watch_pb2
 from kybern.rpc.credentials import channel_credentials
 from tests.integration.store.serving import Certificates, Endpoint, our_store, real_etcd, store_config
+from tests.seeds import tiered
 
 COUNT = 5000
 # With what they were, all together are more than a response of a fragment may have.
 VALUE = bytes(600)
 
 
-@pytest.fixture(params=["ours", "etcd"])
+@pytest.fixture(params=tiered(["ours", "etcd"]))
 async def channel(
     request: pytest.FixtureRequest, certificates: Certificates, tmp_path: Path
 ) -> AsyncIterator[grpc.aio.Channel]:

@@ -169,6 +169,7 @@ async def test_etcdctl_member_errors_match_etcd(growing: Growing) -> None:
     assert "updated" in await growing.ok("member", "update", other, "--peer-urls=https://127.0.0.1:1", through="s1")
 
 
+@pytest.mark.slow
 async def test_crashes_during_changes_lose_nothing(growing: Growing) -> None:
     for name in ("s2", "s3"):
         await growing.join(name)

@@ -18,6 +18,7 @@ from master.storage import keys
 from master.storage.cache.resource import ResourceCache
 from master.storage.cache.selection import select
 from master.storage.entry import Entry
+from tests.seeds import examples
 
 MANY = {f"k{number}": "v" for number in range(70)}
 NAMESPACES = st.sampled_from(["a", "b"])
@@ -45,6 +46,7 @@ def cache_of(changes: Changes) -> ResourceCache:
     return cache
 
 
+@examples(100)
 @given(CHANGES, st.sampled_from(["", "a"]), SELECTORS, st.sampled_from(["", "metadata.name=p"]), st.booleans())
 def test_watch_cache_selects_like_a_scan(changes: Changes, namespace: str, text: str, fields: str, reset: bool) -> None:
     cache, selection = cache_of(OTHERS + changes), select(resources.PODS, namespace, text, fields)
@@ -61,6 +63,7 @@ def test_watch_cache_reads_no_unrelated_object() -> None:
         assert [entry.name for entry in cache.candidates(select(resources.PODS, "a", text, fields))] == ["p"]
 
 
+@examples(100)
 @given(CHANGES, SELECTORS)
 def test_controllers_select_like_a_scan(changes: Changes, text: str) -> None:
     pods, services = (
@@ -103,6 +106,7 @@ def cache_of_pods(changes):
     return cache
 
 
+@examples(100)
 @given(POD_CHANGES, st.sampled_from(["", "a"]), st.lists(st.sampled_from(FIELD_TERMS), max_size=3), st.booleans())
 def test_pod_fields_select_like_the_decoded_documents(changes, namespace, terms, reset):
     cache, selection = cache_of_pods(RUNNING + changes), select(resources.PODS, namespace, "", ",".join(terms))

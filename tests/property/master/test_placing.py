@@ -15,6 +15,7 @@ from master.scheduler.pods import compile_pod
 from master.scheduler.profile import standard
 from master.scheduler.snapshot import Snapshot
 from tests.property.master.checker import REQUIRED, Books
+from tests.seeds import examples
 from tests.unit.master.scheduler.objects import node_document, pod_document
 
 apps = st.sampled_from("abc")
@@ -73,6 +74,7 @@ steps = st.one_of(
 )
 
 
+@examples(100)
 @given(nodes(), st.lists(steps, max_size=12))
 def test_scheduling_decisions_satisfy_all_constraints(
     world: list[dict[str, Any]], script: list[tuple[str, Any, Any]]

@@ -11,6 +11,7 @@ from kybern.api.types import Condition, ObjectMeta, Pod, PodSpec, PodStatus
 from master.controllers.util import pods as pod_facts
 from master.controllers.util.pod_control import BURST
 from master.controllers.workloads.replicasets import plan
+from tests.seeds import examples
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 past = st.integers(0, 1000).map(lambda seconds: NOW - timedelta(seconds=seconds))
@@ -34,6 +35,7 @@ def pods(draw: st.DrawFn) -> list[Pod]:
     return result
 
 
+@examples(100)
 @given(owned=pods(), wanted=st.integers(0, 15))
 def test_replica_set_plan_reaches_replicas_and_keeps_ready_pods(owned: list[Pod], wanted: int) -> None:
     step = plan(wanted, owned, {}, NOW)
@@ -48,6 +50,7 @@ def test_replica_set_plan_reaches_replicas_and_keeps_ready_pods(owned: list[Pod]
         assert all(p.spec.node_name for p in kept)
 
 
+@examples(100)
 @given(owned=pods(), wanted=st.integers(0, 15), order=st.randoms(use_true_random=False))
 def test_the_plan_does_not_depend_on_the_order_of_the_cache(owned: list[Pod], wanted: int, order: object) -> None:
     shuffled = list(owned)

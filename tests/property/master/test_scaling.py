@@ -9,6 +9,7 @@ from kybern.api.types import Deployment, DeploymentSpec, DeploymentStrategy, Obj
 from kybern.api.types.apps import ReplicaSetSpec, ReplicaSetStatus, RollingUpdate
 from master.controllers.workloads.deployments import scaling
 from master.controllers.workloads.deployments.revisions import DESIRED, MAX, Rollout, rollout, size_annotations
+from tests.seeds import examples
 
 amounts = st.integers(0, 12)
 shares = st.one_of(st.integers(0, 6), st.integers(0, 100).map(lambda n: f"{n}%"))
@@ -86,6 +87,7 @@ class Play:
         self.available = dict(self.sizes)
 
 
+@examples(100)
 @given(replicas=amounts, surge=shares, unavailable=shares, data=st.data())
 def test_a_rollout_stays_within_its_bounds_and_ends(
     replicas: int, surge: int | str, unavailable: int | str, data: st.DataObject

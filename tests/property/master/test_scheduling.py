@@ -13,6 +13,7 @@ from master.scheduler.plugins.base import Handle
 from master.scheduler.pods import Matcher, PodInfo
 from master.scheduler.profile import standard
 from master.scheduler.snapshot import Snapshot
+from tests.seeds import examples
 from tests.unit.master.scheduler.objects import info, node
 
 NODES = [f"n{number}" for number in range(40)]  # more than the first arrays have rows
@@ -40,6 +41,7 @@ def pod(number: int) -> PodInfo:
     )
 
 
+@examples(100)
 @given(st.lists(moves, max_size=60))
 def test_scheduler_cache_arrays_match_the_cluster(script: list[tuple[str, object, object]]) -> None:
     snapshot, nodes, placed = Snapshot(), {}, {}
@@ -75,6 +77,7 @@ def test_scheduler_cache_arrays_match_the_cluster(script: list[tuple[str, object
             assert len(taken) == sum(n % 4 == 0 and n % 3 == port for n in pods_on_node)
 
 
+@examples(100)
 @given(
     sizes=st.lists(st.integers(0, 4), min_size=1, max_size=8),
     requests=st.lists(st.integers(1, 3000), min_size=1, max_size=30),

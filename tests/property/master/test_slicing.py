@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from kybern.api.types import Endpoint, EndpointConditions, EndpointPort, EndpointSlice, ObjectMeta
 from master.controllers.network.endpoints.pod_endpoints import IPV4, Group, Groups
 from master.controllers.network.endpoints.reconciler import Changes, plan
+from tests.seeds import examples
 
 MAX_ENDPOINTS = 4
 GROUPS = [Group(IPV4, (EndpointPort("http", "TCP", port),)) for port in (80, 8080)]
@@ -42,6 +43,7 @@ def apply(slices: list[EndpointSlice], changes: Changes, first: int) -> list[End
     return result
 
 
+@examples(100)
 @given(steps=st.lists(wanted(), min_size=1, max_size=6))
 def test_endpoint_slices_hold_exactly_the_desired_endpoints(steps: list[Groups]) -> None:
     slices: list[EndpointSlice] = []
@@ -56,6 +58,7 @@ def test_endpoint_slices_hold_exactly_the_desired_endpoints(steps: list[Groups])
         assert not again.delete
 
 
+@examples(100)
 @given(groups=wanted(), position=st.integers(0, 100))
 def test_one_changed_endpoint_is_one_write(groups: Groups, position: int) -> None:
     slices = apply([], plan([], groups, MAX_ENDPOINTS), 0)

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from kybern.api.decoding import decode_json, decode_yaml
 from kybern.api.errors import StatusError
 from kybern.api.metadata import encode, splice_resource_version
+from tests.seeds import examples
 
 scalars = st.none() | st.booleans() | st.integers(-(2**53), 2**53) | st.text(max_size=5) | st.floats(-1e6, 1e6)
 values = st.recursive(
@@ -29,6 +30,7 @@ def written(listed: list[tuple[str, Any]], **options: Any) -> str:
     return "{" + ",".join(f"{json.dumps(k)}:{json.dumps(v, **options)}" for k, v in listed) + "}"
 
 
+@examples(100)
 @given(pairs, st.booleans())
 def test_last_duplicate_key_wins_and_is_reported(listed: list[tuple[str, Any]], ascii_only: bool) -> None:
     document, duplicates = decode_json(written(listed, ensure_ascii=ascii_only).encode())
@@ -37,6 +39,7 @@ def test_last_duplicate_key_wins_and_is_reported(listed: list[tuple[str, Any]], 
     assert sorted(duplicates) == sorted({k for k in keys if keys.count(k) > 1})
 
 
+@examples(100)
 @given(pairs)
 def test_duplicate_key_path_is_reported(listed: list[tuple[str, Any]]) -> None:
     keys = [k for k, _ in listed]
@@ -68,6 +71,7 @@ def test_malformed_body_is_rejected(body: bytes) -> None:
             encode(document)
 
 
+@examples(100)
 @given(objects, st.dictionaries(st.text(max_size=3), st.text(max_size=3), max_size=2), st.integers(1, 2**62))
 def test_the_resource_version_is_spliced_in(rest: dict[str, Any], metadata: dict[str, str], revision: int) -> None:
     document = {**rest, "kind": 'say "metadata":{', "apiVersion": "v1", "metadata": metadata}

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kybern.api.managed_fields import fieldset
+from tests.seeds import examples
 
 Path = tuple[str, ...]
 
@@ -33,27 +34,32 @@ def test_a_set_holds_its_paths(model: set[Path]) -> None:
     assert read(made(model)) == model
 
 
+@examples(100)
 @given(models, models)
 def test_union(left: set[Path], right: set[Path]) -> None:
     assert read(fieldset.union(made(left), made(right))) == left | right
 
 
+@examples(100)
 @given(models, models)
 def test_difference(left: set[Path], right: set[Path]) -> None:
     assert read(fieldset.difference(made(left), made(right))) == left - right
 
 
+@examples(100)
 @given(models, models)
 def test_intersection(left: set[Path], right: set[Path]) -> None:
     assert read(fieldset.intersection(made(left), made(right))) == left & right
 
 
+@examples(100)
 @given(models, models)
 def test_without_subtrees(left: set[Path], right: set[Path]) -> None:
     expected = {p for p in left if not below(p, right)}
     assert read(fieldset.without_subtrees(made(left), made(right))) == expected
 
 
+@examples(100)
 @given(models, models)
 def test_arguments_are_not_changed_and_equal_results_are_the_argument(left: set[Path], right: set[Path]) -> None:
     first, second = made(left), made(right)

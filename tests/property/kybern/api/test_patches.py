@@ -36,6 +36,7 @@ def mentions(patch: Any, path: tuple[str, ...]) -> bool:
     return not path or not isinstance(patch, dict) or (path[0] in patch and mentions(patch[path[0]], path[1:]))
 
 
+@examples(100)
 @given(objects, objects)
 def test_a_merge_patch_sets_what_it_mentions_and_keeps_the_rest(
     document: dict[str, Any], patch: dict[str, Any]
@@ -47,6 +48,7 @@ def test_a_merge_patch_sets_what_it_mentions_and_keeps_the_rest(
     assert (document, patch) == (kept, given_patch)
 
 
+@examples(100)
 @given(objects, objects)
 def test_without_known_lists_a_strategic_patch_is_a_merge_patch(
     document: dict[str, Any], patch: dict[str, Any]
@@ -81,6 +83,7 @@ def containers(listed: list[str], image: str) -> dict[str, Any]:
     return {"spec": {"containers": [{"name": n, "image": image} for n in listed]}}
 
 
+@examples(100)
 @given(names, names, st.randoms(use_true_random=False))
 def test_order_of_merged_items(before: list[str], patched: list[str], random: Any) -> None:
     order = list(patched)

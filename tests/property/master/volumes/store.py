@@ -70,7 +70,7 @@ class Store(FakeClient):
                 queue.put_nowait(None)
 
     async def watch(self, resource, namespace="", *, labels="", fields="", since):
-        """Unlike that of `FakeClient`, this watch is not woken by the changes of other resources."""
+        """Unlike that of `FakeClient`, this watch is no moment at which a fault can strike."""
         if since >= self._compacted:
             selection, queue = _Selection(resource, namespace, labels, fields), asyncio.Queue[Any]()
             for change in self._history[since - self._compacted - 1 if since > self._compacted else 0 :]:

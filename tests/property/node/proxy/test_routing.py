@@ -268,6 +268,7 @@ def write(book: Ruleset, held: dict[Chain, list[str]]) -> None:
             held[chain] = list(rules)
 
 
+@examples(100)
 @given(st.sampled_from(CLIENTS), st.sampled_from(["10.96.9.9", "10.96.0.20"]), st.integers(1, 65535))
 def test_addresses_that_no_service_has_are_refused_at_once(client: Client, address: str, port: int) -> None:
     machine = build((), 0)

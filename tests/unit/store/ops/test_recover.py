@@ -28,6 +28,7 @@ from store.raft.snapshot.files import SnapshotDirectory
 from store.raft.storage.datadir import DataDir, Identity, Vote
 from store.raft.storage.entries import Run, encode_group, encode_level
 from store.raft.storage.journal import Journal
+from tests.seeds import thinned
 from tests.unit.store.driver import put
 from tests.unit.store.ops.snapshots import MEMBERS, at_level, config, filled, sealed
 
@@ -184,7 +185,7 @@ def run(order: RestoreOptions, *words: str, point: str = "", stdin: str = "") ->
     )
 
 
-@pytest.mark.parametrize("point", STEPS)
+@pytest.mark.parametrize("point", thinned(STEPS, 4))
 def test_interrupted_recovery_is_atomic(order: RestoreOptions, point: str) -> None:
     was, before = survey(order), state(order)
     assert run(order, "--yes", "--bump-revision=7", point=point).returncode == EXIT_STATUS

@@ -21,6 +21,7 @@ from store.raft import failpoints
 from store.raft.failpoints import EXIT_STATUS
 from store.raft.snapshot.files import SnapshotDirectory
 from store.raft.storage.datadir import DataDir, Identity
+from tests.seeds import thinned
 from tests.unit.store.driver import put
 from tests.unit.store.ops.snapshots import MEMBERS, at_level, config, filled, sealed
 
@@ -174,7 +175,7 @@ def run(order: RestoreOptions, point: str) -> int:
     return done.returncode
 
 
-@pytest.mark.parametrize("point", STEPS)
+@pytest.mark.parametrize("point", thinned(STEPS, 4))
 def test_interrupted_restore_does_not_start(order: RestoreOptions, point: str) -> None:
     assert run(order, point) == EXIT_STATUS
     whole = replace(order, bump=7)

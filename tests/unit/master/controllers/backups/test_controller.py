@@ -10,6 +10,7 @@ from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, VOLUME_HOLD
 from kybern.api.validation import storage
 from kybern.config.models import Cluster, VolumeBackup
+from tests.seeds import thinned
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.master.controllers.backups.databases import untouched, with_database
 from tests.unit.master.controllers.backups.rig import CLAIM, Step
@@ -98,7 +99,7 @@ async def test_a_cancelled_move_leaves_the_claim_where_it_was(rig):
 
 
 @pytest.mark.parametrize("action", ["move", "restore"])
-@pytest.mark.parametrize("after", [0.3, 0.8, 1.5, 2.5, 3.3, 4.5])
+@pytest.mark.parametrize("after", thinned([0.3, 0.8, 1.5, 2.5, 3.3, 4.5], 2))
 @with_database
 async def test_a_new_leader_finishes_a_transfer_and_leaves_one_directory(rig, action, after):
     await rig.run("backup")

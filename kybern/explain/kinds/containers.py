@@ -9,7 +9,8 @@ from kybern import reasons
 from kybern.api import quantity
 from kybern.api.helpers.backups import drills
 from kybern.api.helpers.pods import like_docker
-from kybern.api.types import Container, ContainerStatus, Event, Pod
+from kybern.api.resources import NODES
+from kybern.api.types import Container, ContainerStatus, Event, Node, Pod
 from kybern.api.types.pods import Probe, StateTerminated
 from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState, when
@@ -45,7 +46,10 @@ def container_problem(
     """A container's problem; None if it is healthy or still starting."""
     state, waiting = status.state, status.state.waiting
     if waiting is not None and waiting.reason in _PULLING:
-        return image_problem(spec, waiting.reason, waiting.message, where, _about(world.events(pod), spec.name))
+        node = world.peek(NODES, Node, pod.spec.node_name, "") if pod.spec.node_name else None
+        runtime = node.status.node_info.container_runtime_version.partition(":")[0] if node else ""
+        events = _about(world.events(pod), spec.name)
+        return image_problem(spec, waiting.reason, waiting.message, where, events, runtime)
     if waiting is not None and waiting.reason in _NOT_STARTED:
         return _not_started(spec, waiting.message, where)
     if waiting is not None and waiting.reason == "CreateContainerConfigError":

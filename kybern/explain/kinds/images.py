@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
+from functools import partial
 
 from kybern import reasons
 from kybern.api.helpers import pull_faults
@@ -16,10 +17,16 @@ from kybern.formatting import argument, command_line, kubectl, sentence
 from kybern.images import references
 
 _LOGIN = "--docker-username=USER --docker-password=PASSWORD"
+_PULL_COMMANDS = {"containerd": ("ctr", "--namespace", "k8s.io", "images", "pull"), "cri-o": ("crictl", "pull")}
 
 
-def image_problem(spec: Container, reason: str, message: str, where: Ref, events: Sequence[Event] = ()) -> Finding:
-    """The cause behind a container's waiting reason and message. `events` are the container's, the latest first."""
+def image_problem(
+    spec: Container, reason: str, message: str, where: Ref, events: Sequence[Event] = (), runtime: str = ""
+) -> Finding:
+    """The cause behind a container's waiting reason and message.
+
+    `events` are the container's, the latest first. `runtime` is the name of its node's runtime, if that is known.
+    """
     image = spec.image
     change = set_in(where, "Use an image that exists", "image", f"{spec.name}=IMAGE:TAG")
     if reason == "InvalidImageName":
@@ -36,10 +43,11 @@ def image_problem(spec: Container, reason: str, message: str, where: Ref, events
     if fault.reason == "PlatformMissing":
         step = Next("Use an image that is built for the node's platform", change.command)
         return Finding(reasons.IMAGE_PLATFORM_MISSING, f"Image {image} cannot run on the node: {why}.", step)
-    for explain in (_of_pushed, _of_registry, _of_login):
+    by_hand = _by_hand(image, runtime)
+    for explain in (_of_pushed, partial(_of_registry, by_hand=by_hand), _of_login):
         if finding := explain(fault, image, why, where.namespace):
             return finding
-    return Finding(reasons.IMAGE_NOT_PULLED, f"Image {image} cannot be pulled: {why}.", _by_hand(image))
+    return Finding(reasons.IMAGE_NOT_PULLED, f"Image {image} cannot be pulled: {why}.", by_hand)
 
 
 def _reported(events: Sequence[Event], message: str) -> PullFault | None:
@@ -68,7 +76,7 @@ def _of_pushed(fault: PullFault, image: str, why: str, namespace: str) -> Findin
     return None
 
 
-def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Finding | None:
+def _of_registry(fault: PullFault, image: str, why: str, namespace: str, *, by_hand: Next) -> Finding | None:
     host = fault.host or _registry(image)
     about = Ref(REGISTRY, host, namespace)
     match fault.reason:
@@ -78,9 +86,7 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Find
         case "CertificateInvalid":
             cause = f"The certificate of the registry {host} is not valid for its name or for this time: {why}."
             step = Next(
-                "Renew the certificate, or set the node's clock. To try again on the node",
-                _by_hand(image).command,
-                "NODE",
+                "Renew the certificate, or set the node's clock. To try again on the node", by_hand.command, "NODE"
             )
             return Finding(reasons.REGISTRY_CERTIFICATE_INVALID, cause, step, about)
         case "CAUntrusted":
@@ -110,7 +116,7 @@ def _of_registry(fault: PullFault, image: str, why: str, namespace: str) -> Find
             )
         case "Unreachable":
             cause = f"The registry of image {image} is down, or cannot be reached from the node: {why}."
-            return Finding(reasons.REGISTRY_UNREACHABLE, cause + _or_push(image), _by_hand(image), about)
+            return Finding(reasons.REGISTRY_UNREACHABLE, cause + _or_push(image), by_hand, about)
     return None
 
 
@@ -162,12 +168,14 @@ def _configure(host: str, setting: str) -> str:
     return command_line("kybern", "config", "set", f"registries.{argument(host)}.{setting}")
 
 
-def _by_hand(image: str) -> Next:
-    return Next(
-        "On the node, try the pull by hand (with crictl if it has no Docker)",
-        command_line("docker", "pull", argument(image)),
-        "NODE",
-    )
+def _by_hand(image: str, runtime: str) -> Next:
+    """A pull with the runtime's own tool, since a node has no other."""
+    if runtime == "containerd":
+        # ctr takes only full names.
+        with contextlib.suppress(ValueError):
+            image = str(references.parse(image))
+    text = "On the node, try the pull by hand" + ("" if runtime else " (with ctr if it has no Docker)")
+    return Next(text, command_line(*_PULL_COMMANDS.get(runtime, ("docker", "pull")), argument(image)), "NODE")
 
 
 def _registry(image: str) -> str:

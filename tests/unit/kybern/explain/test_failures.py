@@ -111,9 +111,10 @@ async def test_a_port_that_the_load_balancer_does_not_serve_is_named() -> None:
     assert "port 22 is the nodes' own" in why.finding.cause
 
 
-async def finding_for(spec, status):
+async def finding_for(spec, status, runtime=""):
     cluster = Cluster()
-    node = {"allocatable": {"memory": "4Gi"}, "conditions": [{"type": "Ready", "status": "True"}]}
+    ready, info = [{"type": "Ready", "status": "True"}], {"containerRuntimeVersion": runtime}
+    node = {"allocatable": {"memory": "4Gi"}, "conditions": ready, "nodeInfo": info}
     cluster.add({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "uid": "n"}, "status": node})
     about = {"name": "p", "namespace": "default", "uid": "p"}
     cluster.add({"apiVersion": "v1", "kind": "Pod", "metadata": about, "spec": spec, "status": status})
@@ -135,11 +136,21 @@ async def test_requests_are_counted_as_the_scheduler_counts_them(more) -> None:
     assert "asks for 5 GiB of memory" in (await finding_for(spec, {"phase": "Pending", "conditions": [refused]})).cause
 
 
-async def test_an_image_name_stays_one_word_of_the_suggested_command() -> None:
+@pytest.mark.parametrize(
+    ("runtime", "image", "command"),
+    [
+        ("docker://26.1.5", "app", "docker pull app"),
+        ("containerd://1.7.24", "app", "ctr --namespace k8s.io images pull docker.io/library/app:latest"),
+        ("cri-o://1.34.0", "app", "crictl pull app"),
+        ("", "app; date", "docker pull NAME"),
+        ("containerd://1.7.24", "app; date", "ctr --namespace k8s.io images pull NAME"),
+    ],
+)
+async def test_a_pull_by_hand_uses_the_tool_of_the_runtime_and_the_image_as_one_word(runtime, image, command) -> None:
     waiting = {"name": "c", "state": {"waiting": {"reason": "RegistryUnavailable"}}}
-    spec = {"nodeName": "n", "containers": [{"name": "c", "image": "app; date"}]}
-    finding = await finding_for(spec, {"phase": "Pending", "containerStatuses": [waiting]})
-    assert finding.next.command == "docker pull NAME"
+    spec = {"nodeName": "n", "containers": [{"name": "c", "image": image}]}
+    finding = await finding_for(spec, {"phase": "Pending", "containerStatuses": [waiting]}, runtime)
+    assert finding.next.command == command
 
 
 async def test_a_ready_pod_that_has_just_crashed_is_not_called_unready() -> None:

@@ -516,6 +516,7 @@ def plan(
     endpoint = _endpoint(inventory, machines) if outsiders else inventory.endpoint
     notes += [f"{name} reaches the masters only through {urlsplit(endpoint).hostname}." for name in sorted(outsiders)]
     notes += _outside_network(inventory, machines, addresses)
+    notes += _overruled_runtimes(inventory.runtime, machines)
     notes += _firewall_notes([machine for machine in machines if machine.name not in outsiders], addresses)
     steps = [
         dataclasses.replace(step, endpoint=endpoint)
@@ -536,6 +537,13 @@ def _outside_network(inventory: Inventory, machines: Sequence[Machine], addresse
             yield f"{machine.name} has no address in {inventory.network}, and uses {address}."
         elif any(IPv4Address(own) in network for own in machine.facts.addresses):
             yield f"{machine.name} keeps its address {address}: the network {inventory.network} is for new machines."
+
+
+def _overruled_runtimes(runtime: str, machines: Sequence[Machine]) -> Iterator[str]:
+    """Yield a note for each new machine whose node takes the Docker that it finds, and not the named runtime."""
+    for machine in machines:
+        if runtime not in ("", installer.DOCKER) and machine.member is None and "dockerd" in machine.facts.flags:
+            yield f"{machine.name} has Docker, so its pods run there in spite of `runtime: {runtime}`."
 
 
 def _require_wireguard_port(machines: Sequence[Machine], port: int) -> None:

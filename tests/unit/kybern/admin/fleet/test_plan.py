@@ -60,6 +60,13 @@ def test_a_machine_without_docker_gets_containerd_unless_the_cluster_relies_on_d
     assert [word for word in up.script(install, wanted, "k.whl").split() if word.startswith("--runtime")] == option
 
 
+@pytest.mark.parametrize(("runtime", "is_noted"), [("containerd", True), ("cri", True), ("docker", False), ("", False)])
+def test_a_machine_whose_docker_overrules_the_named_runtime_is_pointed_out(runtime: str, is_noted: bool) -> None:
+    notes = planned(bare(1), bare(2, flags=_WITH_DOCKER), wanted=Inventory(runtime=runtime)).notes
+    expected = [f"m2 has Docker, so its pods run there in spite of `runtime: {runtime}`."] * is_noted
+    assert [note for note in notes if "Docker" in note] == expected
+
+
 @pytest.mark.parametrize(("count", "masters"), [(1, 1), (2, 1), (3, 3), (4, 3), (6, 3)])
 def test_the_number_of_masters_is_odd(count: int, masters: int) -> None:
     actions = [step.action for step in planned(*map(bare, range(1, count + 1))).steps]

@@ -286,8 +286,9 @@ class Cluster(_Config):
     # With `lenient`, it uses all that are not known to be closed. `kybern init` gives a new cluster `strict`.
     tenant_placement: Annotated[Literal["strict", "lenient"], OMIT_DEFAULT] = "lenient"
     # With `docker`, a pod that names no seccomp profile gets the runtime's default one, as with the kubelet's
-    # `seccompDefault`, and on containerd needs no root for ports below 1024. With `runtime`, each runtime decides.
-    # `undecided` is `runtime` with a warning. `kybern init` gives a new cluster `docker`.
+    # `seccompDefault`, and on containerd needs no root for ports below 1024. Its limit on open files is at most
+    # 1,048,576. With `runtime`, each runtime decides. `undecided` is `runtime` with a warning. `kybern init` gives a
+    # new cluster `docker`.
     pod_confinement: Annotated[Literal["docker", "runtime", "undecided"], OMIT_DEFAULT] = "undecided"
     # The longest life of a requested token, at least an hour; longer requests are shortened. 0 sets no maximum.
     # `kybern init` gives a new cluster a year. Token Secrets and a pod's default token last as long as their object.

@@ -166,6 +166,8 @@ class ContainerSecurityContext:
     seccomp: str = ""
     # The pod says nothing of a profile: CRI runtimes then have a rule of their own, which is none, as in Kubernetes.
     seccomp_unset: bool = False
+    # Whether a very high limit on open files, which the container would inherit from its runtime, is lowered.
+    caps_open_files: bool = False
     # Empty for the runtime's default, `unconfined`, or the name of a profile that the kernel has loaded.
     apparmor: str = ""
     # `user`, `role`, `type`, `level`, as far as they are set.

@@ -10,8 +10,10 @@ from node.runtime.interface import ContainerSecurityContext, RuntimeVersion, San
 
 
 def for_container(security: ContainerSecurityContext, cluster: Cluster) -> ContainerSecurityContext:
-    """A container that names no seccomp profile gets the runtime's default one."""
-    return replace(security, seccomp_unset=False) if cluster.pod_confinement == "docker" else security
+    """A container that names no seccomp profile gets the runtime's default one, and none may open a billion files."""
+    if cluster.pod_confinement != "docker":
+        return security
+    return replace(security, seccomp_unset=False, caps_open_files=True)
 
 
 def for_sandbox(config: SandboxConfig, cluster: Cluster, runtime: RuntimeVersion) -> SandboxConfig:

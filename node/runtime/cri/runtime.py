@@ -221,7 +221,7 @@ class CriRuntime(Runtime, ImageExporter):
             if cdi.requested(config) and not (await self._read_settings()).cdi:
                 config = await asyncio.to_thread(cdi.inject, config)
             if self._name == "containerd":
-                config = open_files.with_raised_limit(config, await self._sandbox_pid(sandbox.id))
+                config = open_files.with_usable_limit(config, await self._sandbox_pid(sandbox.id))
             logs = self._config.log_directory
             request = pb.CreateContainerRequest(
                 pod_sandbox_id=sandbox.id,

@@ -158,7 +158,7 @@ class DockerRuntime(Runtime):
         with with_reason("CreateContainerError"):
             inspected = await self._containers.sandbox(sandbox.id)
             shared = convert.shares_of(convert.labels_of(inspected))
-            config = open_files.with_raised_limit(config, convert.pid_of(inspected))
+            config = open_files.with_usable_limit(config, convert.pid_of(inspected))
             if config.limits.oom_score_adj < 0 and not self._oom_score_detected:
                 await self.prepare()
             group = self._cgroup_of(sandbox.pod, shared)

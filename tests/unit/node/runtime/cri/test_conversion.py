@@ -180,6 +180,21 @@ def test_multus_comes_before_our_cni_configuration_and_can_delegate_to_it(tmp_pa
     assert sorted(folder.iterdir()) == [multus, other]
 
 
+@pytest.mark.parametrize(
+    ("name", "network"),
+    [
+        ("87-podman-bridge.conflist", {"name": "podman", "plugins": [{"type": "bridge", "bridge": "cni-podman0"}]}),
+        ("nerdctl-bridge.conflist", {"name": "bridge", "nerdctlID": "17f2", "plugins": [{"type": "bridge"}]}),
+    ],
+)
+def test_the_network_of_another_container_tool_does_not_wire_pods(tmp_path: Path, name: str, network: object) -> None:
+    folder = tmp_path / "net.d"
+    folder.mkdir()
+    (folder / name).write_text(json.dumps(network))
+    assert setup.prepare_network(setup.CriSettings("pause", folder, (tmp_path / "bin",))) is None
+    assert sorted(file.name for file in folder.iterdir()) == [setup.CONFIGURATION, name]
+
+
 def test_recursive_mounts_are_for_runtimes_that_say_so() -> None:
     able = pb.RuntimeHandlerFeatures(recursive_read_only_mounts=True)
     other = pb.RuntimeHandler(name="other", features=able)

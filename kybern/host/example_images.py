@@ -20,7 +20,7 @@ from pathlib import Path
 from kybern.command import run
 from kybern.errors import UserError
 from kybern.formats.image_archive import config_of, image_archive
-from kybern.host import crio
+from kybern.host import crio, installer
 from kybern.host.docker_engine import Engine
 
 # POD and NODE come from the Pod's own fields (examples/hello.yaml). The first process of a container gets no default
@@ -33,7 +33,11 @@ printf 'hello %s from %s on %s\\n' "$VERSION" "${POD:-$(hostname)}" "${NODE:-som
 httpd -f -v -p "${PORT:-8080}" -h /www &
 wait
 """
-_SOCKETS = (Path("/run/docker.sock"), Path("/run/containerd/containerd.sock"), Path("/run/crio/crio.sock"))
+_SOCKETS = {
+    installer.DOCKER: Path("/run/docker.sock"),
+    installer.CONTAINERD: Path("/run/containerd/containerd.sock"),
+    installer.CRI: Path("/run/crio/crio.sock"),
+}
 _USERS = "root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n"
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -158,10 +162,10 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes, mode: int) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Load the images into the engine that listens at a socket: `python -m kybern.host.example_images [SOCKET]`.
 
-    Without a socket: into the Docker engine, or into containerd or CRI-O where there is none.
+    Without a socket: into the runtime of this machine's node, or the one that a node would use here.
     """
     argv = sys.argv[1:] if arguments is None else arguments
-    socket = Path(argv[0]) if argv else next((s for s in _SOCKETS if s.exists()), _SOCKETS[0])
+    socket = Path(argv[0]) if argv else _SOCKETS[installer.runtime_in_use()]
     try:
         load_into(socket)
     except UserError as error:

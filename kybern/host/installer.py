@@ -550,7 +550,8 @@ def _is_restricted() -> bool:
 
 def runtime_in_use(*, new_cluster: bool = False) -> str:
     """The runtime of this host's node; before it is one, the runtime of `cri_endpoint`."""
-    if _NODE_SETTINGS.exists():
+    # Unlike Path.exists, this does not raise for a user who may not enter the folder.
+    if os.path.exists(_NODE_SETTINGS):  # noqa: PTH110
         return configured_runtime(_read(str(_NODE_SETTINGS)))
     endpoint = cri_endpoint(new_cluster=new_cluster)
     return CONTAINERD if "containerd" in endpoint else CRI if endpoint else DOCKER

@@ -68,6 +68,7 @@ jobs:
           - conformance
           - newest
           - stock
+          - fresh-machine
           - cgroup2
           - arm64
           - vagrant

@@ -373,6 +373,12 @@ SUITES = (
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(
+        "fresh-machine",
+        "stock Debian 13 without a container runtime: `cluster up` installs containerd, which runs and confines pods",
+        full="python -m tests.vm.stock --fresh",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
         "cgroup2",
         "the node on cgroup v2 with the systemd driver, in an emulated machine",
         full="python -m tests.vm.node_tests",

@@ -30,6 +30,7 @@ PACKAGES = (
 )
 # The machines reach no package index, so pip finds its packages in this folder.
 WHEELS = "var/cache/wheels"
+_DEBS = "var/cache/debs"
 INSTALL = f"/{WHEELS}/install.sh --node /{WHEELS}/kybern-*.whl"
 _DPKG_OPTIONS = ("force-unsafe-io", *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")))
 # mmdebstrap ignores this machine's configuration of apt. These say how its mirror is reached, which may be a snapshot.
@@ -110,6 +111,16 @@ class System:
         self(f"""chmod +x /usr/sbin/policy-rc.d
             apt-get -qq -o Dpkg::Use-Pty=0 install --no-install-recommends {" ".join(names)} >/dev/null
             rm /usr/sbin/policy-rc.d""")
+
+    def offer_only(self, *names: str) -> None:
+        """Replace apt's sources with a folder that has these packages and their missing dependencies."""
+        self.download_packages(*names)
+        self.write("etc/apt/sources.list", f"deb [trusted=yes] file:/{_DEBS} ./\n")
+        self(f"""mkdir /{_DEBS}; cd /{_DEBS}; rm -rf /var/lib/apt/lists/*
+            for deb in /var/cache/apt/archives/*.deb; do
+                name=$(dpkg-deb --field $deb Package).deb; mv $deb $name; dpkg-deb --field $name
+                printf 'Filename: ./%s\\nSize: %s\\nSHA256: %.64s\\n\\n' $name $(stat -c %s $name) "$(sha256sum $name)"
+            done >Packages""")
 
     def download_wheels(self, *requirements: str | Path) -> None:
         """Put Python packages and their dependencies into WHEELS."""

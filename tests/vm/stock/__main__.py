@@ -11,13 +11,19 @@ import sys
 
 from tests.vm import kernels
 from tests.vm.machine import Machine
-from tests.vm.stock.steps import FULL, SHORT, run_steps
+from tests.vm.stock.steps import FRESH, FULL, SHORT, run_steps
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.vm.stock", description=__doc__)
     parser.add_argument("--suite", choices=(kernels.DEBIAN_12, kernels.DEBIAN_13), default=kernels.DEBIAN_13)
-    parser.add_argument("--short", action="store_true", help="only a node's steps, with the master outside the machine")
+    parser.set_defaults(kind="full")
+    kinds = parser.add_mutually_exclusive_group()
+    for option, text in (
+        ("--short", "only a node's steps, with the master outside the machine"),
+        ("--fresh", "a machine without any container runtime, which gets the default one"),
+    ):
+        kinds.add_argument(option, dest="kind", action="store_const", const=option.removeprefix("--"), help=text)
     kept = parser.add_mutually_exclusive_group()
     kept.add_argument("--resume", action="store_true", help="go on with the machine that was kept")
     kept.add_argument("--run", metavar="SCRIPT", help="run a script beside that machine; `ssh vm` logs in there")
@@ -25,7 +31,7 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("this needs root")
-    machine = Machine(f"{options.suite}-{'short' if options.short else 'full'}", options.suite)
+    machine = Machine(f"{options.suite}-{options.kind}", options.suite)
     if not options.resume and not options.run:
         machine.remove()
     elif not machine.folder.exists():
@@ -35,7 +41,7 @@ def main() -> None:
             machine.power_on()
             print(machine.outside(options.run), end="")
         elif not options.remove:
-            run_steps(machine, SHORT if options.short else FULL)
+            run_steps(machine, {"short": SHORT, "fresh": FRESH, "full": FULL}[options.kind])
             machine.remove()
             print("All steps have passed.")
     finally:

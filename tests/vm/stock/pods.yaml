@@ -27,6 +27,7 @@ metadata: {name: critical}
 spec:
   automountServiceAccountToken: false
   priorityClassName: system-node-critical
+  securityContext: {seccompProfile: {type: Unconfined}}
   # This gives the pod a slice of its own.
   resources: {limits: {memory: 64Mi}}
   containers:

@@ -15,7 +15,7 @@ from kybern.formats.image_archive import config_of, image_archive
 from kybern.host.example_images import images
 from tests.lab.machines.packages import LIBRARY
 from tests.manual import session
-from tests.vm import debian
+from tests.vm import debian, kernels
 from tests.vm.machine import ADDRESS, HOST_NAME, NEIGHBOUR, VISITOR, Machine
 
 Step = Callable[[Machine], None]
@@ -23,7 +23,8 @@ Step = Callable[[Machine], None]
 _MANIFESTS = shlex.quote(str(Path(__file__).parent))
 _RUNTIME_PACKAGES = ("docker.io", "containerd", "runc")
 _VISIT = f"curl --fail --silent --show-error --cacert tls.crt --resolve web.test:443:{ADDRESS} https://web.test/"
-_SLICE = "/sys/fs/cgroup/kybern.slice"
+# With Docker that is a slice. Debian's containerd does not use systemd for its control groups.
+_PODS_CGROUP = "$(ls -d /sys/fs/cgroup/kybern*)"
 _WAIT = "kubectl wait --timeout=25m"
 _ENDINGS = ["hook begins", "hook ends", "web gets SIGTERM", "web exits", "critical gets SIGTERM"]
 
@@ -50,13 +51,27 @@ def build_server(machine: Machine) -> None:
         system.install_packages("firewalld")
         system("systemctl --quiet disable firewalld")
         system.download_packages(*_RUNTIME_PACKAGES)
-        # `cluster up` then finds its own wheel installed, and compiles nothing on the emulated processor.
-        shutil.copy(_install_client(machine, system), system.root / debian.WHEELS)
-        system(debian.INSTALL)
-        system.compile_python()
-        _enable_ufw(system)
+        _prepare_for_cluster_up(machine, system)
         machine.write_disks(system)
     machine.power_on()
+
+
+def build_fresh_server(machine: Machine) -> None:
+    """Boot such a server without any container runtime. Its apt offers both Docker and containerd."""
+    with debian.installed(machine.suite) as system:
+        _prepare_for_cluster_up(machine, system)
+        system(f"apt-get -qq purge {' '.join(_RUNTIME_PACKAGES)} '^docker-cli$' >/dev/null; rm -rf /etc/docker")
+        system.offer_only(*_RUNTIME_PACKAGES, *(["docker-cli"] if machine.suite == kernels.DEBIAN_13 else []))
+        machine.write_disks(system)
+    machine.power_on()
+
+
+def _prepare_for_cluster_up(machine: Machine, system: debian.System) -> None:
+    # `cluster up` then finds its own wheel installed, and compiles nothing on the emulated processor.
+    shutil.copy(_install_client(machine, system), system.root / debian.WHEELS)
+    system(debian.INSTALL)
+    system.compile_python()
+    _enable_ufw(system)
 
 
 def build_node(machine: Machine) -> None:
@@ -100,10 +115,13 @@ def _enable_ufw(system: debian.System) -> None:
 
 
 def the_machine_is_stock(machine: Machine) -> None:
-    machine("systemctl start docker")
     assert machine("stat --file-system --format=%T /sys/fs/cgroup") == "cgroup2fs\n"
-    machine("grep /dev/vdb /proc/swaps; grep 'docker-default (enforce)' /sys/kernel/security/apparmor/profiles")
+    machine("grep /dev/vdb /proc/swaps; grep Y /sys/module/apparmor/parameters/enabled")
     assert "-P INPUT DROP" in machine("iptables --list-rules INPUT")
+
+
+def docker_uses_apparmor(machine: Machine) -> None:
+    machine("systemctl start docker; grep 'docker-default (enforce)' /sys/kernel/security/apparmor/profiles")
 
 
 def cluster_up(machine: Machine) -> None:
@@ -115,11 +133,28 @@ def cluster_up(machine: Machine) -> None:
     assert "The cluster kybern is up." in output
 
 
-def pods_start(machine: Machine) -> None:
+def the_node_has_got_containerd(machine: Machine) -> None:
+    field = "jsonpath={.status.nodeInfo.containerRuntimeVersion}"
+    assert machine.wait_outside(f"kubectl get node {HOST_NAME} --output {field} | grep .").startswith("containerd://")
+    machine("test ! -e /usr/sbin/dockerd")
+
+
+def an_image_is_loaded_into_docker(machine: Machine) -> None:
+    machine.outside(f"ssh {HOST_NAME} docker load <{_write_image(machine)}")
+
+
+def an_image_is_pushed(machine: Machine) -> None:
+    machine.outside(f"kybern image push --archive {_write_image(machine)}")
+
+
+def _write_image(machine: Machine) -> str:
     image = images()[-1]
     archive = image_archive([f"docker.io/{image.reference}"], image.layer, config_of(image.changes))
     (machine.folder / "image.tar").write_bytes(archive)
-    machine.outside(f"ssh {HOST_NAME} docker load <image.tar")
+    return "image.tar"
+
+
+def pods_start(machine: Machine) -> None:
     machine.wait_outside(f"{_WAIT} --for=condition=Ready node/{HOST_NAME}")
     # The certificate begins in the past, because the machine's clock is behind.
     machine.outside("""faketime -f -1d openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 \
@@ -138,7 +173,28 @@ def an_early_oom_kill_ends_the_whole_container(machine: Machine) -> None:
 
 def containers_may_open_many_files(machine: Machine) -> None:
     limits = machine(f"grep 'open files' /proc/$(head -n 1 {_cgroup_of(machine, 'web')}/cgroup.procs)/limits")
-    assert int(limits.split()[3]) >= 524288
+    assert 524288 <= int(limits.split()[3]) <= 1 << 20, limits
+
+
+def pods_are_confined(machine: Machine) -> None:
+    status = machine.wait_outside("kubectl exec web -- cat /proc/1/status /proc/1/attr/current")
+    assert "Seccomp:\t2" in status
+    assert "(enforce)" in status
+    assert "Seccomp:\t0" in machine.wait_outside("kubectl exec critical -- cat /proc/1/status")
+
+
+def a_deleted_pod_leaves_nothing(machine: Machine) -> None:
+    traces = f"""ctr --namespace k8s.io containers list --quiet; ctr --namespace k8s.io snapshots list
+        pidof containerd-shim-runc-v2 | wc -w; ls /sys/class/net /run/netns /var/log/pods
+        find {_PODS_CGROUP} -type d; findmnt --list --output target"""
+    machine.outside("kubectl delete pod greedy --ignore-not-found")
+    machine.wait_until('[ "$(ctr --namespace k8s.io containers list --quiet | wc -l)" = 4 ]')
+    machine.wait_until("! ls /var/log/pods | grep greedy")
+    before = machine(traces).strip()
+    machine.outside(f"""kubectl run brief --image kybern/busybox:1 --command -- hello
+        {_WAIT} --for=condition=Ready pod/brief
+        kubectl delete pod brief""")
+    machine.wait_until(f'[ "$({traces})" = {shlex.quote(before)} ]')
 
 
 def limits_survive_a_reload_of_systemd(machine: Machine) -> None:
@@ -147,15 +203,15 @@ def limits_survive_a_reload_of_systemd(machine: Machine) -> None:
     values = machine(f"""systemctl kill --kill-whom=main --signal=STOP kybern-node
         trap 'systemctl kill --kill-whom=main --signal=CONT kybern-node' EXIT
         systemctl daemon-reload; sleep 1
-        cat {web}/memory.oom.group {web}/memory.max {_SLICE}/memory.swap.max""")
+        cat {web}/memory.oom.group {web}/memory.max {_PODS_CGROUP}/memory.swap.max""")
     assert values.split() == ["1", str(64 << 20), "0"]
 
 
 def changed_settings_are_repaired(machine: Machine) -> None:
     changes = {
         f"{_cgroup_of(machine, 'critical')}/memory.oom.group": "0",
-        f"{_SLICE}/memory.swap.max": "max",
-        f"{_SLICE}/cpu.weight": "7",
+        f"{_PODS_CGROUP}/memory.swap.max": "max",
+        f"{_PODS_CGROUP}/cpu.weight": "7",
         "/proc/sys/net/ipv4/ip_forward": "0",
     }
     read = f"cat {' '.join(changes)}; iptables --list-rules FORWARD 1"
@@ -224,7 +280,7 @@ def _cgroup_of(machine: Machine, pod: str) -> str:
     """The folder of the cgroup of a pod's container."""
     field = "jsonpath={.status.containerStatuses[0].containerID}"
     container = machine.wait_outside(f"kubectl get pod {pod} --output {field} | grep .").strip()
-    return machine(f"find {_SLICE} -name '*{container.rpartition('/')[2]}*' | grep .").strip()
+    return machine(f"find {_PODS_CGROUP} -name '*{container.rpartition('/')[2]}*' | grep .").strip()
 
 
 def _advice_for_closed_ingress(machine: Machine) -> str:
@@ -250,11 +306,32 @@ _WITH_PODS = (
     limits_survive_a_reload_of_systemd,
     https_works_once_ufw_is_opened_as_advised,
 )
-SHORT: tuple[Step, ...] = (build_node, the_machine_is_stock, *_WITH_PODS, a_shutdown_ends_pods_in_order)
+SHORT: tuple[Step, ...] = (
+    build_node,
+    the_machine_is_stock,
+    docker_uses_apparmor,
+    an_image_is_loaded_into_docker,
+    *_WITH_PODS,
+    a_shutdown_ends_pods_in_order,
+)
+FRESH: tuple[Step, ...] = (
+    build_fresh_server,
+    the_machine_is_stock,
+    cluster_up,
+    the_node_has_got_containerd,
+    an_image_is_pushed,
+    *_WITH_PODS,
+    pods_are_confined,
+    a_deleted_pod_leaves_nothing,
+    a_shutdown_ends_pods_in_order,
+    https_works_after_the_reboot,
+)
 FULL: tuple[Step, ...] = (
     build_server,
     the_machine_is_stock,
+    docker_uses_apparmor,
     cluster_up,
+    an_image_is_loaded_into_docker,
     *_WITH_PODS,
     changed_settings_are_repaired,
     pods_survive_an_upgrade_of_the_runtime,

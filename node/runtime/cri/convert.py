@@ -13,7 +13,15 @@ from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.cri import config as cri_config
 from node.runtime.cri.setup import NO_ADDRESS
 from node.runtime.docker.config import IMAGE, SHARES
-from node.runtime.interface import Container, ContainerState, Image, PodIdentity, RuntimeEvent, Sandbox
+from node.runtime.interface import (
+    Container,
+    ContainerRuntimeError,
+    ContainerState,
+    Image,
+    PodIdentity,
+    RuntimeEvent,
+    Sandbox,
+)
 
 _STATES = {
     pb.CONTAINER_CREATED: ContainerState.CREATED,
@@ -175,3 +183,14 @@ def image(message: pb.Image, info: Mapping[str, str] | None = None) -> Image:
         size_bytes=message.size,
         user="" if user == "0" else user,
     )
+
+
+def explained(failure: ContainerRuntimeError) -> ContainerRuntimeError:
+    """Runc says only that its child has gone, when it may not set a score below zero."""
+    if "final child's PID from pipe" not in str(failure):
+        return failure
+    text = (
+        f"{failure}. The runtime seems to lack CAP_SYS_RESOURCE, without which no oom_score_adj below zero can be set: "
+        "give it that, or set restrict_oom_score_adj = true in containerd's configuration of the CRI plugin"
+    )
+    return ContainerRuntimeError(text, reason=failure.reason)

@@ -256,7 +256,7 @@ class CriRuntime(Runtime, ImageExporter):
             try:
                 await self._client.call(self._client.runtime.StartContainer, request, seconds=_START_TIMEOUT)
             except ContainerRuntimeError as failure:
-                raise _explained(failure) from failure
+                raise convert.explained(failure) from failure
         await self._adjust_cgroups(container_id)
 
     async def _adjust_cgroups(self, container_id: str) -> None:
@@ -531,6 +531,14 @@ class CriRuntime(Runtime, ImageExporter):
             self._settings = await self._read_settings()
         return self._settings
 
+    async def _follow_changed_settings(self) -> None:
+        """The runtime may have been restarted with another folder for CNI plugins, or another cgroup driver."""
+        with contextlib.suppress(ContainerRuntimeError):
+            known, read = await self._cached_settings(), await self._read_settings()
+            if (settings := replace(read, sandbox_image=read.sandbox_image or known.sandbox_image)) != known:
+                await asyncio.to_thread(setup.prepare_network, settings)
+                self._settings = settings
+
     async def _cgroup_of(self, pod: PodIdentity, shared: frozenset[str]) -> str:
         """The parent of the control groups of a pod's containers."""
         parent = self._cgroup_parent(await self._cached_settings())
@@ -568,7 +576,9 @@ class CriRuntime(Runtime, ImageExporter):
         except ContainerRuntimeError as failure:
             image = convert.missing_sandbox_image(str(failure))
             if not image:
-                raise _explained(failure) from failure
+                if not failure.unavailable:
+                    await self._follow_changed_settings()
+                raise convert.explained(failure) from failure
         # containerd 2 names its sandbox image only when it cannot pull it.
         self._settings = replace(await self._cached_settings(), sandbox_image=image)
         await self._ensure_pause()
@@ -731,14 +741,3 @@ def _ignore_not_found() -> Iterator[None]:
     except ContainerRuntimeError as failure:
         if not failure.gone:
             raise
-
-
-def _explained(failure: ContainerRuntimeError) -> ContainerRuntimeError:
-    """Runc says only that its child has gone, when it may not set a score below zero."""
-    if "final child's PID from pipe" not in str(failure):
-        return failure
-    text = (
-        f"{failure}. The runtime seems to lack CAP_SYS_RESOURCE, without which no oom_score_adj below zero can be set: "
-        "give it that, or set restrict_oom_score_adj = true in containerd's configuration of the CRI plugin"
-    )
-    return ContainerRuntimeError(text, reason=failure.reason)

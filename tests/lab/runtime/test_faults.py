@@ -135,3 +135,17 @@ async def test_a_removal_fails_while_the_container_stays_listed(fragile: Contain
         refusal = str(failure)
     # Newer versions of containerd forget such a container.
     assert ("restart the runtime" in refusal) == bool(await survivor.containers())
+
+
+@pytest.mark.parametrize("fragile", ["containerd"], indirect=True)
+async def test_pods_start_after_the_runtime_has_got_other_settings(fragile: Containerd, survivor: Runtime) -> None:
+    """Debian's package of containerd and Docker's look for CNI plugins in different folders."""
+    pods = Pods(survivor)
+    await asyncio.to_thread(fragile.kill)
+    fragile.plugins = fragile.folder / "other-plugins"
+    await asyncio.to_thread(fragile.start)
+    await answers(survivor)
+    with pytest.raises(ContainerRuntimeError, match="failed to find plugin"):
+        await pods.sandbox()
+    assert await pods.says("echo again") == "again\n"
+    await pods.close()

@@ -85,10 +85,11 @@ def existing_sandbox_config(
 def _sandbox(
     pod: PodIdentity, attempt: int, shared: frozenset[str], cgroup_parent: str, logs: Path
 ) -> pb.PodSandboxConfig:
+    # A filter slows the start. It is needed only where containers see the pause process, and could act through it.
     security = pb.LinuxSandboxSecurityContext(
         namespace_options=namespaces(shared),
         readonly_rootfs=True,
-        seccomp=pb.SecurityProfile(profile_type=pb.SecurityProfile.Unconfined),
+        seccomp=_profile("" if POD_PID in shared else _UNCONFINED),
     )
     return pb.PodSandboxConfig(
         metadata=pb.PodSandboxMetadata(name=pod.name, uid=pod.uid, namespace=pod.namespace, attempt=attempt),

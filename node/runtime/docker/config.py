@@ -110,7 +110,8 @@ def sandbox_body(
 
     Two choices make it cheap (see docs/design/runtime.md for figures). `NetworkDisabled` gives it an empty network
     namespace made by runc itself; network mode `none` would have the engine run a copy of its own binary as a hook.
-    And no seccomp filter is compiled for a program of ours that makes four system calls.
+    And no seccomp filter is compiled for a program of ours that makes four system calls, unless the pod's
+    containers see its process: they could make their own calls through it.
     """
     shared = shares(config)
     # Another runtime's shim may give the annotation another meaning.
@@ -126,7 +127,7 @@ def sandbox_body(
         "Init": False,
         "ShmSize": _SHM_BYTES,
         "CapDrop": ["ALL"],
-        "SecurityOpt": ["no-new-privileges", "seccomp=unconfined"],
+        "SecurityOpt": ["no-new-privileges", *([] if POD_PID in shared else ["seccomp=unconfined"])],
         "OomScoreAdj": max(SANDBOX_OOM_SCORE, lowest_oom_score),
         "LogConfig": _NO_LOG,
         "RestartPolicy": {"Name": "no"},

@@ -319,3 +319,8 @@ async def test_a_container_ends_with_the_signal_that_its_pod_names(pods: Pods) -
             break
     await pods.runtime.stop_container(container, TIMEOUT)
     assert (await pods.ended(container)).exit_code == 7
+
+
+async def test_a_pause_process_that_containers_can_see_has_a_seccomp_filter(pods: Pods) -> None:
+    sandbox = await pods.sandbox(share_process_namespace=True)
+    assert await pods.says("grep Seccomp: /proc/1/status", sandbox=sandbox) == "Seccomp:\t2\n"

@@ -17,7 +17,6 @@ from kybern.formatting import argument, command_line, kubectl, sentence
 from kybern.images import references
 
 _LOGIN = "--docker-username=USER --docker-password=PASSWORD"
-_PULL_COMMANDS = {"containerd": ("ctr", "--namespace", "k8s.io", "images", "pull"), "cri-o": ("crictl", "pull")}
 
 
 def image_problem(
@@ -174,8 +173,13 @@ def _by_hand(image: str, runtime: str) -> Next:
         # ctr takes only full names.
         with contextlib.suppress(ValueError):
             image = str(references.parse(image))
+        line = command_line("ctr", "--namespace", "k8s.io", "images", "pull", argument(image))
+    elif runtime == "cri-o":
+        line = command_line("crictl", "pull", argument(image))
+    else:
+        line = command_line("docker", "pull", argument(image))
     text = "On the node, try the pull by hand" + ("" if runtime else " (with ctr if it has no Docker)")
-    return Next(text, command_line(*_PULL_COMMANDS.get(runtime, ("docker", "pull")), argument(image)), "NODE")
+    return Next(text, line, "NODE")
 
 
 def _registry(image: str) -> str:

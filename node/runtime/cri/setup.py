@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -33,7 +32,7 @@ OLD_CONFIGURATION = "00-kybern.conflist"
 _VERSION = "0.4.0"
 _CONFIGURATIONS = (".conf", ".conflist", ".json")
 # Podman and nerdctl keep the networks of their own containers in the same folder.
-_OF_OTHER_TOOLS = re.compile(rb'"cni-podman\d+"|"nerdctlID"')
+_OF_OTHER_TOOLS = (b'"cni-podman', b'"nerdctlID"')
 # What our plugin says, because a runtime refuses a network without an address.
 NO_ADDRESS = "169.254.0.1"
 _SCRIPT = f"""\
@@ -130,7 +129,7 @@ def _configured(folder: Path) -> list[Path]:
     """The configurations for pods that are not ours."""
     files = folder.iterdir() if folder.is_dir() else ()
     others = (p for p in files if p.suffix in _CONFIGURATIONS and p.name not in (CONFIGURATION, OLD_CONFIGURATION))
-    return [path for path in others if not (path.is_file() and _OF_OTHER_TOOLS.search(path.read_bytes()))]
+    return [path for path in others if not (path.is_file() and any(m in path.read_bytes() for m in _OF_OTHER_TOOLS))]
 
 
 def _install(settings: CriSettings) -> None:

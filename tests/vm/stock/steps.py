@@ -222,8 +222,10 @@ def changed_settings_are_repaired(machine: Machine) -> None:
 
 def https_works_once_ufw_is_opened_as_advised(machine: Machine) -> None:
     advice = _advice_for_closed_ingress(machine)
-    assert advice in session("docs/firewall.md", "With ufw")
-    machine(advice)
+    # A node that has joined by hand is in no cluster file, so its advice is for the node itself.
+    on_node = advice.replace(f"kybern cluster exec {HOST_NAME} --", "sudo")
+    assert on_node in session("docs/firewall.md", "With ufw")
+    (machine if advice == on_node else machine.outside)(advice)
     _wait_for_open_ingress(machine)
 
 
@@ -289,7 +291,7 @@ def _advice_for_closed_ingress(machine: Machine) -> str:
     assert machine.try_outside(f"{_VISIT} --connect-timeout 3").returncode != 0
     explanation = machine.wait_outside("kybern why ingress/web | grep --after-context=99 'not healthy.*firewall'")
     print(explanation)
-    return next(line.strip() for line in explanation.splitlines() if "sudo " in line)
+    return explanation.partition("Next:")[2].splitlines()[1].strip()
 
 
 def _wait_for_open_ingress(machine: Machine) -> None:

@@ -51,7 +51,8 @@ def reset(
 ) -> None:
     """Take this machine out of its cluster: drain it, stop the daemons, remove pods, network, configuration and data.
 
-    It first names the volumes that it would delete. The program stays; deploy/uninstall.sh removes that too.
+    It first names the volumes that it would delete. The program stays; /opt/kybern/share/kybern/uninstall.sh removes
+    that too.
     """
     require_root("resetting this host")
     layout = Layout(folder.absolute(), data.absolute())

@@ -93,6 +93,11 @@ def test_the_released_client_still_manages_the_machines(site: Site) -> None:
     assert "n1: moving its pods" in shown(laptop, f"{RELEASED} cluster remove n1 --yes")
 
 
+def test_a_machine_that_got_only_the_wheel_can_uninstall_it(site: Site) -> None:
+    assert "Removed, with" in site["n1"](typed("sudo bash /opt/kybern/share/kybern/uninstall.sh --purge"))
+    assert site["n1"]("find /opt /usr/local/bin /etc/systemd/system -maxdepth 1 -name 'kybern*'") == ""
+
+
 def test_the_installer_keeps_the_version_that_has_served_last(site: Site) -> None:
     m1, kept = site["m1"], "/opt/kybern.previous"
 

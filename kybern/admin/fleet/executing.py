@@ -7,20 +7,28 @@ import secrets
 import shlex
 from collections.abc import Sequence
 
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet import facts
+from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.errors import UserError
 
 
 async def execute(
-    machine: str | None, command: Sequence[str], connections: Connections, report: Report, warn: Report
+    machine: str | None,
+    command: Sequence[str],
+    connections: Connections,
+    report: Report,
+    warn: Report,
+    *,
+    cluster_id: str = "",
+    stdin: bytes = b"",
 ) -> int:
     """Run a command on one machine, or on all in turn if `machine` is None, and return its exit code.
 
     The first failure stops it, so that a command that breaks a daemon does so on only one machine.
 
     Raises:
-        UserError: when a machine cannot be reached, or the connection to it breaks.
+        UserError: when a machine cannot be reached, is in another cluster, or the connection to it breaks.
     """
     for name, error in connections.failures.items():
         if machine in (None, name):
@@ -28,11 +36,13 @@ async def execute(
     shells = [shell for name, shell in connections.shells.items() if machine in (None, name)]
     if not shells:
         raise UserError(f"{machine} is not in the cluster; nothing was run", "see `kybern cluster status`")
+    if cluster_id:
+        await _refuse_other_clusters(shells, cluster_id)
     for number, shell in enumerate(shells):
         left = ", ".join(other.name for other in shells[number + 1 :])
         where = f"on {shell.name}{f', and was not run on {left}' if left else ''}"
         try:
-            code = await _run(shell, command, "" if machine else f"{shell.name}: ", report)
+            code = await _run(shell, command, stdin, "" if machine else f"{shell.name}: ", report)
         except HostError as error:
             # Unlike Kybern's own steps, the user's command may do harm when it is repeated, as a reboot does.
             raise UserError(str(error), f"look before you repeat the command: it may have run {where}") from error
@@ -46,12 +56,20 @@ async def execute(
     return 0
 
 
-async def _run(shell: Shell, command: Sequence[str], prefix: str, report: Report) -> int:
+async def _refuse_other_clusters(shells: Sequence[Shell], cluster_id: str) -> None:
+    # A machine that is in no cluster or has damaged files is let through, because this command is how it is repaired.
+    for shell, found in zip(shells, await on_all(map(facts.cluster_id, shells)), strict=True):
+        if found not in ("", cluster_id):
+            remedy = "check its address in the cluster file, and see `kybern cluster status`"
+            raise UserError(f"{shell.name} is in another cluster; nothing was run", remedy)
+
+
+async def _run(shell: Shell, command: Sequence[str], stdin: bytes, prefix: str, report: Report) -> int:
     # The machine's lock is not taken, so that a user can look at a machine while another command works on it. The
     # script's own folder is deleted afterwards, so the command must not write its files there.
     mark, code = f"exit-{secrets.token_hex(8)}:", 1
-    script = f"set +e; cd ~ && env -- {shlex.join(command)} 2>&1; printf '\\n{mark}%s\\n' $?"
-    async for line in shell.lines(script):
+    script = f"exec <stdin; set +e; cd ~ && env -- {shlex.join(command)} 2>&1; printf '\\n{mark}%s\\n' $?"
+    async for line in shell.lines(script, {"stdin": stdin}):
         if line.startswith(mark):
             code = int(line.removeprefix(mark))
         else:

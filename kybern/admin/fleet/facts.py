@@ -27,6 +27,8 @@ from kybern.config import yaml_file
 _STAMP = "stamp() { { cat /etc/kybern/pki/ca.crt; ls /etc/kybern/{store,node}.yaml; true; } 2>/dev/null | cksum; }\n"
 # The name prefixes of the network interfaces of containers, virtual machines and Kybern itself.
 _OTHER_LINKS = ("docker", "br-", "veth", "ky", "virbr", "lxcbr", "lxdbr", "incusbr", "cni", "flannel", "podman")
+# What `parse` raises for a damaged file.
+_DAMAGE = (ValueError, KeyError, TypeError, AttributeError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,9 +144,29 @@ async def look(shell: Shell, report: Report | None = None) -> Facts:
         dialed = await asyncio.to_thread(socket.gethostbyname, shell.hostname)
     try:
         return replace(parse(lines), clock_offset=offset, dialed=dialed, arrives_at=shell.arrives_at)
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+    except _DAMAGE as error:
         remedy = f"correct them there; or, to give the machine up: kybern cluster remove {shell.name} --gone"
         raise HostError(f"{shell.name}: its files in /etc/kybern cannot be read: {error}", remedy) from error
+
+
+async def cluster_id(shell: Shell) -> str:
+    """The id of a machine's cluster; empty if it is in none, or if its files do not tell.
+
+    Unlike `look`, this only reads files, so it also answers on a machine whose systemd or data disk hangs.
+
+    Raises:
+        HostError: when the machine runs no commands.
+    """
+    script = (
+        "for file in pki/ca.crt cluster.yaml store.yaml node.yaml; do "
+        '[ ! -e "/etc/kybern/$file" ] || echo "file $file $(base64 -w 0 "/etc/kybern/$file")"; done'
+    )
+    lines = (await shell.ask(script)).splitlines()
+    try:
+        member = parse(lines).membership
+    except _DAMAGE:
+        return ""
+    return member.id if member and member.ca_id else ""
 
 
 def unless_changed(facts: Facts) -> str:

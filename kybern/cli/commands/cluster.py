@@ -46,6 +46,7 @@ from kybern.cli.util.machines import (
     say,
     warn,
 )
+from kybern.cli.util.piped_input import StdinOption, read_input
 from kybern.cli.util.tables import OutputOption, render
 from kybern.errors import UserError
 from kybern.formatting import printable
@@ -255,13 +256,14 @@ def execute(
     everywhere: Annotated[
         bool, typer.Option("--all", help="Instead of NAME: one machine after the other, until the command fails.")
     ] = False,
+    stdin: StdinOption = None,
     file: FileOption = DEFAULT_FILE,
     accept_host_keys: HostKeysOption = False,
     sudo_password_file: PasswordOption = None,
 ) -> None:
     """Run a command as root on a machine, and show its text output.
 
-    The command starts in root's home folder, and has no terminal and no input. Exits with the command's exit code.
+    The command starts in root's home folder, and has no terminal. Exits with the command's exit code.
     """
     machine, command = (None, words) if everywhere else (words[0], words[1:])
     if not command:
@@ -270,8 +272,13 @@ def execute(
     _require_listed([] if machine is None else [machine], wanted, file)
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
     others = () if machine is None else wanted.hosts.keys() - {machine}
-    request = Request(wanted, file, [])
-    code = run(request, login, lambda _, reached: executing.execute(machine, command, reached, say, warn), skip=others)
+    execute_there = partial(executing.execute, machine, command, report=say, warn=warn, stdin=read_input(stdin))
+    code = run(
+        Request(wanted, file, []),
+        login,
+        lambda corrected, reached: execute_there(reached, cluster_id=corrected.inventory.id),
+        skip=others,
+    )
     # ssh takes a whole line in quotes, so people try that here too. 127 means that there is no such program.
     if code == 127 and len(command) == 1 and " " in command[0]:
         warn(f"No shell reads the command. To have one, write: -- sh -c {shlex.quote(command[0])}")

@@ -7,7 +7,7 @@ EXAMPLES = {
     "cluster remove": ["n1", "n1 --gone"],
     "cluster upgrade": ["--dry-run", "--drain", "--to ../old-checkout --allow-downgrade"],
     "cluster logs": ["m1 --of master --follow", "--of audit"],
-    "cluster exec": ["n1 -- df -h", "--all -- systemctl restart kybern-node"],
+    "cluster exec": ["n1 -- df -h", "--all -- systemctl restart kybern-node", "n1 --stdin -- sh <script.sh"],
     "cluster recover": ["--file shop.yaml"],
     "cluster restore": ["/mnt/backup root@192.0.2.5 --take-over", "/mnt/backup root@192.0.2.5 --file drill.yaml"],
     "cluster destroy": ["--dry-run", "--keep-volumes"],

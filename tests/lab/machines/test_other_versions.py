@@ -76,6 +76,15 @@ def test_the_step_of_a_finding_works_on_the_laptop(site: Site) -> None:
     )
 
 
+def test_a_command_gets_input_and_runs_only_in_its_own_cluster(site: Site) -> None:
+    laptop, write = Laptop(site["laptop"]), "echo {} | kybern cluster exec {} -- tee /root/note"
+    shown(laptop, write.format("kept", "--all --stdin"))
+    assert "give --stdin" in shown(laptop, write.format("lost", "n1"), fails=True)
+    laptop("sed 's/ id=/ id=other/' kybern-cluster.yaml >other.yaml")
+    assert "n1 is in another cluster" in shown(laptop, write.format("lost", "n1 --stdin -f other.yaml"), fails=True)
+    assert [site[name]("cat /root/note") for name in ("m1", "n1")] == ["kept\n", "kept\n"]
+
+
 def test_a_full_disk_is_cleared_from_the_laptop(site: Site) -> None:
     laptop, n1 = Laptop(site["laptop"]), site["n1"]
     n1("mount -t tmpfs -o size=2m disk /tmp && mount --bind /tmp /var/tmp && fallocate -l 2MiB /tmp/large")

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any, get_args
 
 import pytest
+from cryptography import x509
 
+from kybern import pki
 from kybern.admin.fleet import calling, executing, upgrade_conditions
 from kybern.admin.fleet.shell import Files, HostError, Shell, resource
 from kybern.admin.fleet.ssh import Connections
@@ -39,10 +41,20 @@ class Machine(Shell):
         (self.folder / "kybern").write_text(f"#!/bin/sh\n{kybern}\n")
         (self.folder / "kybern").chmod(0o755)
 
+    def join_new_cluster(self) -> str:
+        """Write the files of a node, and return its cluster's id."""
+        etc, ca = self.folder / "etc", pki.new_ca("kybern", pki.utc_now())
+        (etc / "pki").mkdir(parents=True)
+        ca.write(etc / "pki/ca.crt", etc / "pki/ca.key")
+        (etc / "cluster.yaml").write_text("{members: {m0: 192.0.2.1}, endpoint: 'https://192.0.2.1:6443'}")
+        (etc / "node.yaml").write_text(f"{{name: {self.name}, address: 192.0.2.2}}")
+        return pki.cluster_id(x509.load_pem_x509_certificate((etc / "pki/ca.crt").read_bytes()))
+
     async def lines(self, script: str, files: Files | None = None, **_: Any) -> AsyncGenerator[str, None]:
         for name, content in (files or {}).items():
             (self.folder / name).write_bytes(content)
         environment = {"PATH": f"{self.folder}:{os.defpath}", "HOME": str(self.folder / "home")}
+        script = script.replace("/etc/kybern", f"{self.folder}/etc")
         done = await asyncio.to_thread(
             subprocess.run, ["bash", "-ec", script], cwd=self.folder, env=environment, capture_output=True, text=True
         )
@@ -100,6 +112,30 @@ async def test_a_command_for_all_machines_stops_at_the_first_failure(tmp_path):
     reached = Connections({name: Machine(tmp_path, script, name) for name, script in scripts.items()}, {})
     assert await executing.execute(None, ["kybern"], reached, said.append, said.append) == 3
     assert said == ["m1: fine", "The command has failed on m2, and was not run on m3."]
+
+
+async def test_each_machines_command_gets_the_whole_input(tmp_path):
+    reached, data = Connections({name: Machine(tmp_path, name=name) for name in ("m1", "m2")}, {}), bytes(range(256))
+    assert await executing.execute(None, ["sh", "-c", "cat >copy"], reached, print, print, stdin=data) == 0
+    assert [(tmp_path / name / "home/copy").read_bytes() for name in ("m1", "m2")] == [data, data]
+
+
+async def test_no_command_runs_if_a_machine_is_in_another_cluster(tmp_path):
+    ours, foreign = Machine(tmp_path), Machine(tmp_path, name="m2")
+    cluster_id, reached = ours.join_new_cluster(), Connections({"m1": ours, "m2": foreign}, {})
+    foreign.join_new_cluster()
+    with pytest.raises(UserError, match="m2 is in another cluster; nothing was run"):
+        await executing.execute(None, ["touch", "ran"], reached, print, print, cluster_id=cluster_id)
+    assert not list(tmp_path.glob("*/home/ran"))
+    assert await executing.execute("m1", ["true"], reached, print, print, cluster_id=cluster_id) == 0
+
+
+@pytest.mark.parametrize("damage", ["rm -r etc", ": >etc/pki/ca.crt", ": >etc/cluster.yaml", "echo { >etc/node.yaml"])
+async def test_a_command_runs_on_a_machine_whose_files_name_no_cluster(tmp_path, damage):
+    machine = Machine(tmp_path)
+    machine.join_new_cluster()
+    await machine.ask(damage)
+    assert await executing.execute("m1", ["true"], Connections({"m1": machine}, {}), print, print, cluster_id="a") == 0
 
 
 async def test_a_command_that_breaks_the_connection_is_not_to_be_repeated_blindly(tmp_path):

@@ -92,7 +92,7 @@ def _tests(name: str) -> Part:
 
 
 _STYLE = [Part("ruff", ("ruff", "check", ".")), Part("format", ("ruff", "format", "--check", "."))]
-_TYPES = [Part("imports", ("lint-imports",)), Part("mypy", ("mypy",))]
+_TYPES = [Part("imports", ("lint-imports",)), Part("mypy", ("python", "-m", "tests.tiers.type_check"))]
 _SITE = Part("site", ("zensical", "build", "--clean", "--strict"))
 _MARKED_SLOW = Part("marked-slow", ("pytest", *_ignoring(["tests"], _SLOW), "-m", "slow"), _REPEATABLE, loopback=True)
 _ALL_EXAMPLES = Part(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 from collections.abc import Iterator
 
 import pytest
@@ -11,14 +10,15 @@ import pytest
 from tests.lab.machines import credentials, earlier, packages, sites
 from tests.lab.machines.asking import ADMIN
 from tests.lab.machines.from_laptop import kill, output_of, start
-from tests.lab.machines.hosts import Site, admit, hosts, make_key, wait_for
+from tests.lab.machines.hosts import Site, wait_for
 from tests.lab.machines.laptop import Laptop
-from tests.lab.machines.team import PATIENT, shown
+from tests.lab.machines.released_laptop import cluster_of
+from tests.lab.machines.team import shown
 from tests.manual import typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1500)]
 
-ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "n1": "192.168.1.101", "laptop": "192.168.1.2"}
+
 # Ada's laptop is a folder on Bob's.
 ADA_SSH = "ssh -F none -oUserKnownHostsFile=.ssh/known_hosts -oBatchMode=yes -oIdentitiesOnly=yes -i ada/key"
 USERS = "kybern user list"
@@ -26,25 +26,8 @@ USERS = "kybern user list"
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    source = packages.checkout(tmp_path_factory.mktemp("checkout"))
-    wheel, key = packages.build(source), make_key(tmp_path_factory.mktemp("key"))
-    released = earlier.wheel(earlier.LATE_0_2, tmp_path_factory.mktemp("released"))
-    shared = {tmp_path_factory.mktemp("backup"): "/mnt/backup"}
-    with hosts(tmp_path_factory.mktemp("hosts"), ADDRESSES, source, binds=shared) as site:
-        laptop = Laptop(site["laptop"])
-        laptop.set_up(key)
-        shutil.copy(released, laptop.home)
-        laptop.install()
-        laptop("echo 'StrictHostKeyChecking accept-new' >.ssh/config")
-        for host in (site["m1"], site["n1"]):
-            packages.prepare(host)
-            admit(host, key)
+    with cluster_of(earlier.LATE_0_2, tmp_path_factory, {tmp_path_factory.mktemp("backup"): "/mnt/backup"}) as site:
         packages.add_clients(site["m1"])
-        shown(laptop, f"kybern cluster up root@{ADDRESSES['m1']} root@{ADDRESSES['n1']} {PATIENT}")
-        # The released client is kept, as a colleague's.
-        laptop("mv .local released")
-        shutil.copy(wheel, laptop.home)
-        laptop.install()
         yield site
 
 

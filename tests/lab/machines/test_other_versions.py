@@ -3,42 +3,27 @@
 from __future__ import annotations
 
 import json
-import shutil
 from collections.abc import Iterator
 
 import pytest
 
 from tests.lab.machines import earlier, packages
-from tests.lab.machines.hosts import CHECKOUT, Site, admit, hosts, make_key
+from tests.lab.machines.hosts import CHECKOUT, Site
 from tests.lab.machines.laptop import Laptop
-from tests.lab.machines.team import PATIENT, shown
+from tests.lab.machines.released_laptop import ADDRESSES, cluster_of
+from tests.lab.machines.team import shown
 from tests.manual import typed
 
 pytestmark = [pytest.mark.lab, pytest.mark.history, pytest.mark.timeout(1500)]
 
-ADDRESSES = {"outside": "192.168.1.1", "m1": "192.168.1.11", "n1": "192.168.1.101", "laptop": "192.168.1.2"}
+
 RELEASED = "released/bin/python released/bin/kybern"
 ADD = f"cluster add root@{ADDRESSES['n1']}"
 
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    source = packages.checkout(tmp_path_factory.mktemp("checkout"))
-    wheel, key = packages.build(source), make_key(tmp_path_factory.mktemp("key"))
-    released = earlier.wheel(earlier.VERSION_0_3, tmp_path_factory.mktemp("released"))
-    with hosts(tmp_path_factory.mktemp("hosts"), ADDRESSES, source) as site:
-        laptop = Laptop(site["laptop"])
-        laptop.set_up(key)
-        shutil.copy(released, laptop.home)
-        laptop.install()
-        laptop("echo 'StrictHostKeyChecking accept-new' >.ssh/config")
-        for host in (site["m1"], site["n1"]):
-            packages.prepare(host)
-            admit(host, key)
-        shown(laptop, f"kybern cluster up root@{ADDRESSES['m1']} root@{ADDRESSES['n1']} {PATIENT}")
-        laptop("mv .local released")
-        shutil.copy(wheel, laptop.home)
-        laptop.install()
+    with cluster_of(earlier.VERSION_0_3, tmp_path_factory) as site:
         yield site
 
 

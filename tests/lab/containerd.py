@@ -10,9 +10,6 @@ It can be killed, stopped and started again. Afterwards all is gone: containers,
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
-import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -24,30 +21,23 @@ from kybern.formats.image_archive import config_of, image_archive
 from kybern.pb.cri import runtime_pb2, runtime_pb2_grpc
 from kybern.rpc.credentials import DIRECT_OPTIONS
 from node.runtime.references import normalize
-from tests.lab.engine import SYSTEMD_DRIVER, busybox_files, cgroup_parent, layer_of, remove_cgroups, remove_mounts
+from tests.lab.engine import busybox_files, layer_of
 from tests.lab.network.hosts import retry
+from tests.lab.runtime_process import SYSTEMD_DRIVER, TIMEOUT, RuntimeProcess
 
 PAUSE = "docker.io/kybern/pause:1"
-# A loaded machine takes its time; the figure bounds a failure, it is no expectation.
-_START_SECONDS = 60.0
 
 
-class Containerd:
-    """A containerd in a folder, optionally in a network namespace (a path such as /run/netns/n1)."""
+class Containerd(RuntimeProcess):
+    """A containerd in a folder, optionally in a network namespace."""
 
     def __init__(self, folder: Path, namespace: str = "") -> None:
-        self.folder = folder
-        self.cgroup_parent = cgroup_parent(folder.name)
-        self.socket = folder / "s"
-        self.endpoint = f"unix://{self.socket}"
+        super().__init__(folder, folder.name, "s", namespace)
         self.logs = folder / "logs"
         self.networks = folder / "networks"
         self.plugins = folder / "plugins"
-        self._enter = ["nsenter", f"--net={namespace}"] if namespace else []
-        self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> None:
-        """Start it (again), and wait until it answers."""
+    def _configure(self) -> list[str]:
         (self.folder / "config.toml").write_text(f"""\
 version = 2
 root = "{self.folder}/root"
@@ -70,15 +60,12 @@ options = {{ SystemdCgroup = {str(SYSTEMD_DRIVER).lower()} }}
 runtime_type = "io.containerd.runc.v2"
 options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).lower()} }}
 """)
-        with (self.folder / "log").open("ab") as log:
-            command = [*self._enter, "containerd", "--config", str(self.folder / "config.toml")]
-            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        retry(self._answers, _START_SECONDS)
+        return ["containerd", "--config", str(self.folder / "config.toml")]
 
     def ctr(self, *arguments: str, stdin: bytes = b"") -> str:
         """What containerd's own tool says."""
         command = ["ctr", "--address", str(self.socket), "--namespace", "k8s.io", *arguments]
-        done = subprocess.run(command, input=stdin, capture_output=True, check=False, timeout=_START_SECONDS)
+        done = subprocess.run(command, input=stdin, capture_output=True, check=False, timeout=TIMEOUT)
         assert done.returncode == 0, done.stderr.decode()
         return done.stdout.decode()
 
@@ -86,54 +73,27 @@ options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).
         """Make an image of Debian's static busybox, with all its names in /bin."""
         config = config_of(["ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin", 'CMD ["sh"]', *changes])
         self.ctr("images", "import", "-", stdin=image_archive([normalize(name)], layer_of(busybox_files()), config))
-        retry(lambda: self._has_image(name), _START_SECONDS)
+        retry(lambda: self._has_image(name), TIMEOUT)
 
     def tag(self, name: str, other: str) -> None:
         """Give an image one more name."""
         self.ctr("images", "tag", normalize(name), normalize(other))
-        retry(lambda: self._has_image(other), _START_SECONDS)
+        retry(lambda: self._has_image(other), TIMEOUT)
 
     def remove_image(self, name: str) -> None:
         """Remove a name of an image."""
         self.ctr("images", "rm", "--sync", normalize(name))
-        retry(lambda: not self._has_image(name), _START_SECONDS)
+        retry(lambda: not self._has_image(name), TIMEOUT)
 
-    def signal(self, number: signal.Signals) -> None:
-        """Send it a signal; the containers get none."""
-        assert self._process is not None
-        os.kill(self._process.pid, number)
-
-    def kill(self) -> None:
-        """End it without a warning. Containers go on."""
-        self.signal(signal.SIGKILL)
-        self._wait()
-
-    def close(self) -> None:
-        """Remove all that it made. Containers first: their shims outlive it."""
-        if self._process is None:
-            with contextlib.suppress(AssertionError, OSError, RuntimeError):
-                self.start()
-        with contextlib.suppress(OSError, AssertionError, subprocess.TimeoutExpired):
-            self.signal(signal.SIGCONT)
-            for task in self.ctr("tasks", "ls", "-q").split():
-                # The CRI plugin may delete a killed task first.
-                with contextlib.suppress(AssertionError):
-                    self.ctr("tasks", "rm", "--force", task)
-            for container in self.ctr("containers", "ls", "-q").split():
-                self.ctr("containers", "rm", container)
-        if self._process is not None and self._process.poll() is None:
-            self.signal(signal.SIGTERM)
-            self._wait()
-        remove_mounts(self.folder)
-        shutil.rmtree(self.folder, ignore_errors=True)
-        # The kernel takes a moment to see that a group's last process has ended.
-        retry(lambda: remove_cgroups(self.cgroup_parent), _START_SECONDS)
+    def _remove_containers(self) -> None:
+        for task in self.ctr("tasks", "ls", "-q").split():
+            # The CRI plugin may delete a killed task first.
+            with contextlib.suppress(AssertionError):
+                self.ctr("tasks", "rm", "--force", task)
+        for container in self.ctr("containers", "ls", "-q").split():
+            self.ctr("containers", "rm", container)
 
     def _answers(self) -> bool:
-        assert self._process is not None
-        if self._process.poll() is not None:
-            self._process = None
-            raise RuntimeError((self.folder / "log").read_text()[-2000:])
         self._has_image(PAUSE)
         return True
 
@@ -144,19 +104,10 @@ options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).
         options = [*DIRECT_OPTIONS, ("grpc.use_local_subchannel_pool", 1)]
         with grpc.insecure_channel(f"unix:{self.socket}", options) as channel:
             try:
-                response = runtime_pb2_grpc.ImageServiceStub(channel).ImageStatus(request, timeout=_START_SECONDS)
+                response = runtime_pb2_grpc.ImageServiceStub(channel).ImageStatus(request, timeout=TIMEOUT)
             except grpc.RpcError as error:
                 raise ConnectionError(error.details()) from error
         return response.HasField("image")
-
-    def _wait(self) -> None:
-        assert self._process is not None
-        try:
-            self._process.wait(_START_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-        self._process = None
 
 
 @contextlib.contextmanager

@@ -21,8 +21,9 @@ from kybern.rpc.credentials import DIRECT_OPTIONS
 from lab.cluster.crio import configure
 from node.runtime.references import normalize
 from tests.lab.containerd import PAUSE
-from tests.lab.engine import busybox_files, layer_of, remove_cgroups, remove_mounts
+from tests.lab.engine import busybox_files, layer_of
 from tests.lab.network.hosts import retry
+from tests.lab.runtime_process import remove_cgroups, remove_mounts
 
 _TIMEOUT = 120.0
 

@@ -13,9 +13,6 @@ import contextlib
 import http.client
 import io
 import json
-import os
-import shutil
-import signal
 import socket
 import subprocess
 import tarfile
@@ -27,59 +24,35 @@ from typing import Any
 
 from lab.cluster.docker import NO_NETWORK, chosen_settings
 from tests.lab.network.hosts import retry
+from tests.lab.runtime_process import TIMEOUT, RuntimeProcess
 
-CGROUPS = Path("/sys/fs/cgroup")
 BUSYBOX = Path("/bin/busybox")
-# A loaded machine takes its time; the figure bounds a failure, it is no expectation.
-_START_SECONDS = 60.0
-# Docker's own choice on such a machine, and what Kubernetes asks of containerd there.
-SYSTEMD_DRIVER = Path("/run/systemd/system").is_dir() and (CGROUPS / "cgroup.controllers").exists()
 
 
-def cgroup_parent(name: str) -> str:
-    """The parent of a test runtime's control groups, in the form that this machine's driver takes."""
-    return f"{name}.slice" if SYSTEMD_DRIVER else f"/{name}"
-
-
-class Engine:
-    """A dockerd in a folder, optionally in a network namespace (a path such as /run/netns/n1)."""
+class Engine(RuntimeProcess):
+    """A dockerd in a folder, optionally in a network namespace."""
 
     def __init__(self, folder: Path, cgroup: str, namespace: str = "") -> None:
-        self.folder = folder
-        self.cgroup_parent = cgroup_parent(cgroup)
-        self.socket = folder / "docker.sock"
-        self.endpoint = f"unix://{self.socket}"
-        self._namespace = namespace
+        super().__init__(folder, cgroup, "docker.sock", namespace)
         # More for daemon.json, from the next start on.
         self.settings: dict[str, Any] = {}
-        self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> None:
-        """Start it (again), and wait until it answers."""
-        enter = ["nsenter", f"--net={self._namespace}"] if self._namespace else []
+    def _configure(self) -> list[str]:
         (self.folder / "pid").unlink(missing_ok=True)
         # Not the machine's settings: on a node, they keep containers running while the engine is down.
         # Engines without a network namespace of their own would take each other's bridge and rules.
         settings = {**NO_NETWORK, **chosen_settings(), **({} if self._namespace else NO_NETWORK), **self.settings}
         (self.folder / "daemon.json").write_text(json.dumps(settings))
-        with (self.folder / "log").open("ab") as log:
-            self._process = subprocess.Popen(
-                [
-                    *enter,
-                    "dockerd",
-                    f"--config-file={self.folder}/daemon.json",
-                    f"--data-root={self.folder}/data",
-                    f"--exec-root={self.folder}/exec",
-                    f"--pidfile={self.folder}/pid",
-                    f"--host={self.endpoint}",
-                    f"--cgroup-parent={self.cgroup_parent}",
-                    "--add-runtime=other=runc",
-                ],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
-        retry(self._answers, _START_SECONDS)
+        return [
+            "dockerd",
+            f"--config-file={self.folder}/daemon.json",
+            f"--data-root={self.folder}/data",
+            f"--exec-root={self.folder}/exec",
+            f"--pidfile={self.folder}/pid",
+            f"--host={self.endpoint}",
+            f"--cgroup-parent={self.cgroup_parent}",
+            "--add-runtime=other=runc",
+        ]
 
     def request(self, method: str, path: str, body: Any = None, *, seconds: float = 60.0) -> Any:
         """The decoded answer of the engine's API."""
@@ -119,10 +92,6 @@ class Engine:
         """How a sandbox's program ended."""
         return int(self.request("GET", f"/containers/{sandbox_id}/json")["State"]["ExitCode"])
 
-    def signal(self, number: signal.Signals) -> None:
-        """Send the engine a signal; its containerd and the containers get none."""
-        os.kill(self._pid(), number)
-
     def kill(self) -> None:
         """End the engine without a warning, and wait for its end and that of its containerd.
 
@@ -130,52 +99,20 @@ class Engine:
         and gives up after 15 s of waiting for its answer.
         """
         pid = int((self.folder / "exec/containerd/containerd.pid").read_text())
-        self.signal(signal.SIGKILL)
-        self._wait()
-        retry(lambda: not Path(f"/proc/{pid}").exists(), _START_SECONDS)
+        super().kill()
+        retry(lambda: not Path(f"/proc/{pid}").exists(), TIMEOUT)
 
-    def close(self) -> None:
-        """Remove all that it made. Containers first: an engine that is ended before leaves their shims behind."""
-        if self._process is None:
-            with contextlib.suppress(AssertionError, OSError):
-                self.start()
-        with contextlib.suppress(OSError, AssertionError):
-            self.signal(signal.SIGCONT)
-            for container in self.request("GET", "/containers/json?all=1"):
-                self.request("DELETE", f"/containers/{container['Id']}?force=1&v=1")
-        if self._process is not None and self._process.poll() is None:
-            self.signal(signal.SIGTERM)
-            self._wait()
-        remove_mounts(self.folder)
-        shutil.rmtree(self.folder, ignore_errors=True)
-        # The kernel takes a moment to see that a group's last process has ended.
-        retry(lambda: remove_cgroups(self.cgroup_parent), _START_SECONDS)
+    def _remove_containers(self) -> None:
+        for container in self.request("GET", "/containers/json?all=1"):
+            self.request("DELETE", f"/containers/{container['Id']}?force=1&v=1")
 
     def _answers(self) -> bool:
-        assert self._process is not None
-        if self._process.poll() is not None:
-            self._process = None
-            raise RuntimeError((self.folder / "log").read_text()[-2000:])
         connection = _UnixConnection(self.socket, 5)
         try:
             connection.request("GET", "/_ping")
             return connection.getresponse().read() == b"OK"
         finally:
             connection.close()
-
-    def _pid(self) -> int:
-        # nsenter replaces itself, so the process is dockerd itself in both cases.
-        assert self._process is not None, "the engine is not running"
-        return self._process.pid
-
-    def _wait(self) -> None:
-        assert self._process is not None
-        try:
-            self._process.wait(_START_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-        self._process = None
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -208,27 +145,6 @@ def layer_of(files: Sequence[tuple[tarfile.TarInfo, bytes]]) -> bytes:
         for entry, data in files:
             tar.addfile(entry, io.BytesIO(data))
     return buffer.getvalue()
-
-
-def remove_mounts(folder: Path) -> None:
-    """Unmount all below a folder."""
-    for line in reversed(Path("/proc/mounts").read_text().splitlines()):
-        mounted = line.split()[1]
-        if mounted.startswith(f"{folder}/"):
-            subprocess.run(["umount", "-l", mounted], check=False)
-
-
-def remove_cgroups(parent: str) -> None:
-    """Remove a control group of every hierarchy, with those below it."""
-    if SYSTEMD_DRIVER:
-        subprocess.run(["systemctl", "stop", parent], check=True)
-        return
-    for group in [*CGROUPS.glob(f"*{parent}"), CGROUPS / parent.lstrip("/")]:
-        for folder in sorted(group.rglob("*"), key=lambda path: len(path.parts), reverse=True):
-            if folder.is_dir():
-                folder.rmdir()
-        if group.is_dir():
-            group.rmdir()
 
 
 def _entry(name: str, kind: bytes, size: int = 0, *, mode: int = 0o755, link: str = "") -> tarfile.TarInfo:

@@ -24,7 +24,7 @@ from lab.cluster.state import CONTAINERD, DOCKER, Lab
 from lab.host import names, network, processes
 from lab.host.commands import run
 from lab.progress import Progress
-from tests.lab.engine import CGROUPS
+from tests.lab.runtime_process import CGROUPS
 
 KYBERN, KUBELET, KYBERN_ON_DOCKER = "n1", "n2", "n3"
 MEMORY_THRESHOLD = "100Mi"

@@ -10,7 +10,7 @@ import pytest
 from node.agent.containers.user_namespaces import FIRST_HOST_ID
 from node.agent.eviction import manager
 from tests.lab.agent.conftest import WAIT, Node, shell
-from tests.lab.engine import CGROUPS
+from tests.lab.runtime_process import CGROUPS
 
 SCRATCH = [{"name": "scratch", "mountPath": "/scratch"}]
 

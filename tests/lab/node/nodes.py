@@ -16,7 +16,7 @@ from kybern.document import Document
 from lab.cluster import faults, filesystem
 from lab.host import network, processes
 from tests.lab.cluster.clusters import Cluster
-from tests.lab.engine import CGROUPS
+from tests.lab.runtime_process import CGROUPS
 
 NODE = "n1"
 RECORDS = "runtime's records"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,7 @@ from typing_extensions import override
 
 from kybern.pb.deviceplugin import device_plugin_pb2 as pb
 from kybern.pb.deviceplugin import device_plugin_pb2_grpc as rpc
+from tests.background import background
 
 RESOURCE = "example.com/gpu"
 ENDPOINT = "gpu.sock"
@@ -94,10 +95,5 @@ async def _run(plugin: DevicePlugin, folder: Path) -> None:
 @asynccontextmanager
 async def serving(plugin: DevicePlugin, kubelet_dir: Path) -> AsyncIterator[DevicePlugin]:
     """Run the plugin meanwhile."""
-    task = asyncio.create_task(_run(plugin, kubelet_dir / "device-plugins"))
-    try:
+    async with background(_run(plugin, kubelet_dir / "device-plugins")):
         yield plugin
-    finally:
-        task.cancel()
-        with suppress(asyncio.CancelledError):
-            await task

@@ -1,7 +1,6 @@
 """The stored settings: who may write them, and how daemons follow them."""
 
 import asyncio
-import contextlib
 from functools import partial
 from ipaddress import IPv4Address
 
@@ -26,6 +25,7 @@ from master.apiserver.bootstrap.master_leases import MasterLease, list_masters
 from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.interface import User
+from tests.background import background
 from tests.waiting import eventually_async
 
 NODE = User("system:node:n1", ("system:nodes", "system:authenticated"))
@@ -33,14 +33,6 @@ NODE = User("system:node:n1", ("system:nodes", "system:authenticated"))
 
 def stored(text, key=settings.KEY):
     return {"metadata": {"name": settings.NAME, "namespace": settings.NAMESPACE}, "data": {key: text}}
-
-
-@contextlib.asynccontextmanager
-async def running(coroutine):
-    async with asyncio.TaskGroup() as tasks:
-        task = tasks.create_task(coroutine)
-        yield
-        task.cancel()
 
 
 async def test_every_client_is_checked(api):
@@ -72,7 +64,7 @@ async def test_addresses_of_machines_are_refused_whether_they_are_up_or_not(api,
     monkeypatch.setattr(linux, "gateways", lambda: [IPv4Address("198.51.100.1")])
     await api.bootstrap()
     store = api.server.storage.store
-    async with running(MasterLease(store, "up", "198.51.100.11:6443").run()):
+    async with background(MasterLease(store, "up", "198.51.100.11:6443").run()):
         await eventually_async(lambda: list_masters(store))
         await BootstrapController(LocalClient(api.handlers, users.APISERVER), store, Cluster(), members).reconcile()
     addresses = [{"type": "InternalIP", "address": "198.51.100.21"}, {"type": "ExternalIP", "address": "203.0.113.21"}]
@@ -125,7 +117,7 @@ async def test_a_node_follows_and_starts_from_its_copy(api, tmp_path):
     await follower.start(settings.NODE_RESTART)
     started = live.current
     assert started.vxlan_port == 4790
-    async with running(follower.run()):
+    async with background(follower.run()):
         await api.update(resources.CONFIG_MAPS, stored("vxlan_port: 4791\nevent_ttl: 5"), settings.NAMESPACE)
         changed = await live.changed(started)
         await eventually_async(lambda: "4791" in copy.read_text())
@@ -145,7 +137,7 @@ async def test_settings_that_wait_for_a_restart_or_cannot_be_used_are_findings()
     client = FakeClient()
     follower = SettingsFollower(client, Cluster(), LiveSettings(Cluster()))
     await follower.start(settings.NODE_RESTART)
-    async with running(follower.run()):
+    async with background(follower.run()):
         for text, reasons in (
             ("vxlan_port: 4790", {"SettingsPending"}),
             ("[", {"SettingsPending", "SettingsUnusable"}),
@@ -179,7 +171,7 @@ async def test_what_a_daemon_cannot_use_costs_no_other_setting(text, ttl):
     client, live = FakeClient(), LiveSettings(Cluster(event_ttl=60))
     client.put(resources.CONFIG_MAPS, stored(text))
     follower = SettingsFollower(client, Cluster(), live)
-    async with running(follower.run()):
+    async with background(follower.run()):
         await follower.synced.wait()
     assert live.current.event_ttl == ttl
 
@@ -197,7 +189,7 @@ async def test_a_component_is_restarted_only_for_its_settings():
         starts.put_nowait(cluster)
         await asyncio.Event().wait()
 
-    async with running(restart_on_change(live, ["leader_lease"], component)):
+    async with background(restart_on_change(live, ["leader_lease"], component)):
         await starts.get()
         live.set(Cluster(event_ttl=5))
         for _ in range(10):

@@ -27,6 +27,7 @@ from kybern.rpc.credentials import open_channel
 from kybern.rpc.errors import from_rpc
 from kybern.rpc.objects import resource_message
 from master.apiserver.grpc.server import grpc_server
+from tests.background import background
 from tests.integration.apiserver.api import Api, config_map, deployment, node, pod, read
 from tests.integration.apiserver.certificates import Certificates, free_address
 from tests.integration.apiserver.conftest import api_server
@@ -204,8 +205,7 @@ async def test_an_informer_survives_the_loss_of_its_master(
             leaving = await one.__aenter__()
             async with connected([leaving.address, staying.address], admin) as client:
                 informer = Informer(client, CONFIG_MAPS)
-                task = asyncio.create_task(informer.run())
-                try:
+                async with background(informer.run()):
                     await informer.synced()
                     await client.create(resources.CONFIG_MAPS, config_map("before"), "default")
                     await one.__aexit__(None, None, None)
@@ -217,9 +217,6 @@ async def test_an_informer_survives_the_loss_of_its_master(
                         "after",
                     }
                     assert read(await client.get(resources.CONFIG_MAPS, "after", "default"))
-                finally:
-                    task.cancel()
-                    await asyncio.gather(task, return_exceptions=True)
 
 
 async def test_a_client_fails_over_to_a_master_that_it_has_learnt(api: Api, certificates: Certificates) -> None:

@@ -21,6 +21,7 @@ from master.apiserver.bootstrap.master_leases import MasterLease
 from master.apiserver.local_client import LocalClient
 from master.auth import users
 from master.interface import WriteOptions
+from tests.background import background
 from tests.integration.apiserver.api import ADMIN, Api, config_map, namespace, pod
 from tests.integration.apiserver.conftest import api_server
 
@@ -115,15 +116,11 @@ async def test_an_elected_leader_writes_with_its_fence_and_its_predecessor_canno
         client = LocalClient(servers[number].handlers, ADMIN)
         elector = LeaderElector(client, Key("default", "lead"), f"m{number}", SystemClock(), duration=60.0, renew=0.05)
         begun.clear()
-        task = asyncio.create_task(elector.run(lead))
-        try:
+        async with background(elector.run(lead)):
             async with asyncio.timeout(30):
                 await begun.wait()
             fence = reigns[-1].fence()
             await servers[2].create(resources.CONFIG_MAPS, config_map(f"c{number}"), fence=fence)
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
     with pytest.raises(StatusError, match="no longer leads"):
         await servers[2].create(resources.CONFIG_MAPS, config_map("late"), fence=reigns[0].fence())
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
 from collections.abc import AsyncIterator
@@ -20,6 +19,7 @@ from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
 from master.auth import users
 from master.leader_election import LeaderElectedComponents
+from tests.background import background
 from tests.integration.apiserver.bootstrapping import bootstrap
 from tests.unit.master.cluster import CA, Agents, World, node
 
@@ -74,12 +74,8 @@ class ServedWorld(World):
             # Repeatable, but another for each reign.
             rng=random.Random(random.random()),
         )
-        task = asyncio.create_task(leading.run())
-        try:
+        async with background(leading.run()):
             yield
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
 
 
 @contextlib.asynccontextmanager

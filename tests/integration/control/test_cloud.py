@@ -8,7 +8,6 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +23,7 @@ from kybern.config.models import Cluster, ControllersConfig
 from master.controllers.cloud.nodes import CloudNodeController
 from master.controllers.main import TABLE, run_controllers
 from master.controllers.network.load_balancers import LoadBalancerController
+from tests.background import background
 from tests.waiting import eventually_async
 
 
@@ -86,11 +86,7 @@ async def scenario(folder: Path, state: Path) -> None:
         service = client.read(resources.SERVICES, "web", "default") or {}
         return (service.get("status", {}).get("loadBalancer") or {}).get("ingress")
 
-    tasks = [
-        asyncio.create_task(run_controllers(context, ca_pem=b"", config=config)),
-        asyncio.create_task(informers.run()),
-    ]
-    try:
+    async with background(run_controllers(context, ca_pem=b"", config=config), informers.run()):
         await until(lambda: all(not entries(name)["spec"].get("taints") for name in ("n1", "n2")))
         assert entries("n1")["spec"]["providerID"] == "test://n1"
         assert entries("n1")["metadata"]["labels"]["topology.kubernetes.io/zone"] == "a"
@@ -105,11 +101,6 @@ async def scenario(folder: Path, state: Path) -> None:
         await until(lambda: not entries("n2") and list(read("routes")) == ["n1"])
         await client.delete(resources.SERVICES, "web", "default")
         await until(lambda: not read("balancers") and client.read(resources.SERVICES, "web", "default") is None)
-    finally:
-        for task in tasks:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
 
 
 def test_external_cloud_provider(folder: Path) -> None:

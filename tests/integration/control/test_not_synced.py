@@ -24,13 +24,13 @@ from master.apiserver.server import ApiServer
 from master.auth import users
 from master.interface import Target
 from master.rest.server import RestServer
+from tests.background import background
 from tests.integration.apiserver.api import read
 from tests.integration.control.broken_kinds import DEFINITION, corrupt, create, define, named
 from tests.integration.control.custom_kinds import CRON, GROUP, cron, definition, version
 from tests.integration.control.served import ServedClient, ServedWorld, serving
 from tests.integration.control.webhooks import hook, register
 from tests.integration.rest.serving import Served, make_config, tls
-from tests.unit.kybern.client.running import background
 
 
 class LaggingStore:
@@ -208,7 +208,7 @@ async def test_starting_master_answers_503_and_clients_retry(tmp_path: Path) -> 
             await asyncio.sleep(0.5)
             await server.run()
 
-        async with background(start_late):
+        async with background(start_late()):
             api = Api(read_access([served.kubeconfig()]))
             groups, _ = await asyncio.gather(
                 api.get("/apis", {}), client.create(CUSTOM_RESOURCE_DEFINITIONS, definition())

@@ -15,9 +15,9 @@ from kybern.client import kinds
 from kybern.client.informer import Informer
 from kybern.client.memory_store import MemoryStore
 from kybern.clock import run_virtual
+from tests.background import background
 from tests.integration.apiserver.api import Api, config_map, deployment
 from tests.integration.control.served import ServedWorld, serving
-from tests.unit.kybern.client.running import background
 
 
 def back_up(world: ServedWorld) -> Callable[[int], None]:
@@ -45,7 +45,7 @@ def test_cache_informers_and_controllers_follow_a_restore(epoch: int) -> None:
                 async with world.reign("m1"):
                     await asyncio.Event().wait()
 
-            async with background(informer.run, lambda: world.server.cacher.restart_on_new_epoch(lead)):
+            async with background(informer.run(), world.server.cacher.restart_on_new_epoch(lead)):
                 await asyncio.sleep(5)
                 restore = back_up(world)
                 await client.create(DEPLOYMENTS, deployment("lost", 50), "default")

@@ -29,6 +29,7 @@ from node.dns.services import InformerDirectory
 from node.dns.upstream import Forwarder, Upstreams
 from node.dns.zone import Zone
 from node.network.informers import NetworkInformers
+from tests.background import background
 from tests.ports import free_port
 from tests.unit.node.dns.cluster import SERVICES, SLICES, pod
 from tests.unit.node.proxy.objects import SETTINGS, slice_document
@@ -124,15 +125,10 @@ class World:
         async with contextlib.AsyncExitStack() as stack:
             for upstream in self.upstreams:
                 await stack.enter_async_context(upstream.running())
-            tasks = [asyncio.create_task(self.informers.run()), asyncio.create_task(self.server.run())]
-            await self.informers.synced()
-            await self.server.ready.wait()
-            try:
+            async with background(self.informers.run(), self.server.run()):
+                await self.informers.synced()
+                await self.server.ready.wait()
                 yield
-            finally:
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
 
     async def send(self, data: bytes, timeout: float = 6.0) -> bytes:
         """The answer to a packet over UDP."""

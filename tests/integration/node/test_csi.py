@@ -23,6 +23,7 @@ from node.volumes.csi_drivers import DriverRegistry
 from node.volumes.fs.mounts import LinuxMounter
 from node.volumes.interface import VolumeError, run_in_thread
 from node.volumes.persistent import PersistentVolumes
+from tests.background import background
 from tests.csi_driver import NAME, Driver, serving
 
 
@@ -90,14 +91,10 @@ async def node() -> AsyncIterator[Node]:
         async with serving(root / "driver", root / "kubelet") as driver:
             csi_node = Node(client, driver, root / "kubelet")
             csi_node.secret("b3Blbg==")
-            running = asyncio.create_task(csi_node.drivers.run())
-            try:
+            async with background(csi_node.drivers.run()):
                 async with asyncio.timeout(30):
                     await driver.told.wait()
                 yield csi_node
-            finally:
-                running.cancel()
-                await asyncio.wait({running})
 
 
 async def test_csi_driver_registration_reaches_the_api(node: Node) -> None:

@@ -23,7 +23,7 @@ from master.rest import webhook_client
 from master.rest.aggregation.transport import _response_header_timeout
 from master.slow_backends import MAX_SLOW_CALLS
 from master.webhooks import Webhooks
-from tests.unit.kybern.client.running import background
+from tests.background import background
 
 
 def test_hanging_webhook_does_not_hold_flow_control_seats() -> None:
@@ -42,7 +42,7 @@ def test_hanging_webhook_does_not_hold_flow_control_seats() -> None:
         async def flood() -> None:
             await asyncio.gather(*(request(f"a{n}", "slow") for n in range(MAX_SLOW_CALLS)))
 
-        async with background(flood):
+        async with background(flood()):
             await asyncio.sleep(5)
             async with asyncio.timeout(1):
                 await request("other", "fast")

@@ -18,6 +18,7 @@ from kybern.api.errors import StatusError
 from kybern.formats.tar import PIECE_BYTES
 from kybern.pb.v1 import node_agent_pb2 as pb
 from node.volumes import identity
+from tests.background import background
 
 Step = pb.VolumeRequest
 pytestmark = pytest.mark.lab
@@ -138,12 +139,8 @@ async def import_(step, pieces):
                     sent += 1
             offset += len(data)
 
-    sending = asyncio.create_task(send())
-    try:
+    async with background(send()):
         await step(Step.IMPORT, "new", "two")
-    finally:
-        sending.cancel()
-        await asyncio.wait([sending])
 
 
 async def test_an_imported_directory_equals_its_original(step, tmp_path):

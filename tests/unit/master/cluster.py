@@ -25,6 +25,7 @@ from kybern.config.models import Cluster
 from kybern.document import Document
 from master.controllers.main import run_controllers
 from master.scheduler.main import run_scheduler
+from tests.background import background
 
 NAMESPACE = "default"
 LEASES = "kube-node-lease"
@@ -165,26 +166,13 @@ class World:
         context = ControllerContext(
             self.client, Informers(self.client), self.cluster, self.clock, random.Random(seed), fence
         )
-        tasks = [
-            asyncio.create_task(run_controllers(context, ca_pem=CA)),
-            asyncio.create_task(run_scheduler(context)),
-            asyncio.create_task(context.informers.run()),
-        ]
-        try:
+        async with background(run_controllers(context, ca_pem=CA), run_scheduler(context), context.informers.run()):
             yield context
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
 
     @contextlib.asynccontextmanager
     async def agents_running(self) -> AsyncIterator[None]:
-        task = asyncio.create_task(self.agents.run())
-        try:
+        async with background(self.agents.run()):
             yield
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
 
     @contextlib.asynccontextmanager
     async def running(self, nodes: int = 2) -> AsyncIterator[None]:

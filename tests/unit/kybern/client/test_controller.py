@@ -24,7 +24,7 @@ from kybern.client.fenced import FencedClient
 from kybern.client.informer import Informer, Informers
 from kybern.clock import LoopClock, run_virtual
 from kybern.key import Key
-from tests.unit.kybern.client.running import background
+from tests.background import background
 
 Reconcile = Callable[[Key], Awaitable[float | None]]
 
@@ -51,7 +51,7 @@ class Probe(Controller):
 async def probing(client: FakeClient, reconcile: Reconcile) -> AsyncIterator[Probe]:
     context = ControllerContext(client, Informers(client), clock=LoopClock())
     probe = Probe(context, reconcile)
-    async with background(probe.run, context.informers.run):
+    async with background(probe.run(), context.informers.run()):
         yield probe
 
 
@@ -150,7 +150,7 @@ def test_writes_in_flight_are_bounded_without_starving_a_namespace() -> None:
                 *(client.create(resources.SECRETS, named(f"s{n}", "slow"), "slow") for n in range(999))
             )
 
-        async with background(flood), asyncio.timeout(5):
+        async with background(flood()), asyncio.timeout(5):
             await asyncio.sleep(1)
             assert fake.in_flight < 300
             await client.create(resources.SECRETS, named("s"), "a")
@@ -164,7 +164,7 @@ def test_events_of_a_slow_namespace_do_not_delay_others() -> None:
         recorder = EventRecorder(client, "probe", LoopClock())
         for number, namespace in enumerate(["slow"] * 10 + ["fast"]):
             recorder.record(Object(metadata=ObjectMeta(name="x", namespace=namespace)), "Seen", f"seen {number}")
-        async with background(recorder.run):
+        async with background(recorder.run()):
             await asyncio.sleep(5)
             assert [e["metadata"]["namespace"] for e in client.all(resources.EVENTS)] == ["fast"]
             await asyncio.sleep(300)
@@ -179,7 +179,7 @@ def test_undecodable_object_stops_no_informer_and_is_not_taken_for_deleted() -> 
         client.put(resources.PODS, named("listed", spec={"nodeName": 1}))
         client.put(resources.PODS, named("changed"))
         informer = Informer(client, kinds.PODS)
-        async with background(informer.run), asyncio.timeout(60):
+        async with background(informer.run()), asyncio.timeout(60):
             await informer.synced()
             client.put(resources.PODS, named("changed", spec={"containers": 1}))
             client.put(resources.PODS, named("good"))
@@ -227,7 +227,7 @@ def test_raising_handler_index_or_client_stops_no_informer() -> None:
         informer.index("number", index)
         informer.on_change(lambda old, new: seen.extend(index(new)) if new else None)
         informer.on_change(lambda old, new: seen.append(f"second {new.name}") if new else None)
-        async with background(informer.run), asyncio.timeout(60):
+        async with background(informer.run()), asyncio.timeout(60):
             await informer.synced()
             client.put(resources.PODS, named("bad"))
             client.put(resources.PODS, named("1"))
@@ -243,7 +243,7 @@ def test_watch_that_keeps_expiring_backs_off() -> None:
         client = FakeClient()
         client.fail_next("watch", errors.expired("too old"), times=100)
         informer = Informer(client, kinds.PODS)
-        async with background(informer.run):
+        async with background(informer.run()):
             await asyncio.sleep(10)
             assert informer.error is not None
 
@@ -270,7 +270,7 @@ def test_changes_of_a_key_with_many_objects_are_batched(count, reconciles):
         client = FakeClient(LoopClock())
         context = ControllerContext(client, Informers(client), clock=LoopClock())
         controller = Selecting(context, count)
-        async with background(controller.run, context.informers.run):
+        async with background(controller.run(), context.informers.run()):
             for number in range(100):
                 await client.create(resources.CONFIG_MAPS, named(f"c{number}"), "a")
                 await asyncio.sleep(0.1)

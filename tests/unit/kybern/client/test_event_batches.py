@@ -15,7 +15,7 @@ from kybern.api.types.base import ObjectMeta
 from kybern.client.events import EventRecorder
 from kybern.client.fake import FakeClient
 from kybern.clock import LoopClock, run_virtual
-from tests.unit.kybern.client.running import background
+from tests.background import background
 
 _STEPS = ["Pulled", "Created", "Started"]
 
@@ -42,7 +42,7 @@ def start_pods(recorder: EventRecorder, count: int) -> None:
 
 
 async def send(recorder: EventRecorder) -> None:
-    async with background(recorder.run):
+    async with background(recorder.run()):
         await asyncio.sleep(100)
 
 

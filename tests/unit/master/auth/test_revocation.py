@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 from datetime import UTC, datetime, timedelta
 
@@ -19,6 +18,7 @@ from kybern.client.revocations import RevocationFollower
 from kybern.clock import rfc3339, run_virtual
 from kybern.rpc.revocations import RevokedCertificates
 from master.auth.revocation import date_after, enforced
+from tests.background import background
 from tests.waiting import eventually_async
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -28,14 +28,6 @@ REVOKED = {ADMIN_USER: rfc3339(NOW)}
 
 def certificate(issued=NOW, user=ADMIN_USER):
     return pki.issue(CA, pki.Identity(user), issued).cert_pem
-
-
-@contextlib.asynccontextmanager
-async def running(work):
-    async with asyncio.TaskGroup() as tasks:
-        task = tasks.create_task(work)
-        yield
-        task.cancel()
 
 
 @pytest.mark.parametrize("time", [rfc3339(NOW), "9999-12-31T23:59:59Z", "damaged"])
@@ -54,7 +46,7 @@ def test_calls_with_the_masters_own_key_end_once_that_is_replaced(tmp_path, seco
     revoked, ended = RevokedCertificates(file), list[str]()
 
     async def scenario():
-        async with running(revoked.calls.run()):
+        async with background(revoked.calls.run()):
             revoked.track(own, lambda: ended.append("open"))
             revoked.track(own, lambda: ended.append("over"))()
             revoked.track(certificate(user="ada"), lambda: ended.append("ada"))
@@ -72,7 +64,7 @@ def test_calls_with_the_masters_own_key_end_once_that_is_replaced(tmp_path, seco
 async def test_revocations_outlast_a_start_without_the_api(tmp_path):
     client, saved = FakeClient(), tmp_path / "saved"
     client.put(resources.CONFIG_MAPS, {"metadata": {"name": REVOCATIONS, "namespace": "kube-system"}, "data": REVOKED})
-    async with running(RevocationFollower(client, RevokedCertificates(), saved).run()):
+    async with background(RevocationFollower(client, RevokedCertificates(), saved).run()):
         while not saved.exists():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     RevocationFollower(FakeClient(), restarted := RevokedCertificates(), saved)
@@ -91,7 +83,7 @@ async def test_a_restored_store_takes_no_revocation_back_and_gets_them_again(tmp
     async def is_repaired():
         return [stored["data"] for stored in client.all(resources.CONFIG_MAPS)] == [(restored or {}) | known]
 
-    async with running(RevocationFollower(client, revoked, saved, repairs=True).run()):
+    async with background(RevocationFollower(client, revoked, saved, repairs=True).run()):
         await eventually_async(is_repaired, "the revocations are stored again")
     assert revoked.current == json.loads(saved.read_text()) == (restored or {}) | known
 
@@ -107,7 +99,7 @@ async def test_a_store_from_before_a_lock_out_holds_the_backups_again(tmp_path, 
     async def is_repaired():
         return known in [stored.get("data") for stored in client.all(resources.CONFIG_MAPS)]
 
-    async with running(RevocationFollower(client, RevokedCertificates(), saved, repairs=True).run()):
+    async with background(RevocationFollower(client, RevokedCertificates(), saved, repairs=True).run()):
         await eventually_async(is_repaired, "the revocations are stored again")
     state = client.read(resources.CONFIG_MAPS, backup_state.NAME, "kube-system") or {}
     assert bool(backup_state.why_held(state.get("data", {}), "/backups")) == is_from_before

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
 from collections.abc import AsyncIterator
@@ -15,6 +14,7 @@ from kybern.client.informer import Informers
 from kybern.clock import LoopClock
 from kybern.config.models import SchedulerConfig
 from master.scheduler.scheduler import Scheduler
+from tests.background import background
 from tests.unit.master.scheduler.objects import NAMESPACE, node_document, pod_document
 
 
@@ -46,11 +46,6 @@ class Cluster:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        tasks = [asyncio.create_task(self.informers.run()), asyncio.create_task(self.scheduler.run())]
-        try:
-            yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            self.scheduler.close()
+        with contextlib.closing(self.scheduler):
+            async with background(self.informers.run(), self.scheduler.run()):
+                yield

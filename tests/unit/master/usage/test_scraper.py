@@ -17,6 +17,7 @@ from kybern.timing import MIN_USAGE_INTERVAL as INTERVAL
 from master.interface import PodLocation
 from master.usage.history import TIERS, Subject
 from master.usage.scraper import STALE_INTERVALS, Scraper
+from tests.background import background
 from tests.unit.master.usage.readings import reading, running
 
 
@@ -40,12 +41,8 @@ class Nodes:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        task = asyncio.create_task(self.meter.run(self.ask))
-        try:
+        async with background(self.meter.run(self.ask)):
             yield
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
 
 
 def test_nodes_are_scraped_in_turn_and_have_metrics_within_seconds() -> None:

@@ -20,6 +20,7 @@ from node.health import checks, disks, pods
 from node.health.checks import Check
 from node.health.disks import DiskCheck
 from node.runtime.interface import ContainerRuntimeError, Sandbox, SandboxConfig
+from tests.background import background
 from tests.unit.node.agent.bench import Bench, container, scenario
 
 ROOMY = Space(1, 50, 100, 50, 100)
@@ -33,13 +34,9 @@ def condition(node: Bench, kind: str = "Ready") -> tuple[str, str]:
 async def checking_disks(node: Bench) -> AsyncIterator[None]:
     agent = node.start()
     check = DiskCheck(agent)
-    task = asyncio.create_task(checks.run([Check("a", check.look, 10), Check("b", check.shortages, 10)], agent.check))
-    try:
+    async with background(checks.run([Check("a", check.look, 10), Check("b", check.shortages, 10)], agent.check)):
         await node.until(lambda: node.node().ready)
         yield
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
 
 
 def test_a_read_only_disk_makes_the_node_not_ready_and_leaves_its_pods_running(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from ipaddress import IPv4Network
 from typing import Any
 
@@ -20,6 +19,7 @@ from kybern.daemon import StartupError
 from node.network.overlay.peers import Peer
 from node.network.reconciler import INTERVAL, NetworkReconciler
 from node.network.settings import settings_of
+from tests.background import background
 from tests.unit.node.proxy.objects import SETTINGS
 
 
@@ -49,14 +49,8 @@ def scenario(steps: Any) -> None:
         client, network = FakeClient(), FakeNetwork()
         informer = Informer(client, kinds.NODES)
         reconciler = NetworkReconciler(SETTINGS, informer, network)
-        tasks = [asyncio.create_task(informer.run()), asyncio.create_task(reconciler.run())]
-        try:
+        async with background(informer.run(), reconciler.run()):
             await steps(client, network, reconciler)
-        finally:
-            for task in tasks:
-                task.cancel()
-                with suppress(asyncio.CancelledError):
-                    await task
 
     run_virtual(main())
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any
 
 from kybern.api import resources
@@ -16,6 +15,7 @@ from node.network.informers import NetworkInformers
 from node.proxy.conntrack import ExpectedFlows
 from node.proxy.interface import FakeRouting
 from node.proxy.proxier import Proxier
+from tests.background import background
 
 WEB = Key("default", "web")
 
@@ -51,12 +51,5 @@ class World:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        tasks = [asyncio.create_task(self.informers.run()), asyncio.create_task(self.proxier.run())]
-        try:
+        async with background(self.informers.run(), self.proxier.run()):
             yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            for task in tasks:
-                with suppress(asyncio.CancelledError):
-                    await task

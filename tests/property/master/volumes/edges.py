@@ -14,6 +14,8 @@ class Process:
         self.alive = True
         self.on_call = on_call
         self._tasks = []
+        # These include the tasks that the daemon's own code has started.
+        self.all_tasks = []
 
     def start(self, work):
         context = contextvars.copy_context()
@@ -27,9 +29,26 @@ class Process:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if orphans := [task for task in self.all_tasks if task.cancel()]:
+            await asyncio.wait(orphans)
         for task in self._tasks:
             if not task.cancelled():
                 task.result()
+
+
+def assign_tasks_to_processes():
+    """Make each new task of this loop belong to the process that starts it, so that it ends when that is killed."""
+    loop = asyncio.get_running_loop()
+    inner = loop.get_task_factory()
+
+    def factory(loop, work, **options):
+        task = inner(loop, work, **options) if inner else asyncio.Task(work, loop=loop, **options)
+        context = options.get("context")
+        if (process := _PROCESS.get(None) if context is None else context.get(_PROCESS)) is not None:
+            process.all_tasks.append(task)
+        return task
+
+    loop.set_task_factory(factory)
 
 
 async def system_call():

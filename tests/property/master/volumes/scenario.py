@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kybern.clock import run_virtual
 from master.apiserver.bootstrap.default_classes import classes
-from tests.property.master.volumes import invariant, mixtures, stand_ins
+from tests.property.master.volumes import edges, invariant, mixtures, stand_ins
 from tests.property.master.volumes.cluster import DiskRig
 from tests.property.master.volumes.history import History
 from tests.property.master.volumes.store import VOLUMES_DIR
@@ -33,6 +33,7 @@ def play(seed, script=None, mixture=None):
 
 
 async def _play(seed, folder, script, mixture):
+    edges.assign_tasks_to_processes()
     rng, history = random.Random(seed), History()
     rig = DiskRig(folder, history, mixture.traits(rng))
     actions = mixture.actor(rig, rng, folder)

@@ -2,7 +2,7 @@
 
     .venv/bin/python -m tests.lab.machines.year [--months N] [--commit COMMIT]
 
-In each month, CI deploys three builds, a CronJob and the backups run, and the database gets a row. `story.py` has the
+In most months, CI deploys three builds, a CronJob and the backups run, and the database gets a row. `story.py` has the
 events of single months. The operator types the upgrade, and otherwise only the commands that alerts name.
 The run fails if a row is lost, a pod is evicted, a job of CI fails, or a fault outlasts its alert's command.
 """

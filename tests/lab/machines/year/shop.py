@@ -173,8 +173,28 @@ def assert_unharmed(world: World) -> None:
 
 def builds_gone_by_themselves(world: World) -> int:
     """How many builds have left the cluster without a command of the operator."""
-    named = world.laptop("kybern image list") + "".join(output for _, output in world.typed)
-    return world.builds - len(set(re.findall(r"\bshop:\d+", named)))
+    removed = _builds_in("".join(output for _, output in world.typed))
+    return world.builds - len(pushed_builds(world) | removed)
+
+
+def pushed_builds(world: World) -> set[str]:
+    """The builds that the cluster holds."""
+    return _builds_in(world.laptop("kybern image list"))
+
+
+def named_builds(world: World) -> set[str]:
+    """The builds that run, or to which a Deployment can roll back."""
+    return _builds_in(world.laptop("kubectl get replicasets --all-namespaces --output wide"))
+
+
+def _builds_in(output: str) -> set[str]:
+    return set(re.findall(r"\bshop:\d+", output))
+
+
+def stored_layers(world: World) -> dict[str, int]:
+    """How many large layers of pushed images each server has. A build adds one."""
+    find = f"find /var/lib/kybern/node/image-blobs -ignore_readdir_race -type f -size +{_BUILD_SIZE // 2}c"
+    return {name: len(host(find).splitlines()) for name, host in world.servers.items()}
 
 
 def assert_restores(world: World) -> None:

@@ -10,10 +10,12 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from kybern.formatting import size
+from master.images.pinned import CHECK_INTERVAL
 from tests.lab.machines.reboots import boot_ids
 from tests.lab.machines.year import clocks, shop
 from tests.lab.machines.year.on_call import type_in, until_well
 from tests.lab.machines.year.world import World
+from tests.waiting import eventually
 
 MONTHS = 14
 FIRST_DAY = datetime.now(UTC).replace(hour=12, minute=0, second=0, microsecond=0)
@@ -70,6 +72,30 @@ def an_upgrade(world: World, month: int) -> None:
     until_well(world, partial(shop.is_down, world))
 
 
+def a_holiday(world: World, month: int) -> None:
+    """Nobody deploys, and the old builds leave the disks by themselves.
+
+    A master checks for them on the monotonic clock, and no other month lasts until its next check. One check notes that
+    a build is unused, and a later one removes it, unless a backup is running. So it may take three.
+    """
+    builds, layers = shop.pushed_builds(world), shop.stored_layers(world)
+    for week in range(3):
+        with time_passes(world):
+            set_clocks(world, month, timedelta(weeks=week))
+        time.sleep(CHECK_INTERVAL)
+        if shop.builds_gone_by_themselves(world):
+            break
+    else:
+        raise AssertionError("no old build has gone by itself")
+
+    def freed() -> bool:
+        gone = len(builds - shop.pushed_builds(world))
+        return shop.stored_layers(world) == {name: count - gone for name, count in layers.items()}
+
+    eventually(freed, "the layers of the old builds are gone", timeout=CHECK_INTERVAL)
+    assert shop.named_builds(world) <= shop.pushed_builds(world), "a build has gone that a rollback needs"
+
+
 def a_new_kernel(world: World, month: int) -> None:
     """Both machines reboot by themselves in the next night."""
     an_ordinary_month(world, month)
@@ -119,6 +145,7 @@ def _power_cut(world: World, until: int) -> None:
 EVENTS = {
     2: the_clocks_are_six_weeks_ahead_for_a_while,
     4: an_upgrade,
+    5: a_holiday,
     6: a_new_kernel,
     8: switched_off,
     10: a_boot_without_a_battery,

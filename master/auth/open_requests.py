@@ -130,6 +130,8 @@ class _OpenRequest:
             self._forget()
         if self._unsubscribe is not None:
             self._unsubscribe()
+        # It refers back to this request, which would keep its connection until the cycle collector finds it.
+        self._forget = None
 
     def _follow(self) -> None:
         if self._forget is not None:

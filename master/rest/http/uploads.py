@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 from aiohttp import web
 
@@ -46,7 +46,8 @@ class Uploads:
         self._bytes[user] += size
         try:
             try:
-                async with asyncio.timeout(BODY_TIMEOUT):
+                # Most bodies arrive with their headers, and a timer costs more than reading them.
+                async with nullcontext() if request.content.is_eof() else asyncio.timeout(BODY_TIMEOUT):
                     await request.read()
             except TimeoutError:
                 raise errors.timeout(f"the body of the request did not arrive within {BODY_TIMEOUT:.0f} s") from None

@@ -213,7 +213,7 @@ class Resource:
 
     def subresource(self, name: str) -> Subresource | None:
         """The subresource of that name."""
-        return next((s for s in self.subresources if s.name == name), None)
+        return next((s for s in self.subresources if s.name == name), None) if name else None
 
     def __str__(self) -> str:
         return self.qualified

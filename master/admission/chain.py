@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Protocol
 
-from kybern.api.resources import Registry
+from kybern.api.resources import Registry, Resource
 from kybern.clock import Clock, SystemClock
 from kybern.config.live import LiveSettings
 from master.admission import heartbeats, skipped
@@ -44,11 +44,27 @@ from master.webhooks import Webhooks
 
 
 class Plugin(Protocol):
-    """One concern of admission."""
+    """One concern of admission. A plugin that lists resources in an attribute `only_for` sees only their writes."""
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Change the object, or refuse the write by raising a StatusError."""
         ...
+
+
+class _Phase:
+    """The plugins of one phase by resource, so that a write costs nothing in those that are about other resources."""
+
+    def __init__(self, plugins: Sequence[Plugin]) -> None:
+        scopes: list[tuple[Plugin, Sequence[Resource]]] = [(one, getattr(one, "only_for", ())) for one in plugins]
+        self._general = [plugin for plugin, scope in scopes if not scope]
+        self._by_resource = {
+            resource: [plugin for plugin, scope in scopes if not scope or resource in scope]
+            for _, listed in scopes
+            for resource in listed
+        }
+
+    def plugins_for(self, resource: Resource) -> Sequence[Plugin]:
+        return self._by_resource.get(resource, self._general)
 
 
 class Chain:
@@ -57,8 +73,8 @@ class Chain:
     def __init__(
         self, mutating: Sequence[Plugin], validating: Sequence[Plugin] = (), hooks: Sequence[Plugin] = ()
     ) -> None:
-        self._mutating = mutating
-        self._validating = validating
+        self._mutating = _Phase(mutating)
+        self._validating = _Phase(validating)
         self._hooks = hooks
         self._dynamic_plugins = [
             *hooks,
@@ -78,12 +94,12 @@ class Chain:
             StatusError: a plugin refuses the write.
         """
         await self._check_cache(request)
-        for plugin in self._mutating:
+        for plugin in self._mutating.plugins_for(request.resource):
             await plugin.admit(request)
         for plugin in self._hooks:
             await plugin.admit(request)
         if request.changed:
-            for plugin in self._mutating:
+            for plugin in self._mutating.plugins_for(request.resource):
                 await plugin.admit(request)
 
     async def consult(self, request: AdmissionRequest) -> None:
@@ -102,7 +118,7 @@ class Chain:
         Raises:
             StatusError: a plugin refuses the write.
         """
-        for plugin in self._validating:
+        for plugin in self._validating.plugins_for(request.resource):
             await plugin.admit(request)
 
 

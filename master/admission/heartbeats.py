@@ -23,6 +23,13 @@ _BOOKKEEPING = dict.fromkeys(("managedFields", "resourceVersion", "generation"))
 _HEALTH_TAINTS = frozenset((wellknown.TAINT_NOT_READY, wellknown.TAINT_UNREACHABLE))
 
 
+def is_vital(request: AdmissionRequest) -> bool:
+    """Whether a write is any of those that keep the cluster alive."""
+    if request.resource == resources.NODES:
+        return is_node_health(request) or is_node_claim(request) or is_node_report(request)
+    return is_system_lease(request)
+
+
 def is_system_lease(request: AdmissionRequest) -> bool:
     """Whether a node writes its own Lease, or a master the Lease of an election."""
     if request.resource != resources.LEASES or request.verb not in (Operation.CREATE, Operation.UPDATE):

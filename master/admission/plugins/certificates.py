@@ -24,13 +24,15 @@ _DECISIONS = ("Approved", "Denied")
 class CertificateAdmission:
     """Writes the requester into new requests, and keeps decisions and certificates apart."""
 
+    only_for = (CERTIFICATE_REQUESTS,)
+
     def __init__(self, authorizer: Authorizer, clock: Clock) -> None:
         self._authorizer = authorizer
         self._clock = clock
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Complete or refuse a write of a CertificateSigningRequest."""
-        if request.resource != CERTIFICATE_REQUESTS or request.document is None:
+        if request.document is None:
             return
         if request.verb is Operation.CREATE:
             self._admit_create(request, request.document)

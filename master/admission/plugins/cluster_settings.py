@@ -35,6 +35,8 @@ SETTINGS = Resource("kybern.io", "v1", "Settings", "settings", namespaced=False)
 class ClusterSettings:
     """Many add-ons may write every ConfigMap, and these reach every host: a change needs a right of its own."""
 
+    only_for = (resources.CONFIG_MAPS,)
+
     def __init__(self, lookup: Lookup, authorizer: Authorizer, base: Cluster) -> None:
         self._lookup = lookup
         self._authorizer = authorizer
@@ -42,7 +44,7 @@ class ClusterSettings:
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Refuse a change by a user without that right, and settings that are not valid or not safe."""
-        if request.resource != resources.CONFIG_MAPS or request.namespace != settings.NAMESPACE:
+        if request.namespace != settings.NAMESPACE:
             return
         metadata = (request.document or request.old or {}).get("metadata") or {}
         name = metadata.get("name", request.name)
@@ -93,13 +95,15 @@ class ClusterSettings:
 class RetentionStamps:
     """Stamps the settings of retention that a write changes or confirms (`kybern.config.retention`)."""
 
+    only_for = (resources.CONFIG_MAPS,)
+
     def __init__(self, base: Cluster, clock: Clock) -> None:
         self._base = base
         self._clock = clock
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Write the stamps. What the user has sent for them can only confirm a setting."""
-        if request.resource != resources.CONFIG_MAPS or request.namespace != settings.NAMESPACE:
+        if request.namespace != settings.NAMESPACE:
             return
         if request.document is None or (request.document.get("metadata") or {}).get("name") != settings.NAME:
             return

@@ -34,12 +34,14 @@ def _from_template(request: AdmissionRequest) -> bool:
 class PriorityAdmission:
     """Turns a new pod's priority class into its priority."""
 
+    only_for = (resources.PODS,)
+
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Set priority and preemption policy; reject an unknown class or a conflicting priority."""
-        if request.document is None or request.resource != resources.PODS or request.subresource:
+        if request.document is None or request.subresource:
             return
         spec = request.document.setdefault("spec", {})
         if request.old is not None:
@@ -84,12 +86,14 @@ def _is_global_default(entry: Entry) -> bool:
 class RuntimeClassAdmission:
     """Adds the overhead and scheduling constraints of a new pod's runtime class."""
 
+    only_for = (resources.PODS,)
+
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Complete the pod; refuse an unknown class."""
-        if request.verb is not Operation.CREATE or request.resource != resources.PODS or request.subresource:
+        if request.verb is not Operation.CREATE or request.subresource:
             return
         spec = (request.document or {}).setdefault("spec", {})
         name = spec.get("runtimeClassName")

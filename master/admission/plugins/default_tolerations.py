@@ -22,12 +22,14 @@ class DefaultTolerationSeconds:
     Whether a pod is replaced sooner depends on the cluster at that time, so the controllers decide it.
     """
 
+    only_for = (resources.PODS,)
+
     def __init__(self, settings: LiveSettings) -> None:
         self._settings = settings
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Add the tolerations that a new pod lacks, or that an update from its manifest would remove."""
-        if request.document is None or request.resource != resources.PODS or request.subresource:
+        if request.document is None or request.subresource:
             return
         spec = request.document.setdefault("spec", {})
         present = spec.get("tolerations") or []

@@ -17,13 +17,13 @@ LABEL = "resource.kubernetes.io/admin-access"
 class DeviceAdminAccess:
     """Checks what a write adds to a claim, to its allocation or to a template. Reads Namespaces."""
 
+    only_for = (RESOURCE_CLAIMS, RESOURCE_CLAIM_TEMPLATES)
+
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Refuse the first new use of `adminAccess`."""
-        if request.resource not in (RESOURCE_CLAIMS, RESOURCE_CLAIM_TEMPLATES):
-            return
         if not (added := set(_uses(request.document or {})) - set(_uses(request.old or {}))):
             return
         entry = await self._lookup.fresh(resources.NAMESPACES, "", request.namespace)

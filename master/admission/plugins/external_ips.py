@@ -31,6 +31,8 @@ class _Usage(NamedTuple):
 class ExternalIps:
     """Reads Services; checks only the addresses and ports that a write adds."""
 
+    only_for = (resources.SERVICES,)
+
     def __init__(self, lookup: Lookup, settings: LiveSettings) -> None:
         self._lookup = lookup
         self._settings = settings
@@ -38,7 +40,7 @@ class ExternalIps:
     async def admit(self, request: AdmissionRequest) -> None:
         """Reject an external IP that is not the Service's to take."""
         document = request.document
-        if request.resource != resources.SERVICES or request.subresource or document is None:
+        if request.subresource or document is None:
             return
         texts = (document.get("spec") or {}).get("externalIPs")
         if not texts:

@@ -19,12 +19,14 @@ _ANNOTATION = "kubernetes.io/limit-ranger"
 class LimitRangerDefaults:
     """Completes the containers of new pods."""
 
+    only_for = (resources.PODS,)
+
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Set requests and limits that a container does not state."""
-        if request.verb is not Operation.CREATE or request.resource != resources.PODS or request.subresource:
+        if request.verb is not Operation.CREATE or request.subresource:
             return
         items = [i for i in _items(self._lookup, request.namespace) if i.get("type") == "Container"]
         pod = request.document or {}

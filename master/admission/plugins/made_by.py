@@ -26,6 +26,8 @@ _TOKEN_TYPES = (tokens.SECRET_TYPE, wellknown.SECRET_TYPE_SERVICE_ACCOUNT_TOKEN)
 class MadeByStamps:
     """Annotates users' accounts, join tokens, token Secrets and certificate requests."""
 
+    only_for = (SERVICE_ACCOUNTS, SECRETS, CERTIFICATE_REQUESTS)
+
     async def admit(self, request: AdmissionRequest) -> None:
         """Write the annotation. What a client or a webhook has sent for it does not count."""
         document, old = request.document, request.old

@@ -16,13 +16,15 @@ ANNOTATION = "kubernetes.io/enforce-mountable-secrets"
 class MountableSecrets:
     """Checks new pods and new ephemeral containers. Reads ServiceAccounts."""
 
+    only_for = (resources.PODS,)
+
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Refuse a reference to a Secret that the pod's account does not list."""
         created = request.verb is Operation.CREATE and not request.subresource
-        if request.resource != resources.PODS or not (created or request.subresource == "ephemeralcontainers"):
+        if not (created or request.subresource == "ephemeralcontainers"):
             return
         spec, old = ((document or {}).get("spec") or {} for document in (request.document, request.old))
         name = spec.get("serviceAccountName")

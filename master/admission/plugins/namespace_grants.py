@@ -16,12 +16,14 @@ _PREFIX = "kybern.io/"
 class NamespaceGrants:
     """A RoleBinding can allow changing its own Namespace, but these annotations take something from other tenants."""
 
+    only_for = (resources.NAMESPACES,)
+
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Refuse a change of them by a user who may write the Namespace only through a RoleBinding."""
-        if request.resource != resources.NAMESPACES or request.document is None:
+        if request.document is None:
             return
         changed = _grants(request.document) ^ _grants(request.old or {})
         # Somebody who may create namespaces has no right to the data of those that are gone.

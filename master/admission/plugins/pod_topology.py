@@ -22,11 +22,13 @@ def add_topology_labels(pod: Document, lookup: Lookup) -> None:
 class PodTopologyLabels:
     """For pods that are created with a node; the others get their labels when they are bound."""
 
+    only_for = (resources.PODS,)
+
     def __init__(self, lookup: Lookup) -> None:
         self._lookup = lookup
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Add the labels to a new pod."""
-        is_new_pod = request.resource == resources.PODS and request.old is None and not request.subresource
+        is_new_pod = request.old is None and not request.subresource
         if is_new_pod and request.document is not None:
             add_topology_labels(request.document, self._lookup)

@@ -25,13 +25,15 @@ _RETRY_DELAY = 0.1
 class ServiceAccountAdmission:
     """Reads ServiceAccounts; writes account, pull secrets, volume and mounts of new pods."""
 
+    only_for = (resources.PODS,)
+
     def __init__(self, lookup: Lookup, rng: Random) -> None:
         self._lookup = lookup
         self._rng = rng
 
     async def admit(self, request: AdmissionRequest) -> None:
         """Complete a new pod, or refuse it when its account does not exist."""
-        if request.verb is not Operation.CREATE or request.resource != resources.PODS or request.subresource:
+        if request.verb is not Operation.CREATE or request.subresource:
             return
         assert request.document is not None  # noqa: S101 - creates have one
         if MIRROR in (request.document["metadata"].get("annotations") or {}):

@@ -16,6 +16,8 @@ _PROTECTED = "it is about an object without a namespace, so this takes the right
 class TenantEvents:
     """The role `edit` allows writing every field of an event, including those that name its source."""
 
+    only_for = (resources.EVENTS,)
+
     def __init__(self, authorizer: Authorizer) -> None:
         self._authorizer = authorizer
 
@@ -25,7 +27,7 @@ class TenantEvents:
         Raises:
             StatusError: when such a user changes or deletes the cluster's event about a node, a volume or the like.
         """
-        if request.resource != resources.EVENTS or node_name(request.user):
+        if node_name(request.user):
             return
         if await self._may_everywhere(request, "create"):
             return

@@ -36,14 +36,7 @@ def operation(request: AdmissionRequest) -> str:
 
 def exempt(request: AdmissionRequest) -> bool:
     """Whether nobody is asked about a write."""
-    return (
-        request.consulted
-        or request.resource.qualified in _EXEMPT_RESOURCES
-        or heartbeats.is_system_lease(request)
-        or heartbeats.is_node_health(request)
-        or heartbeats.is_node_claim(request)
-        or heartbeats.is_node_report(request)
-    )
+    return request.consulted or request.resource.qualified in _EXEMPT_RESOURCES or heartbeats.is_vital(request)
 
 
 def by_rule(

@@ -13,7 +13,7 @@ from kybern.api.resources import Resource
 from kybern.client.memory_store import MemoryStore
 from kybern.document import Document
 from master.admission.attributes import AdmissionRequest, Operation
-from master.admission.chain import Plugin
+from master.admission.chain import Chain, Plugin
 from master.apiserver.server import ApiServer
 from master.auth.authorizer import Authorizer
 from master.interface import User
@@ -87,7 +87,7 @@ async def denial(
     operation = Operation.DELETE if new is None else Operation.CREATE if old is None else Operation.UPDATE
     namespace = "default" if resource.namespaced else ""
     try:
-        await plugin.admit(
+        await Chain([plugin]).admit(
             AdmissionRequest(user, operation, resource, namespace, name, subresource, copy.deepcopy(new), old)
         )
     except StatusError as error:

@@ -40,6 +40,7 @@ class Format(enum.Enum):
     USERS = enum.auto()
     REVOCATIONS = enum.auto()
     COMPOSE_RECORDS = enum.auto()
+    NEW_CLUSTER_SETTINGS = enum.auto()
 
 
 # Each release's commit, oldest first, with the formats that it introduced.
@@ -49,6 +50,7 @@ RELEASES: dict[str, set[Format]] = {
     "240dd752": {Format.VOLUME_IDENTITIES, Format.VOLUME_BACKUPS, Format.IMAGES, Format.SETTINGS},
     "603144f2": {Format.CLUSTER_BACKUPS, Format.REPLICATION, Format.KEPT_LOGS, Format.CLUSTER_FILE},
     "fe3da8da": {Format.TRASH, Format.USERS, Format.REVOCATIONS, Format.COMPOSE_RECORDS},
+    "a597210c": {Format.NEW_CLUSTER_SETTINGS},
 }
 
 # Where the cluster's files were while it ran. Paths in the archives begin with this on every machine.

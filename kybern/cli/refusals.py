@@ -33,10 +33,6 @@ REFUSED = {
     },
     "kybern compose up": {
         **dict.fromkeys(("--watch", "-w"), _NO_WATCH),
-        **dict.fromkeys(
-            ("--renew-anon-volumes", "-V"),
-            "an `up` never deletes data; `kybern compose down -v SERVICE` removes the service's volumes",
-        ),
         "--menu": "there is no menu",
     },
     "kybern compose exec": {"--privileged": "a process cannot have more privileges than its container"},

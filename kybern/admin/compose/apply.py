@@ -28,6 +28,7 @@ from kybern.admin.compose.applying import (
     pinning,
     registry_images,
     renames,
+    renewal,
     saved_records,
     sharing,
     stopping,
@@ -113,6 +114,8 @@ class ApplyOptions:
     idle: Sequence[str] = ()
     # ALWAYS is about the named services, and not about their dependencies.
     recreate: Recreate = Recreate.CHANGED
+    # Whether the services that ALWAYS is about get new anonymous volumes.
+    renews_volumes: bool = False
     # A `pull_policy` that takes the place of the file's: always, missing or never.
     pull: str = ""
     # Whether the command is `kybern compose up`. `kybern apply --compose` keeps the effects that it was released with.
@@ -455,6 +458,10 @@ class Applier:
         verdict = claim_changes.judge(converted, mounted, facts, copies, removed=plan.outdated, consent=consent)
         plan.stop_first, plan.awaited = verdict.stop_first, verdict.awaited
         plan.notes = [*notes, *verdict.notes, *converted.notes, *plan.notes]
+        if options.renews_volumes:
+            live = await gathering.gather_live(self._client.api, self._client.namespace)
+            live = replace(live, workloads=[each for each in live.workloads if name_of(each) not in plan.outdated])
+            plan.renew(renewal.plan(converted, self._scope.recreated - self._scope.idle, live))
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
         if self._inspector.is_unable and not options.force:
             plan.notes += older_versions.unmounted_claims(converted, state)
@@ -503,6 +510,7 @@ class Applier:
         lines = [f"image/{build.image} would be built, and rolled out if it differs" for build in converted.builds]
         lines += [f"{copy.source} ({size(copy.size)}) would be copied into the volume {copy.claim}" for copy in copies]
         lines += [f"{update.claim}/{path} would be copied" for update in updates for path in update.changes]
+        lines += [f"{format_name(name)} would be removed first" for name in (*plan.stop_first, *plan.renewed)]
         for name, step in plan.steps.items():
             if step.action not in (Action.KEEP, Action.BORROW):
                 lines += [f"{format_name(name)} would be {step.action}", *(f"    {line}" for line in step.details)]
@@ -566,6 +574,7 @@ class Applier:
         await self._remove([*first, *plan.stop_first])
         for pod in plan.awaited:
             await self._rollout.wait_until_gone(pod)
+        await self._remove(plan.renewed)
         await sharing.join(self._client, converted)
         for document in converted.shared:
             if document["kind"] != CLAIM or document["metadata"]["name"] not in filled:
@@ -634,12 +643,12 @@ class Applier:
             self._output.line(f"{format_name(name)} {Action.CHANGE if action is Action.REPLACE else action}")
 
     async def _remove(self, names: Sequence[ObjectName]) -> None:
-        """Delete objects, and wait until the pods of workloads are gone."""
+        """Delete objects, and wait until claims and the pods of workloads are gone."""
         for name in names:
             await self._delete(name)
             self._output.line(f"{format_name(name)} removed")
         for name in names:
-            if name[0] in WORKLOADS:
+            if name[0] in (*WORKLOADS, CLAIM):
                 await self._rollout.wait_until_gone(name)
 
     async def _delete(self, name: ObjectName) -> None:

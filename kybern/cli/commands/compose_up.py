@@ -73,6 +73,10 @@ def up(
     recreate_deps: Annotated[
         bool, typer.Option("--always-recreate-deps", help="As --force-recreate, for the dependencies too.")
     ] = False,
+    renew: Annotated[
+        bool,
+        typer.Option("--renew-anon-volumes", "-V", help="As --force-recreate, and delete the anonymous volumes first."),
+    ] = False,
     no_recreate: Annotated[bool, typer.Option("--no-recreate", help="Leave existing services as they are.")] = False,
     no_start: Annotated[
         bool, typer.Option("--no-start", help="Prepare images and volumes, and leave all services as they are.")
@@ -141,6 +145,9 @@ def up(
     _exclusive("-d or --wait", is_detached, "--attach", bool(attach) or attach_dependencies)
     _exclusive("-d or --wait", is_detached, "--abort-on-container-exit", on_exit or on_failure or bool(exit_code_from))
     _exclusive("--rollback", rollback, "services, --scale or --no-start", bool(names or scale or no_start))
+    _exclusive(
+        "--renew-anon-volumes", renew, "--no-recreate, --no-start or --rollback", no_recreate or no_start or rollback
+    )
     _exclusive("-o", output != "table", "services", bool(names))
     if is_detached and timeout is not None:
         typer.echo("warning: --timeout has no effect: replaced containers get their `stop_grace_period`", err=True)
@@ -158,7 +165,8 @@ def up(
         consent=Consent(leave_behind or (), share or (), copy_again or ()),
         services=names,
         with_dependencies=not no_deps,
-        recreate=Recreate.ALWAYS if force_recreate else Recreate.NEVER if no_recreate else Recreate.CHANGED,
+        recreate=Recreate.ALWAYS if force_recreate or renew else Recreate.NEVER if no_recreate else Recreate.CHANGED,
+        renews_volumes=renew,
         pull="" if pull == "policy" else pull,
         like_up=True,
     )

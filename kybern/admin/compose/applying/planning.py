@@ -27,6 +27,7 @@ from kybern.admin.compose.applying.objects import (
     references,
     service_of,
 )
+from kybern.admin.compose.applying.renewal import Renewal
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import locations_of
@@ -81,6 +82,8 @@ class Plan:
     stop_first: Sequence[ObjectName] = ()
     # Pods that are on their way out, and still write to a claim that another is to get.
     awaited: Sequence[ObjectName] = ()
+    # Claims that are deleted once those workloads have stopped, and are created empty.
+    renewed: Sequence[ObjectName] = ()
     notes: list[Note] = field(default_factory=list)
 
     @property
@@ -94,6 +97,13 @@ class Plan:
         """Whether the apply changes anything that a rollback would undo, or else any workload."""
         others = self.outdated or any(step.action not in (Action.KEEP, Action.BORROW) for step in self.steps.values())
         return bool(self.changed_workloads or (others and not only_workloads))
+
+    def renew(self, renewal: Renewal) -> None:
+        """Delete anonymous volumes and their users first, and create all of them again."""
+        self.stop_first = list(dict.fromkeys((*renewal.users, *self.stop_first)))
+        self.renewed = renewal.claims
+        self.steps |= dict.fromkeys((*renewal.users, *renewal.claims), Step(Action.CREATE))
+        self.notes += renewal.notes
 
     def recreate(self, workload: Document, present: Document | None) -> None:
         """Give a workload new pods, unless it gets them anyway."""

@@ -9,9 +9,10 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
 from kybern.api.helpers.backups.volume_transfers import new_claim
 from kybern.document import Document
@@ -27,6 +28,20 @@ def claim_name(label: str, target: str) -> str:
 def is_claim_of(label: str, claim: str) -> bool:
     """Whether a claim has a name that `claim_name` gives for the service with this DNS label."""
     return re.fullmatch(rf"{PREFIX}.+-[0-9a-f]{{6}}-{re.escape(label)}-0", claim) is not None
+
+
+def is_own(label: str, claim: str, names: Mapping[str, str]) -> bool:
+    """Whether a claim is an anonymous volume of any replica of a service. `names` is as `Record.volumes`."""
+    stem, _, ordinal = names.get(claim, claim).rpartition("-")
+    return ordinal.isdecimal() and is_claim_of(label, f"{stem}-0")
+
+
+def replace_with_empty(pod: Document, label: str, names: Mapping[str, str]) -> None:
+    """Give a pod new volumes in the place of its service's anonymous ones. Those of `volumes_from` stay shared."""
+    for volume in pod["spec"].get("volumes", ()):
+        if is_own(label, volume.get("persistentVolumeClaim", {}).get("claimName", ""), names):
+            del volume["persistentVolumeClaim"]
+            volume["emptyDir"] = {}
 
 
 def service_at(claim: str, target: str) -> str:
@@ -78,6 +93,10 @@ def add_claims(pod: PodBuilder, replicas: int) -> list[Document]:
         pod.keeps = True
         first = claim_name(pod.label, target) if replicas > 1 else _claim_of(pod.building, pod.label, target)
         pod.remark("volumes", f"{target} is kept in the volume {first}")
+        mounted = pod.building.settings.mounted
+        if first in mounted.present and first in mounted.record.last_used and pod.label not in mounted.services:
+            text = f"`down` has kept the files in {target}; `kybern compose up -V {pod.service}` deletes them"
+            pod.note("volumes", DataNote(text))
         for claim in (first, *(f"{name}-{pod.label}-{ordinal}" for ordinal in range(1, replicas))):
             _keep_claim(pod, claim)
         if replicas > 1:

@@ -23,7 +23,7 @@ from kybern.admin.compose.applying.planning import Action
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.service import one_off
+from kybern.admin.compose.service import anonymous, one_off
 from kybern.admin.compose.verbs import local_paths
 from kybern.admin.compose.verbs.containers import containers, replicas
 from kybern.admin.compose.verbs.local_paths import LocalPath
@@ -241,6 +241,8 @@ async def run_once(
     """
     workload = workload_of(converted, run.service)
     pod = pod_of(workload, run, converted.volumes)
+    # The command may be a second database server, which would corrupt the files of the first.
+    anonymous.replace_with_empty(pod, naming.label(run.service), converted.names)
     name, container = pod["metadata"]["name"], pod["spec"]["containers"][0]
     await _check_cluster(client, workload, run, converted.volumes)
     if streams is None:

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from kybern.api import quantity
 from kybern.api.errors import StatusError
-from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.api.pod_resources import of_whole_pod
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Pod, PodSpec
@@ -286,7 +286,9 @@ class VolumeManager:
         written, digest = self._written[pod.uid], hash(tuple(files.items()))
         if written[volume.name] != digest:
             written[volume.name] = None
-            await self._blocking(lambda: atomic_writer.write(path, files))
+            # Writing the files anew would empty a folder that a running container has mounted with a subPath.
+            any_mode = docker_extras.ANNOTATION in pod.metadata.annotations
+            await self._blocking(lambda: atomic_writer.write(path, files, any_mode=any_mode))
             written[volume.name] = digest
 
     def _files_dir(self, path: Path, *, in_memory: bool) -> None:

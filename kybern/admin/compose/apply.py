@@ -463,6 +463,7 @@ class Applier:
             live = replace(live, workloads=[each for each in live.workloads if name_of(each) not in plan.outdated])
             plan.renew(renewal.plan(converted, self._scope.recreated - self._scope.idle, live))
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
+        plan.notes += older_versions.ignored_extras(converted, self._inspector.nodes_without_extras)
         if self._inspector.is_unable and not options.force:
             plan.notes += older_versions.unmounted_claims(converted, state)
         if self._inspector.is_unable and options.with_data:

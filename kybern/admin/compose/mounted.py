@@ -22,7 +22,7 @@ FOLLOW = "follow"
 # In the place of a node's name: whichever node a pod runs on.
 EVERY_NODE = "*"
 # The number of the rules of conversion. Raise it in each release that makes other pods of the same file.
-RULES = 1
+RULES = 2
 
 
 class Kind(StrEnum):

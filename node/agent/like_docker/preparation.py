@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from kybern import reasons
-from kybern.api.helpers.pods import image_facts, like_docker
+from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
 from kybern.api.helpers.pods.like_docker import ContainerRequest, PodRequest
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Container as ContainerSpec
@@ -19,13 +19,22 @@ from kybern.api.types import Pod
 from kybern.api.types.pods import VolumeMount
 from node.agent.containers.config import absolute
 from node.agent.context import NodeContext
-from node.agent.like_docker import grants, image_config, users
+from node.agent.like_docker import grants, image_config, init, mounted_files, users
 from node.agent.prober import image_check
 from node.agent.state.failures import ActionError, ConfigError
 from node.agent.state.model import is_live
 from node.agent.status.images import own_digest
 from node.agent.views import replaced
-from node.runtime.interface import ContainerConfig, Device, Image, ImageFiles, ImageReader, ProcessLimits
+from node.runtime.interface import (
+    ContainerConfig,
+    Device,
+    Image,
+    ImageFiles,
+    ImageReader,
+    Mount,
+    ProcessLimits,
+    SandboxConfig,
+)
 from node.volumes import filling
 from node.volumes.fs import tree
 from node.volumes.interface import VolumeError
@@ -49,12 +58,16 @@ class Prepared:
     labels: Mapping[str, str] = field(default_factory=dict)
     # As the result of `omissions.of_start`.
     omitted: Mapping[str, str] = field(default_factory=dict)
+    mounts: Sequence[Mount] = ()
+    first_process: init.Init | None = None
 
     def apply(self, config: ContainerConfig) -> ContainerConfig:
         """The configuration with what a spec cannot say."""
         groups = tuple(dict.fromkeys((*config.security.supplemental_groups, *self.groups)))
+        if self.first_process is not None:
+            config = self.first_process.apply(config)
         return replace(
-            config,
+            config.with_paths(self.mounts, ()) if self.mounts else config,
             devices=[*config.devices, *self.devices],
             security=replace(config.security, supplemental_groups=groups),
             process_limits=self.limits,
@@ -70,6 +83,17 @@ class Preparer:
         self._pod = pod
         # By container and mount path. As in Docker, a restart does not fill a volume that has been emptied.
         self._filled: set[tuple[str, str]] = set()
+
+    async def for_sandbox(self, config: SandboxConfig) -> SandboxConfig:
+        """A sandbox that does not stand in for an init if the containers can get their own.
+
+        Raises:
+            ConfigError: when the request is not valid.
+        """
+        asks = self._extras().init and self._request().containers
+        if asks and self._reader() is not None and await self._node.blocking(init.find_program):
+            return replace(config, share_process_namespace=False)
+        return config
 
     async def wait_for_others(self, spec: ContainerSpec) -> None:
         """Return once the containers that this container comes after have started, or are ready.
@@ -140,7 +164,62 @@ class Preparer:
             raise ConfigError(f"cannot use the image's files: {str(error) or 'reading them takes too long'}") from error
         spec = replaced(users.with_ids(pod, spec, ids), volume_mounts=tuple(mounts.values()))
         omitted = _omitted(unmounted, [path for path in empty if path not in fillable])
-        return Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted)
+        await self._set_attributes(spec, volumes, reader, image)
+        prepared = Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted, await self._marker())
+        return await self._with_init(prepared, config)
+
+    async def _with_init(self, prepared: Prepared, image: image_config.ImageConfig) -> Prepared:
+        if prepared.spec.name not in self._extras().init:
+            return prepared
+        if (program := await self._node.blocking(init.find_program)) is not None:
+            return replace(prepared, first_process=init.Init(program, image))
+        text = "; ".join(filter(None, (prepared.omitted.get(reasons.UNLIKE_DOCKER), init.MISSING)))
+        return replace(prepared, omitted={**prepared.omitted, reasons.UNLIKE_DOCKER: text})
+
+    async def _marker(self) -> list[Mount]:
+        """Programs look for /.dockerenv to choose their folders. Docker itself creates it."""
+        if self._node.runtime_version.name == "docker":
+            return []
+        file = self._node.volumes.pod_dir(self._pod().uid) / "dockerenv"
+
+        def create() -> None:
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.touch()
+            file.chmod(0o755)
+
+        await self._node.blocking(create)
+        return [Mount(file, "/.dockerenv", read_only=True)]
+
+    async def _set_attributes(
+        self, spec: ContainerSpec, volumes: Mapping[str, Path], reader: ImageReader, image: Image
+    ) -> None:
+        # Only the node writes to these volumes, so no file of the host or of another pod can change its owner.
+        written = {v.name for v in self._pod().spec.volumes if v.config_map is not None or v.secret is not None}
+        mounted = written.intersection(volumes, (mount.name for mount in spec.volume_mounts))
+        asked = {name: files for name, files in self._extras().files.items() if name in mounted}
+        try:
+            needs_user = any(each.owner.yields for files in asked.values() for each in files.values())
+            user = await self._uid(spec, reader, image) if needs_user else 0
+            for name, files in asked.items():
+                await self._node.blocking(partial(mounted_files.set_attributes, volumes[name], files, user))
+        except (OSError, VolumeError) as error:
+            raise ConfigError(f"cannot set the modes and owners of mounted files: {error}") from error
+
+    async def _uid(self, spec: ContainerSpec, reader: ImageReader, image: Image) -> int:
+        """The user that a container starts as. `spec` is the result of `users.with_ids`."""
+        if spec.security_context is not None and spec.security_context.run_as_user is not None:
+            return spec.security_context.run_as_user
+        name = image.user.partition(":")[0] or "0"
+        if users.is_id(name):
+            return int(name)
+        async with self._files(reader, image) as files:
+            return users.resolve(ContainerRequest(user=name), await files.text("/etc/passwd"), "").user or 0
+
+    def _extras(self) -> docker_extras.Extras:
+        try:
+            return docker_extras.of_annotations(self._pod().metadata.annotations)
+        except like_docker.InvalidRequestError as error:
+            raise ConfigError(str(error)) from error
 
     def _request(self) -> PodRequest:
         try:

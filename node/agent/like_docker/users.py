@@ -40,9 +40,14 @@ def _ids_of(name: str, text: str, file: str, *, count: int) -> list[int]:
     if not found:
         raise ConfigError(f"the image's {file} has no entry for {name!r}")
     ids = rest.partition("\n")[0].split(":", count + 1)[1 : count + 1]
-    if len(ids) < count or not all(n.isdecimal() and len(n) <= 10 and int(n) <= MAX_ID for n in ids):
+    if len(ids) < count or not all(map(is_id, ids)):
         raise ConfigError(f"the ids of {name!r} in the image's {file} must be from 0 to {MAX_ID}")
     return [int(number) for number in ids]
+
+
+def is_id(text: str) -> bool:
+    """Whether a text is the number of a user or a group."""
+    return text.isdecimal() and len(text) <= 10 and int(text) <= MAX_ID
 
 
 def with_ids(pod: Pod, spec: ContainerSpec, ids: Ids) -> ContainerSpec:

@@ -18,7 +18,7 @@ from kybern import reasons
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import node_findings, replication
-from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.api.types import Node
 from kybern.api.types.cluster import CLOUD_UNINITIALIZED
 from kybern.api.types.ingresses import AUTOSTART, PORT_LABELS, SERVING, is_autostarted
@@ -269,7 +269,7 @@ class NodeRegistration:
                 *_FEATURES,
                 *([AUTOSTART] if config.network else []),
                 *([replication.FEATURE] if self.has_drbd() else []),
-                *([like_docker.FEATURE] if self.reads_images else []),
+                *([like_docker.FEATURE, docker_extras.FEATURE] if self.reads_images else []),
             ],
             "nodeInfo": machine_info.node_info(self._runtime_version(), git_version(KUBERNETES_VERSION)),
             "conditions": conditions_of(

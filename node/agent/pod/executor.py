@@ -187,7 +187,7 @@ class ActionExecutor:
         first_id = 0
         if pod.spec.host_users is False:
             first_id = await self._node.blocking(lambda: user_namespaces.allocate(self._node.volumes.pod_dir(pod.uid)))
-        config = sandbox_config(pod, attempt, hostname, handler, first_id)
+        config = await self._like_docker.for_sandbox(sandbox_config(pod, attempt, hostname, handler, first_id))
         config = docker_defaults.for_sandbox(config, self._node.settings.current, self._node.runtime_version)
         async with self._node.sandbox_slots.slot(), self._node.starts.slot():
             sandbox = await self._node.runtime.run_sandbox(config)

@@ -41,8 +41,10 @@ class FileEntry:
         return f"FileEntry({len(self.data)} bytes, {self.mode:o})"
 
 
-def write(root: Path, files: Mapping[str, FileEntry]) -> bool:
+def write(root: Path, files: Mapping[str, FileEntry], *, any_mode: bool = False) -> bool:
     """Make `root` hold exactly these files, by relative path; returns whether anything changed.
+
+    With `any_mode`, files stay although their modes have been changed since they were written.
 
     Raises:
         VolumeError: when a path leads out of the directory.
@@ -51,7 +53,7 @@ def write(root: Path, files: Mapping[str, FileEntry]) -> bool:
     for name in files:
         _check(name)
     present = current(root)
-    if present is not None and _same(present, files):
+    if present is not None and _same(present, files, any_mode=any_mode):
         _link(root, files)
         return False
     fresh = Path(tempfile.mkdtemp(prefix="..", dir=root)).name
@@ -88,7 +90,7 @@ def _check(name: str) -> None:
         raise VolumeError(f"the path {name[:60]!r}... is more than {MAX_DEPTH} directories deep")
 
 
-def _same(present: Path, files: Mapping[str, FileEntry]) -> bool:
+def _same(present: Path, files: Mapping[str, FileEntry], *, any_mode: bool) -> bool:
     try:
         with closing(tree.walk(present)) as entries:
             if sum(not entry.is_directory for entry in entries) != len(files):
@@ -96,7 +98,7 @@ def _same(present: Path, files: Mapping[str, FileEntry]) -> bool:
         for name, entry in files.items():
             with open_regular(present.parent, str(PurePosixPath(present.name, name))) as file:
                 mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-                if mode != entry.mode or file.read(len(entry.data) + 1) != entry.data:
+                if (mode != entry.mode and not any_mode) or file.read(len(entry.data) + 1) != entry.data:
                     return False
     except OSError:
         return False

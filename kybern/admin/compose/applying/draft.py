@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from kybern.admin.compose.applying import container_data, keeping, pinning, registry_images, unchanged
+from kybern.admin.compose.applying import container_data, keeping, older_versions, pinning, registry_images, unchanged
 from kybern.admin.compose.applying.objects import ObjectName, name_of
 from kybern.admin.compose.applying.registry_images import Pins
 from kybern.admin.compose.applying.state import State
@@ -96,6 +96,9 @@ class Draft:
         for new in (document for document in fresh if name_of(document) in kept):
             if paths := several(list(unchanged.left_out(new, kept[name_of(new)]))):
                 notes.append(Note(name_of(new)[1], "volumes", f"it runs without {paths}, {_STAYS}", Weight.DATA))
+            if older_versions.extras_of(new).files and not older_versions.extras_of(kept[name_of(new)]).files:
+                text = f"its mounted files lack their modes and owners, {_STAYS}"
+                notes.append(Note(name_of(new)[1], "volumes", text, Weight.DATA))
         return replace(keeping.keeping(result, state, kept), notes=[*result.notes, *notes])
 
     def asked(self) -> list[Document]:

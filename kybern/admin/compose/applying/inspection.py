@@ -23,7 +23,7 @@ from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.pods import image_facts, like_docker
+from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
 from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart
 from kybern.api.types import Node, Pod, decode
 from kybern.errors import UserError
@@ -64,6 +64,7 @@ class Inspector:
         self._progress = progress
         # The ready nodes that are known to ignore the requests of pods.
         self.older_nodes: list[str] = []
+        self.nodes_without_extras: list[str] = []
         # Why no node can be asked at all.
         self.obstacle = ""
         # Whether that cannot change by itself or with an upgrade: the cause is a role, a quota or the runtime.
@@ -91,6 +92,7 @@ class Inspector:
             return
         ready = [node for item in listed.items if (node := decode(item, Node)).ready]
         self.older_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
+        self.nodes_without_extras = [n.name for n in ready if docker_extras.FEATURE not in n.status.declared_features]
         self.obstacle = "" if ready else "no node is ready"
         self._is_lasting = any(node.status.node_info.container_runtime_version.startswith("cri-o") for node in ready)
 

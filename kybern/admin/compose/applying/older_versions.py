@@ -9,8 +9,9 @@ from kybern.admin.compose.applying.objects import CLAIM, containers_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
-from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.formatting import several
 
 
@@ -34,6 +35,22 @@ def ignored_requests(converted: ConvertedProject, nodes: Sequence[str]) -> Itera
         }
         for key in (key for key, is_needed in needs.items() if is_needed):
             yield Note(document["metadata"]["name"], key, f"{several(nodes)} would not carry it out", Weight.BLOCKS)
+
+
+def extras_of(workload: Document) -> docker_extras.Extras:
+    """What a workload asks for, and would also run without."""
+    return docker_extras.of_annotations(workload["spec"]["template"]["metadata"].get("annotations", {}))
+
+
+def ignored_extras(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:
+    """Legacy (0.4.0): what the services lack on such nodes."""
+    where = f"on {several(nodes)}, with an older Kybern or CRI-O,"
+    for document in (workload.document for workload in converted.workloads if nodes):
+        name, extras = document["metadata"]["name"], extras_of(document)
+        if extras.files:
+            yield Note(name, "volumes", f"{where} its mounted files lack their modes and owners", inherited=True)
+        if extras.init:
+            yield Note(name, "init", f"{where} the pod's sandbox is process 1", inherited=True)
 
 
 def unmounted_claims(converted: ConvertedProject, state: State) -> Iterator[Note]:

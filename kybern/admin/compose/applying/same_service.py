@@ -10,8 +10,10 @@ from typing import Any
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
 from kybern.admin.compose.converting import Workload
+from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.storage.copies import without_attributes
 from kybern.api.helpers.pods import like_docker
 from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
 from kybern.struct import replace
@@ -94,6 +96,8 @@ def _mounts(workload: Document, objects: Objects) -> dict[str, object]:
         name = next(references(volume), None)
         if name in objects and name is not None and name[0] != CLAIM:
             sources[mount["mountPath"]] = sorted(contents(objects[name]).values())
+        elif name is not None and name[1].startswith(COPY_PREFIX):
+            sources[mount["mountPath"]] = (without_attributes(name[1]), {**mount, "name": ""})
         else:
             source = volume.get("hostPath", {}).get("path") or {**volume, "name": ""}
             sources[mount["mountPath"]] = (source, {**mount, "name": ""})

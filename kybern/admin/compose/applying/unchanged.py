@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from kybern.admin.compose import definitions, naming
-from kybern.admin.compose.applying import keeping, pinning, registry_images, same_service
+from kybern.admin.compose.applying import keeping, older_versions, pinning, registry_images, same_service
 from kybern.admin.compose.applying.objects import CLAIM, ObjectName, containers_of, name_of, references
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
@@ -22,6 +22,7 @@ from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.storage.copies import without_attributes
 
 
 class Stamp(msgspec.Struct, frozen=True):
@@ -32,10 +33,12 @@ class Stamp(msgspec.Struct, frozen=True):
     # That of all services and options. Other services have a say in a workload too.
     project: str
     rules: int
+    # That of the modes and owners of its files. Legacy (0.4.0): its stamps have none.
+    attributes: str = ""
 
     def follows(self, earlier: Stamp) -> bool:
         """Whether the user asks for the same workload as before."""
-        if self.source != earlier.source:
+        if self.source != earlier.source or earlier.attributes not in ("", self.attributes):
             return False
         return self.output == earlier.output or self.project == earlier.project or self.rules != earlier.rules
 
@@ -46,7 +49,20 @@ def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedPr
     sources = {name_of(each.document)[1]: _source(project, each.document, objects) for each in converted.workloads}
     whole = _digest([sources, settings.volume_size, repr(settings.https)])
     outputs = {name_of(each.document)[1]: _digest(each.document["spec"]) for each in converted.workloads}
-    return {name: Stamp(sources[name], outputs[name], whole, RULES) for name in sources}
+    attributes = {name_of(each.document)[1]: _attributes(each.document) for each in converted.workloads}
+    return {name: Stamp(sources[name], outputs[name], whole, RULES, attributes[name]) for name in sources}
+
+
+def _attributes(workload: Document) -> str:
+    extras = older_versions.extras_of(workload)
+    # A workload that an older release has converted does not record the checkout's owner, so that one must not count.
+    files = [
+        (volume, path, each.mode, None if each.owner in extras.checkout_owners.values() else each.owner)
+        for volume, paths in extras.files.items()
+        for path, each in paths.items()
+    ]
+    claims = sorted(name for kind, name in references(workload) if kind == CLAIM and name.startswith(COPY_PREFIX))
+    return _digest([files, claims])
 
 
 def _source(project: Project, workload: Document, objects: Mapping[ObjectName, Document]) -> str:
@@ -55,7 +71,7 @@ def _source(project: Project, workload: Document, objects: Mapping[ObjectName, D
     given = [definitions.as_given(project, name) for name in sorted(project.services) if naming.label(name) in services]
     names = set(references(workload["spec"]["template"]["spec"].get("volumes", [])))
     files = [same_service.contents(objects[name]) for name in names if name in objects and name[0] != CLAIM]
-    copies = sorted(name for kind, name in names if kind == CLAIM and name.startswith(COPY_PREFIX))
+    copies = sorted(without_attributes(name) for kind, name in names if kind == CLAIM and name.startswith(COPY_PREFIX))
     places = (place for mounts in locations_of(workload).values() for place in mounts.values())
     images = registry_images.images_of([workload]).values()
     return _digest(
@@ -131,7 +147,7 @@ def _runs_as_asked(
 
 def _copies(workload: Document) -> set[str]:
     """The names of its copies of files, which end with a digest of their names and contents."""
-    return {name for _, name in references(workload) if name.startswith(COPY_PREFIX)}
+    return {without_attributes(name) for _, name in references(workload) if name.startswith(COPY_PREFIX)}
 
 
 def _listed_files(workload: Document) -> list[tuple[str, int]]:

@@ -344,7 +344,8 @@ def read_pod_settings(pod: PodBuilder) -> None:
         if "hostPID" in spec:
             pod.remark("init", "the host's init process takes its place")
         else:
-            # The sandbox's process is PID 1 then, and reaps orphans.
+            pod.has_init = True
+            # On a node that cannot add an init, the sandbox is process 1 then, and reaps orphans.
             spec["shareProcessNamespace"] = True
     if platform := fields.text("platform"):
         system, _, machine = platform.partition("/")

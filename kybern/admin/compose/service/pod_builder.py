@@ -16,6 +16,7 @@ from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.notes import Blocker, Notes, Remark
 from kybern.admin.compose.project import Project
+from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.api.helpers.pods.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
 from kybern.api.syntax import names
@@ -106,6 +107,10 @@ class PodBuilder:
     request: ContainerRequest = field(default_factory=ContainerRequest)
     tmpfs: dict[str, TmpfsOptions] = field(default_factory=dict)
     devices: dict[str, DevicePermissions] = field(default_factory=dict)
+    files: dict[str, dict[str, FileAttributes]] = field(default_factory=dict)
+    has_init: bool = False
+    # Whom the user's own private files belong to in the container; None if it mounts none.
+    checkout_owner: Owner | None = None
     # The paths of its own anonymous volumes.
     anonymous: list[str] = field(default_factory=list)
     # The services that share its network, and so run in its pod.
@@ -178,3 +183,14 @@ class PodBuilder:
         if all(v["name"] != name for v in volumes):
             volumes.append({"name": name, **volume})
         self.container.setdefault("volumeMounts", []).append({"name": name, "mountPath": path, **more})
+
+    def mount_copy(
+        self, name: str, volume: Document, path: str, sub_path: str, attributes: dict[str, FileAttributes]
+    ) -> None:
+        """Mount files read-only. `attributes` are by their paths in the volume of a ConfigMap or Secret."""
+        # The same contents may be mounted twice, with different owners.
+        if attributes != self.files.get(name, {}):
+            name = self.unused_volume_name(name[:60].rstrip("-"))
+        self.mount(name, volume, path, **({"subPath": sub_path} if sub_path else {}), readOnly=True)
+        if attributes:
+            self.files[self.container["volumeMounts"][-1]["name"]] = attributes

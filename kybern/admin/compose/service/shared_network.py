@@ -102,6 +102,8 @@ def _move_volumes(guest: PodBuilder, host: PodBuilder) -> None:
         volumes.append({**volume, "name": new})
         if old in guest.tmpfs:
             host.tmpfs[new] = guest.tmpfs[old]
+        if old in guest.files:
+            host.files[new] = guest.files[old]
         if old in guest.devices:
             host.devices[new] = guest.devices[old]
     for mount in guest.container.get("volumeMounts", ()):
@@ -117,7 +119,7 @@ def _move_settings(guest: PodBuilder, host: PodBuilder) -> None:
             guest.refuse("network_mode", f"it must run on another node than {host.service}")
     host.spec |= {key: guest.spec[key] for key in ("os", "shareProcessNamespace") if key in guest.spec}
     if "shareProcessNamespace" in host.spec:
-        guest.note("init", f"it and {host.service} see each other's processes")
+        guest.remark("init", f"on a node without tini, it and {host.service} see each other's processes")
     if "dnsConfig" in guest.spec and guest.spec["dnsConfig"] != host.spec.get("dnsConfig"):
         guest.remark("network_mode", f"it has the DNS settings of {host.service}")
     own, shared = guest.spec.get("securityContext", {}), host.spec.get("securityContext", {})

@@ -9,7 +9,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.service import anonymous, placement, serving
 from kybern.admin.compose.service.pod_builder import PodBuilder
-from kybern.api.helpers.pods import like_docker
+from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
 from kybern.document import Document
 
@@ -191,12 +191,19 @@ def _template(pod: PodBuilder) -> Document:
     labels = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label, **pod.labels}
     digest = pod.digest()
     annotations = {**pod.annotations, **({naming.CONTENTS: digest} if digest else {})}
+    annotations |= docker_extras.annotations_of(_extras(pod))
     metadata: Document = {"labels": labels, "annotations": {**annotations, like_docker.ANNOTATION: _request(pod)}}
     # Docker's containers get no variables of other services, and no token.
     quiet = {"enableServiceLinks": False, "automountServiceAccountToken": False}
     containers = [_with_exposed_ports(service) for service in (pod, *pod.guests)]
     spec = {"containers": containers, **pod.spec, "securityContext": _security_context(pod), **quiet}
     return {"metadata": metadata, "spec": spec}
+
+
+def _extras(pod: PodBuilder) -> docker_extras.Extras:
+    services = (pod, *pod.guests)
+    owners = {each.label: each.checkout_owner for each in services if each.checkout_owner is not None}
+    return docker_extras.Extras(pod.files, tuple(each.label for each in services if each.has_init), owners)
 
 
 def _request(pod: PodBuilder) -> str:

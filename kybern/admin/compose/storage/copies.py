@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from dataclasses import replace
 from pathlib import PurePosixPath
 
 from kybern.admin.compose import naming
@@ -15,7 +16,7 @@ from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import COPY, ROLE
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES
-from kybern.admin.compose.storage import every_node
+from kybern.admin.compose.storage import attributes, every_node
 from kybern.admin.compose.storage.local_files import MAX_TREE_BYTES, Tree, mode_of
 from kybern.admin.compose.storage.model import Bind, Storage
 from kybern.api.helpers.backups.volume_transfers import new_claim
@@ -39,18 +40,34 @@ def mount(bind: Bind, tree: Tree, storage: Storage) -> None:
     # Another project in the namespace may have the same files.
     name = naming.label(f"{name}-{bind.pod.building.project.name}", 63)
     is_file = "." not in tree.entries
+    tree = replace(tree, attributes=attributes.of_entries(bind.pod, bind.target, tree.entries))
+    for_the_node = {}
     if _fits_an_object(tree):
         document, volume, sub_path = _in_object(name, tree, is_file=is_file)
+        for path, each in tree.attributes.items():
+            for_the_node[sub_path if is_file else str(PurePosixPath(sub_path, path))] = each
     else:
-        document = new_claim(name, quantity(2 * MAX_TREE_BYTES))
-        volume = {"persistentVolumeClaim": {"claimName": name, "readOnly": True}}
+        claim = _claim_name(name, tree)
+        document = new_claim(claim, quantity(2 * MAX_TREE_BYTES))
+        volume = {"persistentVolumeClaim": {"claimName": claim, "readOnly": True}}
         sub_path = bind.source.name if is_file else ""
-        storage.origins[name] = tree
-        every_node.on_one_node(bind.pod, bind.target, name)
+        storage.origins[claim] = tree
+        every_node.on_one_node(bind.pod, bind.target, claim)
         bind.pod.remark("volumes", f"{bind.target} is copied into a volume, so all replicas run on that volume's node")
     document["metadata"]["labels"] = {ROLE: COPY}
     bind.pod.building.keep(document)
-    bind.pod.mount(name, volume, bind.target, readOnly=True, **({"subPath": sub_path} if sub_path else {}))
+    bind.pod.mount_copy(name, volume, bind.target, sub_path, for_the_node)
+
+
+def _claim_name(name: str, tree: Tree) -> str:
+    """A claim's files have their modes and owners in it, so other ones make another claim."""
+    listed = [(path, each.mode, each.owner.uid, each.owner.gid) for path, each in tree.attributes.items()]
+    return f"{name}.{hashlib.sha256(ascii(listed).encode()).hexdigest()[:8]}" if listed else name
+
+
+def without_attributes(name: str) -> str:
+    """The part of a copy's name that depends only on the names and contents of its files."""
+    return name.partition(".")[0]
 
 
 def key_of(name: str) -> str:

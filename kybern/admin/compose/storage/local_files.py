@@ -10,10 +10,11 @@ import stat
 import subprocess
 import tarfile
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path, PurePosixPath
 
+from kybern.api.helpers.pods.docker_extras import FileAttributes
 from kybern.formats.tar import PIECE_BYTES
 
 # Each apply reads all configuration and code. Anything larger is treated as data, and is copied once.
@@ -42,6 +43,8 @@ class Tree:
     # The paths at which something else is mounted, and whether that is a file. A runtime cannot create them in a
     # read-only mount.
     mount_points: Mapping[str, bool]
+    # The other entries belong to root in a copy, and have the mode of `mode_of`.
+    attributes: Mapping[str, FileAttributes] = field(default_factory=dict)
 
     @property
     def path(self) -> Path:
@@ -81,9 +84,9 @@ class Tree:
             if stat.S_ISREG(status.st_mode):
                 yield from self._archived_file(name, status)
             elif stat.S_ISDIR(status.st_mode):
-                yield _header(name, tarfile.DIRTYPE, status)
+                yield self._header(name, tarfile.DIRTYPE, status)
             else:
-                yield _header(name, tarfile.SYMTYPE, status, str((self.root / name).readlink()))
+                yield self._header(name, tarfile.SYMTYPE, status, str((self.root / name).readlink()))
         for name, is_file in self.mount_points.items():
             point = tarfile.TarInfo(name)
             point.type = tarfile.REGTYPE if is_file else tarfile.DIRTYPE
@@ -91,23 +94,23 @@ class Tree:
         yield bytes(2 * tarfile.BLOCKSIZE)
 
     def _archived_file(self, name: str, status: os.stat_result) -> Iterator[bytes]:
-        yield _header(name, tarfile.REGTYPE, status)
+        yield self._header(name, tarfile.REGTYPE, status)
         with (self.root / name).open("rb") as file:
             yield from iter(lambda: file.read(PIECE_BYTES), b"")
             if (file.tell(), os.fstat(file.fileno()).st_mtime_ns) != (status.st_size, status.st_mtime_ns):
                 raise OSError(errno.EBUSY, "It has changed during the apply", file.name)
         yield bytes(-status.st_size % tarfile.BLOCKSIZE)
 
-
-def _header(name: str, kind: bytes, status: os.stat_result, link: str = "") -> bytes:
-    header = tarfile.TarInfo(name)
-    header.type, header.mode, header.mtime, header.linkname = kind, mode_of(status), int(status.st_mtime), link
-    header.size = status.st_size if kind == tarfile.REGTYPE else 0
-    return header.tobuf()
+    def _header(self, name: str, kind: bytes, status: os.stat_result, link: str = "") -> bytes:
+        header, attributes = tarfile.TarInfo(name), self.attributes.get(name) or FileAttributes(mode_of(status))
+        header.type, header.mtime, header.linkname = kind, int(status.st_mtime), link
+        header.mode, header.uid, header.gid = attributes.mode, attributes.owner.uid, attributes.owner.gid
+        header.size = status.st_size if kind == tarfile.REGTYPE else 0
+        return header.tobuf()
 
 
 def mode_of(status: os.stat_result) -> int:
-    """The mode of a copied file. Copies belong to root, so every user of the container must be able to read them."""
+    """The mode that a file has in a checkout with the usual umask."""
     return 0o755 if status.st_mode & stat.S_IXUSR else 0o644
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -18,13 +19,17 @@ from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object, content_of
 from kybern.admin.compose.service.pod_builder import MAX_CONTENT_BYTES, PodBuilder
-from kybern.admin.compose.storage import claims, drivers, every_node
+from kybern.admin.compose.storage import attributes, claims, drivers, every_node
 from kybern.admin.compose.storage.copies import key_of
+from kybern.admin.compose.storage.local_files import mode_of
 from kybern.admin.compose.storage.model import Bind, Storage
+from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
+from kybern.api.helpers.pods.like_docker import MAX_ID
 from kybern.document import Document
 
 _SECRETS = "/run/secrets"
 _INLINE_MODE = 0o444
+_FILE_MODE = 0o644
 _PROPAGATION = {"rslave": "HostToContainer", "slave": "HostToContainer", "rshared": "Bidirectional",
                 "shared": "Bidirectional"}  # fmt: skip
 _UNLABELLED = Remark("the cluster's object has the project's labels only")
@@ -236,6 +241,8 @@ class _Source:
     contents: bytes | None
     # Whether it comes from `content:` or `environment:`.
     is_inline: bool = False
+    # That of its `file:`, if this computer has it.
+    status: os.stat_result | None = None
 
 
 def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str) -> None:
@@ -243,8 +250,7 @@ def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str
     name = entry.text("source") or target
     entry.take("target")
     mode = entry.take("mode")
-    if owners := [f"{key} {value}" for key in ("uid", "gid") if (value := entry.text(key)) not in (None, "0")]:
-        pod.note(part, f"{name}, {', '.join(owners)}: the file belongs to root, and to the group of a numeric `user:`")
+    owner = Owner(_id(pod, entry, part, "uid"), _id(pod, entry, part, "gid"))
     pod.building.notes.leftovers(pod.service, entry, {}, f"{part}.")
     source = _source(pod, name, part, kind)
     if source.contents is not None:
@@ -257,7 +263,31 @@ def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str
         volume["defaultMode"] = _INLINE_MODE
     field = "secret" if kind == "Secret" else "configMap"
     where = str(PurePosixPath(path))
-    pod.mount(f"{part[:-1]}-{source.name}", {field: volume}, where, subPath=source.key, readOnly=True)
+    kept = _attributes(pod, where, source, volume.get("defaultMode"), owner)
+    pod.mount_copy(f"{part[:-1]}-{source.name}", {field: volume}, where, source.key, {source.key: kept} if kept else {})
+
+
+def _attributes(pod: PodBuilder, target: str, source: _Source, mode: int | None, owner: Owner) -> FileAttributes | None:
+    """What the service's `mode`, `uid` and `gid` say, or else what the file has. None if the volume's mode will do."""
+    of_file = None
+    if source.status is not None:
+        of_file = attributes.of_entries(pod, target, {source.key: source.status}).get(source.key)
+        if of_file is None and mode is None and mode_of(source.status) != _FILE_MODE:
+            of_file = FileAttributes(mode_of(source.status))
+    elif source.contents is not None and not source.is_inline:
+        of_file = attributes.as_applied(pod, target).get(source.key)
+    if of_file is None and owner == Owner():
+        return None
+    of_file = of_file or FileAttributes(_FILE_MODE)
+    return FileAttributes(of_file.mode if mode is None else mode, of_file.owner if owner == Owner() else owner)
+
+
+def _id(pod: PodBuilder, entry: Fields, part: str, key: str) -> int:
+    text = entry.text(key) or "0"
+    if re.fullmatch(r"[0-9]{1,10}", text) and int(text) <= MAX_ID:
+        return int(text)
+    pod.note(part, f"{key} {text} is ignored: it must be a number from 0 to {MAX_ID}")
+    return 0
 
 
 def _mode(value: Any, entry: Fields) -> int:
@@ -286,11 +316,12 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
     key = key_of(Path(file).name) if file else key_of(name)
     contents = content.encode() if content is not None else None
     missing = f"it must say `file:`{', `content:`' if part == 'configs' else ''} or `environment:`"
+    status = None
     if variable is not None:
         value = building.project.variables.get(variable)
         contents, missing = value.encode() if value is not None else None, f"the variable {variable} is not set"
     elif file is not None:
-        contents, missing = _small_file(Path(file))
+        contents, status, missing = _small_file(Path(file))
     # Secrets are rarely in git, so a colleague's checkout lacks them.
     if contents is None and (contents := content_of(building.settings.applied.get((kind, label), {}), key)) is not None:
         building.notes.add("", f"{part}.{name}", f"{missing}; the {kind} keeps the contents that it has in the cluster")
@@ -300,14 +331,14 @@ def _source(pod: PodBuilder, name: str, part: str, kind: str) -> _Source:
         building.notes.add("", f"{part}.{name}", text)
         return _Source(label, key, None)
     building.keep(content_object(kind, label, {key: contents}))
-    return _Source(label, key, contents, is_inline=file is None)
+    return _Source(label, key, contents, is_inline=file is None, status=status)
 
 
-def _small_file(path: Path) -> tuple[bytes | None, str]:
-    """A file's contents, or why there are none."""
+def _small_file(path: Path) -> tuple[bytes | None, os.stat_result | None, str]:
+    """A file's contents and status, or why there are none."""
     try:
-        if path.stat().st_size > MAX_CONTENT_BYTES:
-            return None, f"{path} is too large: at most {MAX_CONTENT_BYTES} bytes"
-        return path.read_bytes(), ""
+        if (status := path.stat()).st_size > MAX_CONTENT_BYTES:
+            return None, None, f"{path} is too large: at most {MAX_CONTENT_BYTES} bytes"
+        return path.read_bytes(), status, ""
     except OSError as error:
-        return None, f"cannot read {path} ({error.strerror})"
+        return None, None, f"cannot read {path} ({error.strerror})"

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kybern.api.field_errors import Causes, forbidden, invalid, required
-from kybern.api.helpers.pods import apparmor, like_docker
+from kybern.api.helpers.pods import apparmor, docker_extras, like_docker
 from kybern.api.metadata import copy_json
 from kybern.api.types.pods import MIRROR
 
@@ -24,7 +24,8 @@ _RULE = (
 def validate(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
     """Reject changes of a pod's spec that are not allowed."""
     spec, before = new.get("spec") or {}, old.get("spec") or {}
-    for key, name in ((MIRROR, "the mirror pod annotation"), (like_docker.ANNOTATION, "this annotation")):
+    for key in (MIRROR, like_docker.ANNOTATION, docker_extras.ANNOTATION):
+        name = "the mirror pod annotation" if key == MIRROR else "this annotation"
         values = [((document.get("metadata") or {}).get("annotations") or {}).get(key) for document in (new, old)]
         if values[0] != values[1]:
             out.append(forbidden(f"metadata.annotations[{key}]", f"may not add, change or remove {name}"))

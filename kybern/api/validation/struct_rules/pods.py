@@ -7,7 +7,7 @@ import re
 from kybern.api import quantity
 from kybern.api.field_errors import Causes, forbidden, invalid, not_found, not_supported, required, too_long
 from kybern.api.helpers import sysctls
-from kybern.api.helpers.pods import apparmor, like_docker
+from kybern.api.helpers.pods import apparmor, docker_extras, like_docker
 from kybern.api.syntax import names
 from kybern.api.validation.checks import (
     LABEL,
@@ -56,10 +56,11 @@ def _annotations(pod: Struct, path: str, out: Causes) -> None:
     cost = annotations.get(_DELETION_COST, "0")
     if not re.fullmatch(r"0|-[0-9]{1,10}|[1-9][0-9]{0,9}", cost) or not -(2**31) <= int(cost) < 2**31:
         out.append(invalid(f"{path}[{_DELETION_COST}]", cost, "must be an integer of 32 bits"))
-    try:
-        like_docker.parse(annotations.get(like_docker.ANNOTATION, "{}"))
-    except like_docker.InvalidRequestError as error:
-        out.append(invalid(f"{path}[{like_docker.ANNOTATION}]", annotations[like_docker.ANNOTATION][:80], str(error)))
+    for key, parse in ((like_docker.ANNOTATION, like_docker.parse), (docker_extras.ANNOTATION, docker_extras.parse)):
+        try:
+            parse(annotations.get(key, "{}"))
+        except like_docker.InvalidRequestError as error:
+            out.append(invalid(f"{path}[{key}]", annotations[key][:80], str(error)))
     for key, value in apparmor.profile_annotations(annotations).items():
         _APPARMOR(value, f"{path}[{key}]", out)
         name = key.removeprefix(apparmor.ANNOTATION_PREFIX)

@@ -1,0 +1,76 @@
+"""Decides which modes and owners the copies of mounted files get. Reads who owns the project's folder.
+
+Files keep both, as under Docker. But the owner and the umask of a checkout differ from one computer to the next, and
+must not replace a service's pods. So the user's files that everybody may read belong to root, and the user's private
+files keep the owner that they had at the service's first apply.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Mapping
+
+from kybern.admin.compose.notes import DataNote
+from kybern.admin.compose.service.pod_builder import PodBuilder
+from kybern.admin.compose.storage.local_files import mode_of
+from kybern.api.helpers.pods import docker_extras
+from kybern.api.helpers.pods.docker_extras import Extras, FileAttributes, Owner
+from kybern.api.helpers.pods.like_docker import MAX_ID
+
+
+def of_entries(pod: PodBuilder, target: str, entries: Mapping[str, os.stat_result]) -> dict[str, FileAttributes]:
+    """The attributes of those entries of a mount for which root and `mode_of` do not do.
+
+    Raises:
+        OSError: when the project's folder is gone.
+    """
+    checkout = pod.building.project.folder.stat()
+    attributes = {}
+    for name, status in entries.items():
+        # A network file system may show an owner that no container can have.
+        ids = [number if number <= MAX_ID else 0 for number in (status.st_uid, status.st_gid)]
+        owner, mode = Owner(ids[0], ids[1]), status.st_mode & 0o777
+        is_public = mode & mode_of(status) == mode_of(status)
+        if stat.S_ISLNK(status.st_mode) or (is_public and status.st_uid in (0, checkout.st_uid)):
+            continue
+        if (status.st_uid, status.st_gid) == (checkout.st_uid, checkout.st_gid):
+            owner = pod.checkout_owner = pod.checkout_owner or _checkout_owner(pod, target, owner)
+        attributes[name] = FileAttributes(mode, owner)
+    return attributes
+
+
+def _checkout_owner(pod: PodBuilder, target: str, here: Owner) -> Owner:
+    if (earlier := _applied(pod)[0].checkout_owners.get(pod.label)) is not None:
+        return earlier
+    settings = pod.building.settings
+    # Legacy (0.4.0): every user could read its copies, and services rely on that.
+    was_readable = settings.as_released or target in settings.mounted.services.get(pod.label, ())
+    # A person's number means nothing to an image, whereas root's does.
+    owner = Owner(here.uid, here.gid, yields=was_readable or here.uid != 0)
+    if owner.yields:
+        text = (
+            f"your files at {target} keep their modes. If another user than {owner.uid} needs them, chown or chmod them"
+        )
+        pod.note("volumes", DataNote(text))
+    return owner
+
+
+def as_applied(pod: PodBuilder, target: str) -> dict[str, FileAttributes]:
+    """The attributes that a mount has in the cluster, for a file that this checkout lacks."""
+    extras, volumes = _applied(pod)
+    attributes = extras.files.get(volumes.get(target, ""), {})
+    if (owner := extras.checkout_owners.get(pod.label)) in (each.owner for each in attributes.values()):
+        pod.checkout_owner = owner
+    return attributes
+
+
+def _applied(pod: PodBuilder) -> tuple[Extras, dict[str, str]]:
+    """What the service's workload asks for at present, and the names of its volumes by mount path."""
+    for document in pod.building.settings.applied.values():
+        template = document.get("spec", {}).get("template", {})
+        for container in template.get("spec", {}).get("containers", ()):
+            if container["name"] == pod.label:
+                volumes = {mount["mountPath"]: mount["name"] for mount in container.get("volumeMounts", ())}
+                return docker_extras.of_annotations(template["metadata"].get("annotations", {})), volumes
+    return Extras(), {}

@@ -212,6 +212,8 @@ class ContainerConfig:
     hostname: str = ""
     # Only for a runtime whose version says `reads_images`.
     process_limits: ProcessLimits | None = None
+    # Likewise: an exec is over when its command exits, even if a child holds its pipes. On Docker it always is.
+    closes_exec_pipes: bool = False
 
     def with_paths(self, mounts: Iterable[Mount], devices: Iterable[Device]) -> ContainerConfig:
         """A copy with more mounts and devices. Of two at one path the first stays: Docker refuses both."""

@@ -60,6 +60,7 @@ class Prepared:
     omitted: Mapping[str, str] = field(default_factory=dict)
     mounts: Sequence[Mount] = ()
     first_process: init.Init | None = None
+    closes_exec_pipes: bool = False
 
     def apply(self, config: ContainerConfig) -> ContainerConfig:
         """The configuration with what a spec cannot say."""
@@ -71,6 +72,7 @@ class Prepared:
             devices=[*config.devices, *self.devices],
             security=replace(config.security, supplemental_groups=groups),
             process_limits=self.limits,
+            closes_exec_pipes=self.closes_exec_pipes,
             labels={**config.labels, **self.labels},
         )
 
@@ -166,7 +168,7 @@ class Preparer:
         omitted = _omitted(unmounted, [path for path in empty if path not in fillable])
         await self._set_attributes(spec, volumes, reader, image)
         prepared = Prepared(spec, volumes, ids.groups, devices, limits, labels, omitted, await self._marker())
-        return await self._with_init(prepared, config)
+        return await self._with_init(replace(prepared, closes_exec_pipes=True), config)
 
     async def _with_init(self, prepared: Prepared, image: image_config.ImageConfig) -> Prepared:
         if prepared.spec.name not in self._extras().init:

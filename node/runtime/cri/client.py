@@ -15,6 +15,7 @@ from kybern.pb.cri import (
     containerd_containers_pb2_grpc,
     containerd_content_pb2_grpc,
     containerd_events_pb2_grpc,
+    containerd_tasks_pb2_grpc,
     runtime_pb2,
     runtime_pb2_grpc,
 )
@@ -58,6 +59,7 @@ class CriClient:
         self.runtime = runtime_pb2_grpc.RuntimeServiceStub(self._channel)
         self.images = runtime_pb2_grpc.ImageServiceStub(self._channel)
         self.containerd = containerd_events_pb2_grpc.EventsStub(self._channel)
+        self.tasks = containerd_tasks_pb2_grpc.TasksStub(self._channel)
         self.containers = containerd_containers_pb2_grpc.ContainersStub(self._channel)
         self.content = containerd_content_pb2_grpc.ContentStub(self._channel)
 

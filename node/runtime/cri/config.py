@@ -48,8 +48,21 @@ STDIN_ONCE = "kybern.io/stdin-once"
 STOP_SIGNAL = "kybern.io/stop-signal"
 # Holds the `ProcessLimits` until the start, which another agent may carry out.
 PROCESS_LIMITS = "kybern.io/process-limits"
+CLOSES_EXEC_PIPES = "kybern.io/closes-exec-pipes"
 OWN_LABELS = frozenset(
-    {KIND, STDIN_ONCE, PROCESS_LIMITS, STOP_SIGNAL, SHARES, IMAGE, POD_NAME, POD_NAMESPACE, POD_UID, CONTAINER}
+    {
+        KIND,
+        CLOSES_EXEC_PIPES,
+        STDIN_ONCE,
+        PROCESS_LIMITS,
+        STOP_SIGNAL,
+        SHARES,
+        IMAGE,
+        POD_NAME,
+        POD_NAMESPACE,
+        POD_UID,
+        CONTAINER,
+    }
 )
 
 _PROPAGATION = {
@@ -141,6 +154,8 @@ def container_config(
         labels[STDIN_ONCE] = "true"
     if config.stop_signal:
         labels[STOP_SIGNAL] = config.stop_signal
+    if config.closes_exec_pipes:
+        labels[CLOSES_EXEC_PIPES] = "true"
     if config.process_limits is not None:
         labels[PROCESS_LIMITS] = msgspec.json.encode(config.process_limits).decode()
     return pb.ContainerConfig(

@@ -7,6 +7,7 @@ from typing import Any
 
 from kybern.pb.cri import containerd_containers_pb2 as containers_pb
 from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
+from kybern.pb.cri.containerd_tasks_pb2 import DeleteProcessRequest
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
 
@@ -37,6 +38,17 @@ async def set_limits(client: CriClient, container_id: str, limits: ProcessLimits
         mask = containers_pb.FieldMask(paths=["spec"])
         update = containers_pb.UpdateContainerRequest(container=record, update_mask=mask)
         await client.containers.Update(update, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
+
+
+async def delete_process(client: CriClient, container_id: str, exec_id: str) -> None:
+    """Close the pipes of a command that has exited. containerd first gives them two seconds to drain.
+
+    Raises:
+        ContainerRuntimeError: when containerd does not know the command, or refuses.
+    """
+    request = DeleteProcessRequest(container_id=container_id, exec_id=exec_id)
+    with client.translate_errors():
+        await client.tasks.DeleteProcess(request, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
 
 
 def _add_limits(spec: dict[str, Any], limits: ProcessLimits) -> None:

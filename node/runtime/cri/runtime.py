@@ -12,6 +12,7 @@ import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -26,6 +27,7 @@ from node.runtime.cri import config as cri_config
 from node.runtime.cri import containerd_api, convert, crio_store, ctr, log_rotation, setup, streams
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
 from node.runtime.cri.events import EventSource
+from node.runtime.cri.exec_pipes import ExecPipes
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
@@ -100,6 +102,7 @@ class CriRuntime(Runtime, ImageExporter):
         # The main process of containers that run.
         self._pids: dict[str, int] = {}
         self._events = EventSource(self._client, self._states)
+        self._exec_pipes = ExecPipes(self._client)
         self._rotating: asyncio.Task[None] | None = None
 
     @override
@@ -424,9 +427,11 @@ class CriRuntime(Runtime, ImageExporter):
         seconds = max(1, cri_config.whole_seconds(timeout))
         too_slow = f"the command has not ended after {timeout:g} s"
         request = pb.ExecSyncRequest(container_id=container_id, cmd=command, timeout=seconds)
+        closes = cri_config.CLOSES_EXEC_PIPES in (await self._last_status(container_id)).labels
+        pipes = self._exec_pipes.closing(container_id) if closes else contextlib.nullcontext()
         try:
             # Not the call's deadline, whose code is also the runtime's answer for a command that took too long.
-            async with asyncio.timeout(seconds + REQUEST_TIMEOUT):
+            async with asyncio.timeout(seconds + REQUEST_TIMEOUT), pipes:
                 response = await self._client.call(self._client.runtime.ExecSync, request, seconds=None)
         except TimeoutError as error:
             raise unavailable_error(f"at {self._config.endpoint} has not answered in time") from error
@@ -444,12 +449,13 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
-        await self._running(container_id)
+        closes = cri_config.CLOSES_EXEC_PIPES in (await self._running(container_id)).labels
         request = pb.ExecRequest(
             container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty
         )
         response = await self._client.call(self._client.runtime.Exec, request, seconds=REQUEST_TIMEOUT)
-        return await streams.connect(response.url, tty=tty, stdin=stdin)
+        pipes = partial(self._exec_pipes.closing, container_id) if closes else None
+        return await streams.connect(response.url, tty=tty, stdin=stdin, pipes=pipes)
 
     @override
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
@@ -460,7 +466,7 @@ class CriRuntime(Runtime, ImageExporter):
             response.url,
             tty=tty,
             stdin=stdin,
-            main_process=lambda: self._exit_code(container_id),
+            main_process=streams.MainProcess(partial(self._pid, container_id), partial(self._exit_code, container_id)),
             half_closes=cri_config.STDIN_ONCE in inspected.labels and not tty,
         )
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
+import math
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -20,12 +22,26 @@ from kybern.tasks import spawn
 from node.runtime.cri.client import unavailable_error
 from node.runtime.docker.http import EngineHttp, EngineResponse
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
+from node.runtime.last_output import saving_the_end
 
 # The fourth version tells exit codes; all runtimes that speak version 1 of the CRI have it.
 _PROTOCOL = "v4.channel.k8s.io"
 _CHUNK_SIZE = 64 * 1024
 # What a process wrote that waits for its reader.
 _MAX_QUEUED_CHUNKS = 16
+# Seconds without a full queue, after which the buffers before it have room too.
+_CATCH_UP_TIME = 1.0
+
+# `ExecPipes.closing`, for one container.
+Pipes = Callable[[Callable[[], bool]], contextlib.AbstractAsyncContextManager[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class MainProcess:
+    """Asks the runtime what the streams of an attach do not tell."""
+
+    pid: Callable[[], Awaitable[int]]
+    exit_code: Callable[[], Awaitable[int]]
 
 
 class _Connection:
@@ -53,10 +69,11 @@ async def connect(
     *,
     tty: bool,
     stdin: bool,
-    main_process: Callable[[], Awaitable[int]] | None = None,
+    main_process: MainProcess | None = None,
+    pipes: Pipes | None = None,
     half_closes: bool = True,
 ) -> CriProcess:
-    """The process behind a URL of Exec or Attach. `main_process` waits for the exit code where the streams tell none.
+    """The process behind a URL of Exec or Attach.
 
     `half_closes` as in `node.runtime.docker.streams.EngineProcess`: containerd does the same as Docker.
 
@@ -76,7 +93,7 @@ async def connect(
         raise ContainerRuntimeError(f"the runtime does not serve streams: HTTP {response.status}")
     process = CriProcess(response, main_process, half_closes=half_closes)
     try:
-        await process.begin(tty=tty, stdin=stdin)
+        await process.begin(tty=tty, stdin=stdin, pipes=pipes)
     except ConnectionError as error:
         await process.close()
         raise unavailable_error(f"closed the connection: {error}") from error
@@ -86,9 +103,7 @@ async def connect(
 class CriProcess(ProcessStream):
     """`ProcessStream` over SPDY."""
 
-    def __init__(
-        self, response: EngineResponse, main_process: Callable[[], Awaitable[int]] | None, *, half_closes: bool = True
-    ) -> None:
+    def __init__(self, response: EngineResponse, main_process: MainProcess | None, *, half_closes: bool = True) -> None:
         self._answer = response
         self._half_closes = half_closes
         self._detached = False
@@ -97,24 +112,34 @@ class CriProcess(ProcessStream):
         self._running: asyncio.Task[None] | None = None
         self._streams: dict[str, Stream] = {}
         self._outcome: asyncio.Task[bytes] | None = None
+        self._written: asyncio.Queue[Output | None] = asyncio.Queue(_MAX_QUEUED_CHUNKS)
+        # When the reader last took from a full queue; infinite until it begins to read.
+        self._was_full_at = math.inf
 
-    async def begin(self, *, tty: bool, stdin: bool) -> None:
+    async def begin(self, *, tty: bool, stdin: bool, pipes: Pipes | None = None) -> None:
         """Open the streams."""
-        self._running = spawn(self._run(), name="cri-streams")
+        self._running = spawn(self._run(pipes), name="cri-streams")
         # The runtime waits for exactly these, before it starts anything.
         stream_types = {"error": True, "stdin": stdin, "stdout": True, "stderr": not tty, "resize": tty}
         for kind in (name for name, enabled in stream_types.items() if enabled):
             self._streams[kind] = await self._session.open({"streamType": kind})
         self._outcome = asyncio.create_task(_read_all(self._streams["error"]), name="cri-outcome")
 
-    async def _run(self) -> None:
+    async def _run(self, pipes: Pipes | None) -> None:
         # What is no SPDY ends the streams like a lost connection.
         with contextlib.suppress(SpdyError, ConnectionError):
-            await self._session.run()
+            async with pipes(self._is_behind) if pipes is not None else contextlib.nullcontext():
+                await self._session.run()
+
+    def _is_behind(self) -> bool:
+        return self._written.full() or asyncio.get_running_loop().time() - self._was_full_at < _CATCH_UP_TIME
 
     @override
-    async def output(self) -> AsyncIterator[Output]:
-        written: asyncio.Queue[Output | None] = asyncio.Queue(_MAX_QUEUED_CHUNKS)
+    def output(self) -> AsyncIterator[Output]:
+        return self._output() if self._main_process is None else saving_the_end(self._output(), self._main_process.pid)
+
+    async def _output(self) -> AsyncGenerator[Output, None]:
+        written, self._was_full_at = self._written, -math.inf
 
         async def copy(stream: Stream, stderr: bool) -> None:
             while (data := await stream.read()) is not None:
@@ -126,6 +151,8 @@ class CriProcess(ProcessStream):
         left = len(copying)
         try:
             while left:
+                if written.full():
+                    self._was_full_at = asyncio.get_running_loop().time()
                 output = await written.get()
                 if output is None:
                     left -= 1
@@ -162,7 +189,7 @@ class CriProcess(ProcessStream):
         if self._detached:
             return 0
         if self._main_process is not None:
-            return await self._main_process()
+            return await self._main_process.exit_code()
         if self._outcome is None:
             raise unavailable_error("was never asked")
         payload = await asyncio.shield(self._outcome)

@@ -55,7 +55,8 @@ class Processes:
 
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
         """Connect to a container's main process; see `Runtime.attach`."""
-        config = await self._running(container_id)
+        inspected = await self._running(container_id)
+        config = inspected["Config"]
         half_closes = bool(config.get("StdinOnce")) and not config.get("Tty")
         query = {"stream": 1, "stdin": int(stdin), "stdout": 1, "stderr": 1}
         path = await self._client.versioned(f"/containers/{container_id}/attach")
@@ -68,15 +69,17 @@ class Processes:
         async def resize(width: int, height: int) -> None:
             await self._client.call(calls.resize, container_id, width, height)
 
-        return EngineProcess(response, tty=tty, result=result, resize=resize, half_closes=half_closes)
+        async def pid() -> int:
+            return int(inspected["State"].get("Pid") or 0)
+
+        return EngineProcess(response, tty=tty, result=result, resize=resize, half_closes=half_closes, pid=pid)
 
     async def _running(self, container_id: str) -> Mapping[str, Any]:
-        """The configuration of a container that runs."""
+        """What the engine says of a container that runs."""
         inspected = await self._containers.inspect(container_id)
         if not inspected["State"].get("Running"):
             raise ContainerRuntimeError("the container is not running", reason="NotRunning")
-        config: Mapping[str, Any] = inspected["Config"]
-        return config
+        return inspected
 
     async def _start_exec(
         self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool
@@ -100,7 +103,10 @@ class Processes:
         async def resize(width: int, height: int) -> None:
             await self._client.call(calls.resize_exec, exec_id, width, height)
 
-        return EngineProcess(response, tty=tty, result=result, resize=resize)
+        async def pid() -> int:
+            return int((await self._client.call(calls.inspect_exec, exec_id)).get("Pid") or 0)
+
+        return EngineProcess(response, tty=tty, result=result, resize=resize, pid=pid)
 
     async def _kill_exec(self, exec_id: str, container_id: str) -> None:
         """The engine cannot end a command, and a probe that hangs would leave one behind each time."""

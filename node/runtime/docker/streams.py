@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from typing_extensions import override
 
 from node.runtime.docker.http import EngineResponse, unavailable_error
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
+from node.runtime.last_output import saving_the_end
 
 # Before each frame: 1 is standard output, 2 standard error; three zero bytes; the frame's length.
 _FRAME_HEADER = 8
@@ -91,7 +92,9 @@ class EngineProcess(ProcessStream):
         result: Callable[[], Awaitable[int | None]],
         resize: Callable[[int, int], Awaitable[None]],
         half_closes: bool = True,
+        pid: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
+        self._pid = pid
         self._answer = response
         self._half_closes = half_closes
         self._detached = False
@@ -102,7 +105,10 @@ class EngineProcess(ProcessStream):
         self._stdin_open = True
 
     @override
-    async def output(self) -> AsyncIterator[Output]:
+    def output(self) -> AsyncIterator[Output]:
+        return self._output() if self._pid is None else saving_the_end(self._output(), self._pid)
+
+    async def _output(self) -> AsyncGenerator[Output, None]:
         try:
             async for output in outputs(self._answer, tty=self._tty):
                 yield output

@@ -15,12 +15,12 @@ from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.formats.image_archive import image_archive
 from node.agent.like_docker import image_config
 from node.runtime.cri.config import PROCESS_LIMITS
-from node.runtime.interface import Device, ImageReader, ProcessLimits, Runtime
+from node.runtime.interface import Device, ImageReader, Mount, ProcessLimits, Runtime
 from node.volumes import filling
 from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine, layer_of
 from tests.lab.runtime.backends import Backend
-from tests.lab.runtime.pods import TIMEOUT, Pods
+from tests.lab.runtime.pods import TIMEOUT, Pods, read
 
 # CRI-O has no calls for this.
 pytestmark = pytest.mark.parametrize("backend", ["docker", "containerd"], indirect=True)
@@ -86,3 +86,43 @@ async def test_an_image_cannot_set_limits_with_a_label(backend: Backend, pods: P
     backend.load_busybox("labelled:1", f'LABEL {PROCESS_LIMITS}={{"ulimits":{{"cpu":[60,60]}}}}')
     assert (await pods.says("ulimit -t", image="labelled:1")).strip() == "unlimited"
     backend.remove_image("labelled:1")
+
+
+async def test_an_exec_ends_with_its_command_and_leaves_the_child_running(pods: Pods, runtime: Runtime) -> None:
+    container = await pods.start("exec sleep 600", closes_exec_pipes=True)
+    command = ["sh", "-c", "tail -f /dev/null & echo started; exit 3"]
+    assert await read(await runtime.exec(container, command, tty=False, stdin=False)) == (b"started\n", b"", 3)
+    result = await runtime.exec_sync(container, command, TIMEOUT)
+    assert (result.exit_code, result.output) == (3, b"started\n")
+    assert len((await runtime.exec_sync(container, ["pidof", "tail"], TIMEOUT)).output.split()) == 2
+
+
+# It writes blocks until every buffer is full, and counts those that it has written whole.
+FILLS_ALL_BUFFERS = """
+read -r _; sleep 1; block=$(printf %04095d 0)
+while echo $block; do echo >>/out/count; done &
+sleep 1; while [ "$before" != "$(wc -l </out/count)" ]; do before=$(wc -l </out/count); sleep 2; done
+kill $!; touch /out/ended
+"""
+
+
+@pytest.mark.parametrize("verb", ["attach", "exec"])
+async def test_a_stalled_reader_gets_the_end_of_the_output(pods: Pods, runtime: Runtime, tmp_path: Path, verb) -> None:
+    script = FILLS_ALL_BUFFERS if verb == "attach" else "exec sleep 600"
+    container = await pods.start(script, stdin=True, closes_exec_pipes=True, mounts=[Mount(tmp_path, "/out")])
+    if verb == "attach":
+        process = await runtime.attach(container, tty=False, stdin=True)
+    else:
+        process = await runtime.exec(container, ["sh", "-c", FILLS_ALL_BUFFERS], tty=False, stdin=True)
+    await process.write(b"\n")
+    size = 0
+    async with asyncio.timeout(3 * TIMEOUT):
+        async for output in process.output():
+            if not size:
+                while not (tmp_path / "ended").exists():  # noqa: ASYNC110 - a container writes it
+                    await asyncio.sleep(0.2)
+                # The runtime has given up on the pipes by then.
+                await asyncio.sleep(6)
+            size += len(output.data)
+    await process.close()
+    assert size >= 4096 * (tmp_path / "count").stat().st_size

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kybern.api import resources
-from kybern.api.helpers.pods import image_facts, like_docker
-from node.runtime.interface import ContainerConfig, Device, ProcessLimits
+from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
+from node.agent.like_docker import init
+from node.runtime.interface import ContainerConfig, Device, Mount, ProcessLimits
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
 
 CONFIG = {
@@ -37,10 +39,19 @@ def start(node: Bench, config: dict[str, Any] = CONFIG) -> None:
     node.start()
 
 
-def ask(node: Bench, request: dict[str, Any], *containers: dict[str, Any], of_pod: Any = None, **spec: Any) -> None:
+def ask(
+    node: Bench,
+    request: dict[str, Any],
+    *containers: dict[str, Any],
+    of_pod: Any = None,
+    extras: Any = None,
+    **spec: Any,
+) -> None:
     document = pod("p", *containers, **spec)
     text = json.dumps({"containers": {"main": request}, **(of_pod or {})})
     document["metadata"]["annotations"] = {like_docker.ANNOTATION: text}
+    if extras:
+        document["metadata"]["annotations"][docker_extras.ANNOTATION] = json.dumps(extras)
     node.client.put(resources.PODS, document)
 
 
@@ -236,5 +247,65 @@ def test_a_deleted_pod_has_not_completed_although_it_exits_with_0(tmp_path: Path
         await node.until(lambda: "Killing" in node.reasons("p"))
         node.runtime.finish((await node.containers("p"))[0].id, 0)
         await node.until(lambda: node.status("p")["phase"] == phase)
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(("mode", "yields", "uid"), [(0o600, False, 501), (0o600, True, 999), (0o444, True, 501)])
+def test_a_mounted_file_gets_its_mode_and_owner_and_outlives_the_agent(tmp_path, monkeypatch, mode, yields, uid):
+    owners = {}
+    monkeypatch.setattr(os, "chown", lambda path, *ids: owners.update({path.resolve(): ids}))
+
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        node.client.put(resources.SECRETS, {"metadata": {"name": "s", "namespace": "default"}, "data": {"key": "aw=="}})
+        extras = {"files": {"v": {"key": {"mode": mode, "owner": {"uid": 501, "gid": 20, "yields": yields}}}}}
+        volumes = [{"name": "v", "secret": {"secretName": "s"}}]
+        ask(node, {"user": "app"}, container(volumeMounts=MOUNT), extras=extras, volumes=volumes)
+        key = (await folder_at(node, "/srv") / "key").resolve()
+        await node.stop()
+        node.start()
+        await asyncio.sleep(100)
+        assert (key.stat().st_mode & 0o777, owners[key]) == (mode, (uid, 20))
+
+    scenario(tmp_path, steps)
+
+
+def test_no_file_of_the_host_gets_another_mode(tmp_path):
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        (host := tmp_path / "host").mkdir(0o700)
+        volumes = [{"name": "v", "hostPath": {"path": str(host)}}]
+        ask(node, {}, container(volumeMounts=MOUNT), extras={"files": {"v": {".": {"mode": 0o777}}}}, volumes=volumes)
+        assert (await folder_at(node, "/srv")).stat().st_mode & 0o777 == 0o700
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(
+    ("own", "words"), [({}, ("entry", "cmd")), ({"args": ["a"]}, ("entry", "a")), ({"command": ["c"]}, ("c",))]
+)
+def test_an_init_starts_what_the_container_would(tmp_path, monkeypatch, own, words):
+    monkeypatch.setattr(init, "find_program", lambda: tmp_path / "tini")
+
+    async def steps(node: Bench) -> None:
+        start(node, {"Entrypoint": ["entry"], "Cmd": ["cmd"]})
+        ask(node, {}, {**container(), "command": [], **own}, extras={"init": ["main"], "ofALaterRelease": True})
+        config = await config_of(node)
+        assert (*config.command, *config.args) == ("/sbin/docker-init", "--", *words)
+        assert Mount(tmp_path / "tini", "/sbin/docker-init", read_only=True) in config.mounts
+
+    scenario(tmp_path, steps)
+
+
+def test_a_node_without_tini_says_so_and_does_the_rest(tmp_path, monkeypatch):
+    monkeypatch.setattr(init, "find_program", lambda: None)
+
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        ask(node, {}, extras={"init": ["main"]})
+        assert (await folder_at(node, "/.dockerenv")).is_file()
+        assert (await config_of(node)).closes_exec_pipes
+        await node.until(lambda: "UnlikeDocker" in node.reasons("p"))
 
     scenario(tmp_path, steps)

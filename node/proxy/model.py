@@ -17,7 +17,7 @@ from kybern.api.helpers.docker_network import ALL_PORTS, asks_for
 from kybern.api.syntax import ip
 from kybern.api.types import Endpoint, EndpointSlice, Service, ServicePort
 from kybern.api.types.network import EndpointConditions, EndpointHints, Hint
-from kybern.api.wellknown import NODE_LOCAL
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT, NODE_LOCAL
 from kybern.key import Key
 from kybern.struct import replace as replace_view
 from node.network.ipam import Address, Network, parse_any
@@ -42,6 +42,7 @@ _UNSAFE = re.compile(r"[^-\w./:@]", re.ASCII)
 _MAX_COMMENT = 255
 _WITH_NODE_PORTS = ("NodePort", "LoadBalancer")
 _NO_HINTS = EndpointHints()
+_READY = EndpointConditions(ready=True)
 _LAST_RESORT = EndpointConditions(ready=False, serving=True, terminating=True)
 
 
@@ -150,6 +151,8 @@ def resolve(
         return ()
     all_ports = _has_all_ports(service, problems)
     slices = map(_without_terminating, slices) if all_ports else slices
+    if LABEL_COMPOSE_PROJECT in service.metadata.labels:
+        slices = _unhealthy_if_no_other(list(slices))
     affinity = _affinity(service)
     outside = _ExternalAddresses.of(service, family, problems)
     # Entries for each port and endpoint.
@@ -223,6 +226,20 @@ def _without_terminating(endpoint_slice: EndpointSlice) -> EndpointSlice:
         replace_view(e, conditions=_LAST_RESORT) if e.conditions.terminating else e for e in endpoint_slice.endpoints
     )
     return replace_view(endpoint_slice, endpoints=tuple(endpoints))
+
+
+def _unhealthy_if_no_other(slices: list[EndpointSlice]) -> list[EndpointSlice]:
+    """Under Docker, a failing health check closes no port. Healthy pods still come first, which rollouts need."""
+    conditions = (endpoint.conditions for each in slices for endpoint in each.endpoints)
+    if any(c.ready is not False or (c.terminating and c.serving is not False) for c in conditions):
+        return slices
+    return [
+        replace_view(
+            each,
+            endpoints=tuple(replace_view(e, conditions=_READY) for e in each.endpoints if not e.conditions.terminating),
+        )
+        for each in slices
+    ]
 
 
 def _on_all_ports(route: PortRoute) -> PortRoute:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 from tests.unit.node.proxy.routing import routes, targets
 
@@ -128,3 +129,19 @@ def test_endpoints_without_node_name_may_be_local() -> None:
     )
     assert targets(route.here) == ["10.244.1.5:8080", "10.244.1.9:8080"]
     assert targets(route.local) == ["10.244.1.5:8080"]
+
+
+@pytest.mark.parametrize(
+    ("other", "want"),
+    [
+        ({"ready": True}, [6]),
+        ({"ready": False, "serving": True, "terminating": True}, [6]),
+        ({"ready": False, "serving": False, "terminating": True}, [5]),
+        ({"ready": False}, [5, 6]),
+    ],
+)
+def test_a_compose_port_leads_to_unhealthy_pods_if_there_are_no_others(other, want):
+    unhealthy = slice_document([endpoint("10.244.1.5", ready=False)], name="a")
+    second = slice_document([endpoint("10.244.1.6", **other)], name="b")
+    [route] = routes(service_document(labels={LABEL_COMPOSE_PROJECT: "shop"}), unhealthy, second)
+    assert targets(route.endpoints) == [f"10.244.1.{n}:8080" for n in want]

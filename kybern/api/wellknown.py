@@ -8,6 +8,8 @@ from typing import Final
 
 # Labels of nodes.
 LABEL_COMPOSE_PROJECT: Final = "compose.kybern.io/project"
+# The names of the objects and volumes with a copy of a Compose project's files begin with this.
+COMPOSE_COPY_PREFIX: Final = "files-"
 LABEL_HOSTNAME: Final = "kubernetes.io/hostname"
 LABEL_OS: Final = "kubernetes.io/os"
 LABEL_ARCH: Final = "kubernetes.io/arch"

@@ -5,17 +5,19 @@ A change with kubectl would be missing from the file, and would stop the next ap
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from kybern import reasons
+from kybern.api.types import Container, Pod
 from kybern.api.types.base import Object
-from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_COMPOSE_PROJECT
 from kybern.explain.model import Diagnosis
 from kybern.explain.owners import workload_changed_by
 from kybern.findings import Finding, Next
 from kybern.formatting import argument, command_line
 from kybern.struct import replace
 
+_READ_ONLY = ("read-only file system", "not writable")
 _IMAGE = "Correct `image`"
 _COMMAND = "Correct `command` or `entrypoint`"
 _HEALTH = "Fix what the health check reports, or change `healthcheck`"
@@ -60,6 +62,19 @@ def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
     advice = _ADVICE.get(finding.reason, "Remove the cause")
     text = f"{advice} in the service {service} of the Compose file, and apply again"
     return replace(finding, next=Next(text, apply_command(project, namespace)))
+
+
+def for_read_only_copy(pod: Pod, container: Container, log: Sequence[str]) -> Next | None:
+    """The advice for a service whose log says that it cannot change the copy of a mounted file or folder."""
+    project = pod.metadata.labels.get(LABEL_COMPOSE_PROJECT)
+    refusals = [line for line in log if any(words in line.lower() for words in _READ_ONLY)]
+    for mount in container.volume_mounts:
+        # A program may name the file by a relative path.
+        name = mount.mount_path.rstrip("/").rpartition("/")[2]
+        if project and mount.name.startswith(COMPOSE_COPY_PREFIX) and any(name in line for line in refusals):
+            text = f"{mount.mount_path} is a read-only copy. Mount it without `:ro`, and name its source as PATH"
+            return Next(text, f"{apply_command(project, pod.namespace)} --mount PATH=data")
+    return None
 
 
 def apply_command(project: str, namespace: str) -> str:

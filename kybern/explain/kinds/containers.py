@@ -12,7 +12,7 @@ from kybern.api.helpers.pods import like_docker
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Event, Node, Pod
 from kybern.api.types.pods import Probe, StateTerminated
-from kybern.explain import messages
+from kybern.explain import compose, messages
 from kybern.explain.cluster_state import ClusterState, when
 from kybern.explain.kinds.images import image_problem
 from kybern.explain.kinds.volumes import driver_missing, volume_problem
@@ -198,6 +198,7 @@ def _crash(
     cause = f"Container {spec.name} crashes{again} with {code}.{detail}"
     before = ("--previous",) if status.restart_count else ()
     step = read_log(where, "Read its log and fix the error", pod.name, "-c", spec.name, *before)
+    step = compose.for_read_only_copy(pod, spec, lines) or step
     return Finding(reasons.CRASHES, cause, step, lines=(*_message(ended, lines), *lines))
 
 

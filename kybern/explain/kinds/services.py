@@ -31,14 +31,19 @@ from kybern.struct import replace
 
 def explain_service(world: ClusterState, service: Service) -> Diagnosis:
     """The verdict on a Service. It needs no pods while its workloads are meant to have none."""
-    verdict = explain_backend(world, service)
+    # The name of a Compose service lists its `expose`, which promises nothing. Published ports have other Services.
+    verdict = explain_backend(world, service, () if _is_compose_name(service) else None)
     if verdict.state is not State.FINE and (reason := _why_idle(world, service)):
         return fine(ref(service, "Service"), f"has no running pods, because {reason}")
     return verdict
 
 
-def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
-    """The verdict on a Service from which a route or a webhook needs answers."""
+def _is_compose_name(service: Service) -> bool:
+    return INGRESS_READY_ONLY in service.metadata.labels
+
+
+def explain_backend(world: ClusterState, service: Service, ports: Sequence[ServicePort] | None = None) -> Diagnosis:
+    """The verdict on a Service from which a route or a webhook needs answers, on these `ports` or on all."""
     about = ref(service, "Service")
     if service.spec.type == "ExternalName":
         return fine(about, f"is an alias for {service.spec.external_name}")
@@ -55,7 +60,7 @@ def explain_backend(world: ClusterState, service: Service) -> Diagnosis:
         below = explain_pods(world, [p for p in pods if not p.finished])
         says = f"none of its {count(len(pods), 'pod')} is ready"
         return (broken if any(v.state is State.BROKEN for v in below) else waiting)(about, says, *below)
-    if wrong := _ports(world, service, ready):
+    if wrong := _ports(world, service, service.spec.ports if ports is None else ports, ready):
         return broken(about, f"has {count(len(ready), 'ready pod')}, and a port that leads nowhere", *wrong)
     if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
         return _no_address(world, service, about)
@@ -148,13 +153,15 @@ def _nearest(selector: dict[str, str], pods: Sequence[Pod], name: str) -> dict[s
     return {}
 
 
-def _ports(world: ClusterState, service: Service, ready: Sequence[Pod]) -> tuple[Finding, ...]:
+def _ports(
+    world: ClusterState, service: Service, ports: Sequence[ServicePort], ready: Sequence[Pod]
+) -> tuple[Finding, ...]:
     """Target ports that no container names or listens on."""
     declared = [
         c for p in ready for container in (*p.spec.containers, *p.spec.init_containers) for c in container.ports
     ]
     findings = []
-    for port in service.spec.ports:
+    for port in ports:
         target = port.target_port if port.target_port is not None else port.port
         number = (
             target if isinstance(target, int) else next((c.container_port for c in declared if c.name == target), 0)
@@ -316,12 +323,12 @@ def _backend(world: ClusterState, ingress: Ingress, backend: IngressBackend) -> 
         cause = f"There is no Service {reference.name} in namespace {ingress.namespace}, which the Ingress targets."
         return Finding(reasons.BACKEND_MISSING, cause, Next("Create the Service, or fix its name in the Ingress", edit))
     port = reference.port
-    if not any((port.name and p.name == port.name) or p.port == port.number for p in service.spec.ports):
+    if not (used := [p for p in service.spec.ports if (port.name and p.name == port.name) or p.port == port.number]):
         available = several([str(p.port) for p in service.spec.ports]) or "no ports"
         requested_port = port.name or port.number
         cause = f"The Ingress targets port {requested_port} of Service {reference.name}, which has {available}."
-        if INGRESS_READY_ONLY in service.metadata.labels:
+        if _is_compose_name(service):
             cause += " A Compose service needs the port in its `expose:`."
         return Finding(reasons.BACKEND_PORT_MISSING, cause, Next("Fix the port in the Ingress", edit))
-    below = explain_backend(world, service)
+    below = explain_backend(world, service, used if _is_compose_name(service) else None)
     return below if below.state is not State.FINE else None

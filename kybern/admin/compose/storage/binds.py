@@ -100,9 +100,7 @@ def _mount(bind: Bind, storage: Storage, binds: Sequence[Bind], decided: Mapping
             _mount_data(bind, entry.location, storage)
         case Kind.FILES:
             _mount_files(bind, _mount_points(bind, binds, decided), storage)
-            if bind.writable and not entry.chosen and entry.is_file:
-                bind.pod.note("volumes", "single files are read-only; if it writes to one, add --mount FILE=data")
-            elif bind.writable and not entry.chosen:
+            if bind.writable and not entry.chosen:
                 path = _shown(bind)
                 bind.pod.note("volumes", f"it cannot write to {path}; if it must, add --mount {path}=data, else `:ro`")
 

@@ -4,12 +4,14 @@ import msgspec
 import pytest
 
 from kybern import reasons
+from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
 from kybern.api.types import Object
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.explain.compose import in_terms_of_the_file
 from kybern.explain.model import broken
 from kybern.explain.owners import edit, read_log, set_in
 from kybern.findings import Finding, Ref
+from tests.unit.kybern.explain.pods import READY, document, with_pod
 
 APP = Ref("Deployment", "app", "shop")
 APPLY = "kybern compose -p shop -n shop -f FILE up -d"
@@ -28,3 +30,27 @@ def test_a_change_goes_into_the_compose_file(step, project, command):
     subject = msgspec.convert({"metadata": {"namespace": "shop", "labels": {LABEL_COMPOSE_PROJECT: project}}}, Object)
     (finding,) = in_terms_of_the_file(subject, broken(APP, "", Finding(reasons.OUT_OF_MEMORY, "", step))).findings
     assert (finding.next.command, "mem_limit" in finding.next.text) == (command, command == APPLY)
+
+
+def with_service_pod(status):
+    cluster = with_pod(READY)
+    mounts = [{"name": "files-app-conf-1", "mountPath": "/data/app.conf"}]
+    spec = {"nodeName": "n", "containers": [{"name": "c", "volumeMounts": mounts}]}
+    cluster.add(document("v1", "Pod", "db", labels={LABEL_COMPOSE_PROJECT: "shop"}) | {"spec": spec, "status": status})
+    return cluster
+
+
+@pytest.mark.parametrize(("labels", "state"), [({INGRESS_READY_ONLY: "true"}, "Fine"), ({}, "Broken")])
+async def test_an_unused_expose_is_no_fault_but_an_unused_published_port_is(labels, state):
+    cluster = with_service_pod(READY)
+    spec = {"selector": {LABEL_COMPOSE_PROJECT: "shop"}, "ports": [{"port": 8080}, {"port": 33060}]}
+    cluster.add(document("v1", "Service", "db", labels=labels) | {"spec": spec})
+    assert (await cluster.why("service", "db")).state == state
+
+
+@pytest.mark.parametrize(("file", "is_copy"), [("./app.conf", True), ("/etc/other", False)])
+async def test_a_crash_on_a_read_only_copy_names_the_option(file, is_copy):
+    crashed = {"name": "c", "state": {"terminated": {"exitCode": 1}}}
+    cluster = with_service_pod({"phase": "Running", "containerStatuses": [crashed]})
+    cluster.logs["db"] = [f"chown: changing ownership of '{file}': Read-only file system"]
+    assert (await cluster.why("pod", "db")).finding.next.command.endswith("--mount PATH=data") == is_copy

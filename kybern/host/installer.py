@@ -151,7 +151,8 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
     ports = MASTER_PORTS | (NODE_PORTS if node else {})
     path = os.environ.get("PATH", "") + os.pathsep + ADMIN_PATH
     engines = (*_ENGINES[DOCKER], *_ENGINES[CONTAINERD])
-    programs = (*_NODE_PROGRAMS, *_OPTIONAL_PROGRAMS, *engines, "crio", "skopeo", "apparmor_parser", "wireguard-go")
+    others = ("crio", "skopeo", "tini-static", "apparmor_parser", "wireguard-go")
+    programs = (*_NODE_PROGRAMS, *_OPTIONAL_PROGRAMS, *engines, *others)
     memory = next(int(x.split()[1]) for x in _read("/proc/meminfo").splitlines() if x.startswith("MemTotal")) * 1024
     systemd = SYSTEMD_RUN_DIR.is_dir()
     settings = _docker_settings()
@@ -332,6 +333,8 @@ def missing_packages(host: HostFacts, *, node: bool) -> list[str]:
     programs |= _OPTIONAL_PROGRAMS if host.apt else {}
     # The agent puts images into CRI-O's store with skopeo.
     programs |= {"skopeo": "skopeo"} if host.apt and _runtime_service(host) == "crio" else {}
+    # It is process 1 of Compose services with `init`. Docker brings its own.
+    programs |= {"tini-static": "tini"} if host.apt and host.runtime == CONTAINERD else {}
     packages = [package for program, package in programs.items() if program not in host.programs]
     # With AppArmor in the kernel, engines need its parser, but their packages only recommend it.
     return packages + (["apparmor"] if host.apparmor and "apparmor_parser" not in host.programs else [])

@@ -62,6 +62,7 @@ def test_a_node_gets_what_its_pods_need() -> None:
 def test_a_node_on_another_runtime_needs_no_docker() -> None:
     bare = HostFacts(runtime="containerd", docker_settings=None)
     assert missing_packages(bare, node=True)[0] == "containerd"
+    assert "tini" in missing_packages(bare, node=True)
     assert missing_packages(replace(bare, runtime="cri"), node=True)[0] == "iptables"
     assert preflight_checks(bare, node=True) == []
     assert "ocker" not in " ".join(step.text for step in plan(bare, InstallPaths(), Path(), node=True))

@@ -3,6 +3,8 @@ COPY probe.sh /probe
 RUN chmod 755 /probe && mkdir -p /www /seeded /etc && echo yes >/www/index.html && echo seed >/seeded/file \
     && echo app:x:1234:1235::/seeded:/bin/sh >>/etc/passwd && echo app:x:1235: >>/etc/group \
     && echo extra:x:1236:app >>/etc/group && echo spare:x:1237: >>/etc/group && chown -R 1234:1235 /seeded
+RUN mkdir /www/cgi-bin && chmod 755 /www/cgi-bin \
+    && printf '#!/bin/sh\necho\nhostname -i | xargs -n1\n' >/www/cgi-bin/addresses && chmod 755 /www/cgi-bin/addresses
 ENV V_IMAGE=image
 ENTRYPOINT ["/probe"]
 CMD ["default"]

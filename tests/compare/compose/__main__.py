@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from kybern.errors import UserError
+from lab.cluster.state import CONTAINERD, DOCKER
 from lab.errors import LabError
 from tests.compare.compose import known, schema
 from tests.compare.compose.edits import EDITS, Story
@@ -32,6 +33,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.compare.compose", description=__doc__)
     add = parser.add_argument
     add("--program", type=Path, help="Docker Compose (default: install it from conda-forge)")
+    add("--runtime", choices=(CONTAINERD, DOCKER), default=CONTAINERD, help="of Kybern's node (default: %(default)s)")
     add("--count", type=int, default=200, help="projects (default: %(default)s)")
     add("--stories", type=int, default=20, help="projects whose data goes through edits (default: %(default)s)")
     add("--sequences", type=int, default=20, help="random sequences of verbs and edits (default: %(default)s)")
@@ -119,7 +121,7 @@ def main() -> int:
             print(f"{gap}, and schema.py does not say why")
         # Before the threads start, which would all decode the file at once.
         known.entries()
-        with two_sides(program, options.width) as sides, ThreadPoolExecutor(options.width) as pool:
+        with two_sides(program, options.width, options.runtime) as sides, ThreadPoolExecutor(options.width) as pool:
             matches = list(pool.map(partial(play, options, sides), range(options.seed, options.seed + options.count)))
             stories = list(pool.map(partial(tell, options, sides), range(options.seed, options.seed + options.stories)))
             seeds = range(options.seed, options.seed + options.sequences)

@@ -80,7 +80,7 @@
 
 - subject: Anonymous volumes after `down`
   compose: The next `up` makes new ones.
-  kybern: The service gets its earlier data, unless you have deleted with `--volumes`.
+  kybern: The service gets its earlier data, and the apply says so. `up -V` makes new ones.
   line: '^return\.\w+\.sees\.(declared|data)\.runs: "\d( \d)+" != "\d( \d)?"'
   project: 'declaring|[\[,] ?"/data"'
 
@@ -89,10 +89,20 @@
   kybern: Every user may.
   line: 'sees\.(data|seeded)\.(mode: "2?777 0:\d+" != "755 0:0"|runs: "[\d ]+" != "")'
 
-- subject: '`uid` and `gid` of a config or secret'
-  compose: They own the file, unless it comes from `file:`.
-  kybern: The file belongs to root. The apply says so.
-  line: 'given\.mode: "444 0:\d+" != "444 (7:8|7:0|0:8)"'
+- subject: A mounted file without `:ro`, a config or a secret
+  compose: The service can write to the file. It can also change its own copy of a config or secret that has no `file:`.
+  kybern: It is a [read-only copy](compose-data.md#configuration-and-code). For a file, the apply names the option that makes it writable.
+  line: 'given\.writable: "" != "yes"'
+
+- subject: A container's subnet
+  compose: It holds the other containers of the network.
+  kybern: It holds [only the pod](compose-networks.md#names-and-addresses).
+  line: 'sees\.alone-in-subnet: "/32" != ""'
+
+- subject: The address of another service's name
+  compose: It is the container's own.
+  kybern: It is a stable one, unless that service has [`endpoint_mode`](compose-networks.md#names-and-addresses) `dnsrr`.
+  line: '\.two-addresses: "yes" != null'
 
 - subject: Hooks with `user`, `environment` or `working_dir`
   compose: They run.
@@ -153,10 +163,10 @@
   line: '^(crash|edit|again)\.\w+\.(reaches\..*: "yes"|resolver: "Name") != ""'
   service: '"service:'
 
-- subject: '`init`, numeric groups and `/dev/shm` with `network_mode: service:`'
+- subject: 'Numeric groups and `/dev/shm` with `network_mode: service:`'
   compose: Each container has its own.
   kybern: They belong to the pod, so both services have them.
-  line: '\.(sees\.first-process: "" != "yes"|sees\.groups: ".*[123]000.*" !=|mode: "\d+ \d+:[12]000" !=|hook: "ran" !=)'
+  line: '\.(sees\.groups: ".*[123]000.*" !=|mode: "\d+ \d+:[12]000" !=|hook: "ran" !=)'
   service: '"service:|"NAME": "alpha"'
   project: '"service:'
 

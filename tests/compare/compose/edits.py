@@ -16,6 +16,7 @@ from functools import partial
 from kybern.document import Document
 from lab.host.processes import wait_for
 from tests.compare.compose.generator import Generated
+from tests.compare.compose.runtimes import Run
 from tests.compare.compose.sides import KybernSide, Side
 from tests.compare.compose.verdict import Verdict
 from tests.compare.diff import differences
@@ -122,8 +123,8 @@ class Story:
             return {"project": {"error": said}}
         wait_for(lambda: _is_up(side, file), self.patience, _POLL_INTERVAL)
         seen: Document = {"project": {"stops": stops}}
-        for service, container in sorted(_running(side, file.name).items()):
-            seen[service] = {"rows": _shell(side, container, f"cat /rows/f; echo {step.edit}-{service} >>/rows/f")}
+        for service, run in sorted(_running(side, file.name).items()):
+            seen[service] = {"rows": _shell(side, run, f"cat /rows/f; echo {step.edit}-{service} >>/rows/f")}
         return seen
 
 
@@ -139,17 +140,18 @@ def _move_in(side: Side, file: File) -> None:
     side.engine.remove_container(container)
 
 
-def _running(side: Side, project: str) -> dict[str, str]:
+def _running(side: Side, project: str) -> dict[str, Run]:
     """The containers by service. Kybern's node also runs a sandbox for each pod."""
     runs = ((key[1], run) for key, runs in list(side.runs.items()) if key[0] == project for run in runs)
-    return {service: run.container for service, run in runs if run.ended is None and re.match("db|web", service)}
+    return {service: run for service, run in runs if run.ended is None and re.match("db|web", service)}
 
 
 def _is_up(side: Side, file: File) -> bool:
     running = _running(side, file.name)
-    return running.keys() == set(file.services) and side.is_at_rest(file.name, set(running.values()), set())
+    return running.keys() == set(file.services) and side.is_at_rest(
+        file.name, {run.container for run in running.values()}, set()
+    )
 
 
-def _shell(side: Side, container: str, script: str) -> str:
-    output: bytes = side.engine.exec_start(side.engine.exec_create(container, ["sh", "-c", script], stderr=False))
-    return " ".join(output.decode().split())
+def _shell(side: Side, run: Run, script: str) -> str:
+    return " ".join(side.inside(run, "sh", "-c", script).decode().split())

@@ -3,7 +3,7 @@
 # A choice is a part of the service. Its key `top` is merged into the file's top level, `files` are written beside the
 # file, and `other` is merged into the first service. NAME_, PORT_, PUBLIC_, PROJECT_ and OTHER_ stand for the service,
 # its port, a free port of the host, the project and the first service. REVISION_ changes with the edit.
-# A key that ends in ~ is left out at times.
+# A key that ends in ~ is left out at times. A file whose name ends in .MODE-UID-GID gets that mode and owner.
 
 image:
   - {image: 'compare/declaring:1'}
@@ -40,6 +40,7 @@ process:
   - {oom_score_adj: 500}
 hooks:
   - {post_start: [{command: [sh, -c, 'echo ran >/dev/shm/hook']}], pre_stop: [{command: ['true']}]}
+  - {post_start: [{command: [sh, -c, 'echo ran >/dev/shm/hook; sleep 3600 &']}]}
   - post_start:
       - {command: [sh, -c, 'echo $$A $$PWD >/dev/shm/hook'], environment: {A: b}, user: root, working_dir: /www, privileged~: false}
     pre_stop: [{command: ['true'], environment: {A: b}, user: root, working_dir: /www, privileged~: false}]
@@ -87,6 +88,9 @@ tmpfs:
   - {tmpfs: ['/scratch:size=4m,mode=0770,exec']}
   - {volumes: [{type: tmpfs, target: /scratch, tmpfs: {size~: 4m, mode~: 0700}}]}
 files:
+  - {volumes: ['./NAME_.600-1234-1235:/etc/given:ro'], files: {NAME_.600-1234-1235: REVISION_}}
+  - {volumes: ['./NAME_.conf:/etc/given'], files: {NAME_.conf: REVISION_}}
+  - {volumes: ['./NAME_-tree:/tree:ro'], files: {NAME_-tree/key.640-0-1236: a, NAME_-tree/a/key.600-0-0: b}}
   - {configs: [given], top: {configs: {given: {content: text}}}}
   - {volumes: ['./NAME_.conf:/etc/given:ro'], files: {NAME_.conf: REVISION_}}
   - volumes: [{type: bind, source: ./NAME_-tree, target: /tree, read_only: true, bind: {propagation: rprivate}}]
@@ -96,6 +100,7 @@ files:
     top: {configs: {NAME_: {content: REVISION_, name: PROJECT_-NAME_, labels: {a: b}}}}
   - {configs: [{source: NAME_, target: /etc/given}], top: {configs: {NAME_: {environment: WORD}}}}
 secrets:
+  - {secrets: [{source: NAME_, target: given}], top: {secrets: {NAME_: {file: NAME_.400-1000-0}}}, files: {NAME_.400-1000-0: key}}
   - {secrets: [given], top: {secrets: {given: {file: given.key}}}, files: {given.key: key}}
   - {secrets: [{source: NAME_, target: given}], top: {secrets: {NAME_: {file: NAME_.key}}}, files: {NAME_.key: key}}
   - secrets: [{source: NAME_, target: given, uid~: '7', gid~: '8', mode~: 0444}]
@@ -120,6 +125,7 @@ ports:
   - {ports: ['PUBLIC_:PORT_']}
   - {ports: ['127.0.0.1:PUBLIC_:PORT_']}
   - {ports: [{target: PORT_, published: PUBLIC_, host_ip~: 0.0.0.0, protocol~: tcp, mode~: host, name~: web, app_protocol~: http}]}
+  - {ports: ['PUBLIC_:PORT_'], environment: {SICKLY: 'yes'}, healthcheck: {test: /probe check, interval: 3s, retries: 1}}
   - {expose: [PORT_]}
 life:
   - {restart: null}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
+import os
 import random
 import re
 from collections.abc import Collection
@@ -25,10 +26,11 @@ _CONFLICTS = (
     ('"read_only": true', '"(configs|secrets|volumes_from)"'),
     ("volumes_from", '"content"|"environment": "WORD"'),
     ("EXIT", "post_start"),
+    ("SICKLY", "EXIT|disable"),
     ('"user": "(1000|app)|declaring', '"[ug]id"'),
 )
 # Others depend on the first service, so it keeps running, once, on a network of its own.
-_NOT_FOR_THE_FIRST = re.compile("OTHER_|EXIT|REPLICATED|profiles|network_mode|disable")
+_NOT_FOR_THE_FIRST = re.compile("OTHER_|EXIT|REPLICATED|profiles|network_mode|disable|SICKLY")
 
 
 @dataclass(frozen=True)
@@ -63,6 +65,9 @@ class Generated:
         for name, text in {**self.files, "compose.yaml": yaml.safe_dump(self.document)}.items():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_text(text)
+            if match := re.search(r"\.([0-7]{3})-(\d+)-(\d+)$", name):
+                (folder / name).chmod(int(match[1], 8))
+                os.chown(folder / name, int(match[2]), int(match[3]))
 
 
 @functools.cache

@@ -12,13 +12,12 @@ from collections.abc import Iterator, Set
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from docker.errors import APIError
-
 from kybern.document import Document
 from lab.host import network
 from lab.host.processes import wait_for
 from tests.compare.compose.generator import Generated
-from tests.compare.compose.sides import Run, Side
+from tests.compare.compose.runtimes import Run
+from tests.compare.compose.sides import Side
 
 STEPS = ("up", "crash", "edit", "again", "down", "return")
 _POLL_INTERVAL = 0.25
@@ -88,32 +87,33 @@ class Player:
         for run in (run for run in self._runs(name)[-1:] if run.started > self._step_began):
             seen |= dict(self._order(name))
             # A container may end or be removed meanwhile. Its missing facts then show as a difference.
-            with contextlib.suppress(APIError):
-                seen["sees"] = _facts(self._side.engine.logs(run.container))
-        for pid in filter(None, map(self._pid, self._running(name)[-1:])):
-            # `docker exec` would cost several times as much.
-            enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "--uts"]
-            command = [*enter, "/probe", "reach", *self._addresses(name, peers)]
-            variables = {"NAME": name, "PATH": os.defpath}
-            seen |= _facts(subprocess.run(command, env=variables, capture_output=True, check=False).stdout)
+            if (log := self._side.observer.log(run)) is not None:
+                seen["sees"] = _facts(log)
+        for run in self._running(name)[-1:]:
+            seen |= _facts(self._side.inside(run, "/probe", "reach", *self._addresses(name, peers), NAME=name))
         if "ports" in (definition := self._project.services[name]):
             port, lab, host = definition["environment"]["PUBLIC"], self._side.lab, self._side.host
-            seen["published"] = self._answers("m1", f"{lab.subnet.host(host)}:{port}")
-            seen["localhost"] = self._answers(host, f"127.0.0.1:{port}")
+            with self._unhealthy(name):
+                seen["published"] = self._answers("m1", f"{lab.subnet.host(host)}:{port}")
+                seen["localhost"] = self._answers(host, f"127.0.0.1:{port}")
         return seen
 
     def _crash(self, run: Run) -> None:
         """`docker kill` would count as a stop by the user, after which nothing is restarted."""
-        if pid := self._pid(run):
+        if pid := self._side.observer.pid(run):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGUSR1)
             wait_for(lambda: run.ended is not None, _CRASH_TIMEOUT, _POLL_INTERVAL)
 
-    def _pid(self, run: Run) -> int:
-        """Zero if the container has ended before the first call."""
-        with contextlib.suppress(APIError):
-            run.pid = run.pid or self._side.engine.inspect_container(run.container)["State"]["Pid"]
-        return run.pid
+    @contextlib.contextmanager
+    def _unhealthy(self, service: str) -> Iterator[None]:
+        """Within the block, the health check of a service with SICKLY fails. Other services stay as they are."""
+        runs = self._running(service) if "SICKLY" in self._project.services[service]["environment"] else []
+        for run in runs:
+            self._side.inside(run, "/probe", "sicken")
+        yield
+        for run in runs:
+            self._side.inside(run, "/probe", "recover")
 
     def _listens(self, service: str, run: Run) -> bool:
         """The probe listens after it has printed its facts."""
@@ -122,7 +122,7 @@ class Player:
         port = int(self._project.services[service]["environment"]["PORT"])
         for table in ("tcp6", "tcp"):
             with contextlib.suppress(OSError):
-                sockets = Path(f"/proc/{self._pid(run)}/net/{table}").read_text()
+                sockets = Path(f"/proc/{self._side.observer.pid(run)}/net/{table}").read_text()
                 if re.search(f":{port:04X} 0+:0000 {_LISTEN} ", sockets):
                     return True
         return False

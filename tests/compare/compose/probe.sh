@@ -1,8 +1,18 @@
 #!/bin/sh
 # The program of every service. It prints what it sees as lines of `fact NAME=VALUE`, and then serves or exits.
-# `probe reach HOST:PORT...` prints which of those answer.
+# `probe reach HOST:PORT...` prints which of those answer. `probe check` fails between `probe sicken` and `probe recover`.
 exec 2>/dev/null
 fact() { name=$1; shift; echo "fact $name=$*"; }
+
+case $1 in
+check) [ ! -e /dev/shm/failures ] || { echo >>/dev/shm/failures; false; }; exit ;;
+recover) exec rm /dev/shm/failures ;;
+sicken)
+    umask 0
+    : >/dev/shm/failures
+    # By the second failure, the first has had its effects.
+    exec timeout 30 sh -c 'until [ "$(wc -l </dev/shm/failures)" -ge 2 ]; do sleep 1; done' ;;
+esac
 
 if [ "$1" = reach ]; then
     shift
@@ -10,6 +20,10 @@ if [ "$1" = reach ]; then
         fact "reaches.${peer%:*}" $(timeout 3 wget -qO- "http://$peer/") &
     done
     fact resolver $(timeout 3 nslookup -type=a "$NAME." 127.0.0.11 | grep -m1 -o '^Name')
+    # Whether the first service's name has an address that is not the service's own.
+    if own=$(timeout 3 wget -qO- "http://$1/cgi-bin/addresses") && [ -n "$own" ]; then
+        timeout 3 nslookup -type=a "${1%:*}." 127.0.0.11 | grep -qwF "$own" || fact two-addresses yes
+    fi
     fact hook $(cat /dev/shm/hook)
     wait
     exit
@@ -25,6 +39,11 @@ fact folder "$PWD"
 fact home "$HOME"
 fact umask $(umask)
 fact first-process $([ $$ = 1 ] && echo yes)
+fact init $(grep -x 'docker-init\|pause' /proc/1/comm)
+fact log-of-process-1 $([ /proc/1/fd/1 -ef /proc/$$/fd/1 ] && echo yes)
+fact dockerenv $(stat -c '%F %a' /.dockerenv)
+fact alone-in-subnet $(ip -o -4 address show eth0 | grep -o /32)
+fact own-name $(ip -o -4 address | grep -qF " $(hostname -i | awk '{ print $1 }')/" && echo yes)
 fact terminal $([ -t 1 ] && echo yes)
 fact hostname $(hostname | grep '^named')
 fact domainname $(grep -v none /proc/sys/kernel/domainname)
@@ -53,6 +72,7 @@ cd /
 for file in given etc/given run/secrets/given; do
     [ -e $file ] || continue
     fact "$file.content" $(cat $file)
+    fact "$file.writable" $(: >>$file && echo yes)
     fact "$file.mode" $(stat -Lc '%a %u:%g' $file)
 done
 for folder in data seeded declared scratch tree; do
@@ -62,6 +82,7 @@ for folder in data seeded declared scratch tree; do
     # Replicas would race for the file.
     [ -n "$REPLICATED" ] || fact "$folder.runs" $(echo "$REVISION" >>"$folder/runs-$NAME"; cat "$folder/runs-$NAME")
 done
+fact tree.keys $(find tree -name 'key.*' | sort | xargs -r stat -c '%a %u:%g')
 fact scratch.options $(grep ' /scratch ' /proc/mounts | tail -1 | grep -oE 'noexec|nosuid|nodev|size=[0-9]{1,5}k')
 fact complete yes
 

@@ -13,12 +13,14 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
+from pathlib import Path
 
 from kybern.document import Document
 from lab.host.processes import wait_for
 from tests.compare.compose.generator import Generated
 from tests.compare.compose.known import explanation
-from tests.compare.compose.sides import Run, Side
+from tests.compare.compose.runtimes import Run
+from tests.compare.compose.sides import Side
 from tests.compare.compose.verdict import Verdict
 from tests.compare.diff import differences
 
@@ -44,7 +46,7 @@ class File:
 
     def generated(self) -> Generated:
         common: Document = {"image": _IMAGE, "entrypoint": ["env"], "command": _IDLE, "restart": "always"}
-        data = {"volumes": ["data:/rows"]}
+        data = {"volumes": ["data:/rows", "/own"]}
         web = {"depends_on": ["db"], "expose": [80], "deploy": {"replicas": self.replicas}}
         services = {
             "db": {**common, **data, "environment": {"EDITION": self.db}},
@@ -71,9 +73,12 @@ def sequence(seed: int, length: int = LENGTH) -> Iterator[Step]:
     network = f"v{seed}-shared" if seed % 4 == 3 else ""
     files = [File(f"v{seed}{letter}", network) for letter in "ab"[: 1 + seed % 2]]
     begun = set()
+    # It is a known difference that anonymous volumes outlive `down`, so each one begins another file there.
+    downs = 0
     for number in range(length):
         file = files[which := rng.randrange(len(files))]
-        row = shlex.quote(f"echo {number}-$EDITION >>/rows/f; cat /rows/f; exit {rng.choice((0, 0, 3))}")
+        paths = f"/rows/f /own/{downs}"
+        row = shlex.quote(f"echo {number}-$EDITION | tee -a {paths}; cat {paths}; exit {rng.choice((0, 0, 3))}")
         service, either = rng.choice(("db", "web")), rng.choice(("", "db", "web"))
         ups = [f"up -d {either}", "up -d", f"up -d --no-deps {service}", "--profile tools up -d", "up -d tool"]
         runs = [f"run --rm db sh -c {row}", f"run --rm tool sh -c {row}", "run --rm -e EDITION=x web printenv EDITION"]
@@ -87,15 +92,18 @@ def sequence(seed: int, length: int = LENGTH) -> Iterator[Step]:
             yield Step(files[which], rng.choice([*ups, f"restart {service}"]))
             continue
         groups = (
-            [*ups, f"up -d --force-recreate {service}", "up -d --no-recreate"],
+            [*ups, f"up -d --force-recreate {service}", "up -d --no-recreate", "up -d -V db"],
             runs,
             [f"exec -T db sh -c {row}", "exec -T -u 7:8 -w /bin web sh -c 'id -u; id -g; pwd; echo $EDITION'"],
+            [f"exec -T db sh -c {row}", "exec -T web sh -c 'sleep 3600 & echo started'"],
             [f"stop {either}"],
             [f"start {either}", f"restart {either}"],
             ["cp given db:/rows/f", f"cp db:/rows/f {_FETCHED}"],
             ["down", "down web", "--profile tools down -v"],
         )
-        yield Step(file, rng.choice(rng.choice(groups)))
+        line = rng.choice(rng.choice(groups))
+        downs += "down" in line.split()
+        yield Step(file, line)
 
 
 @dataclass
@@ -179,5 +187,5 @@ def _is_at_rest(side: Side, project: str) -> bool:
 
 
 def _edition(side: Side, run: Run) -> str:
-    variables: list[str] = side.engine.inspect_container(run.container)["Config"]["Env"]
+    variables = Path(f"/proc/{side.observer.pid(run)}/environ").read_text().split("\0")
     return next(each for each in variables if each.startswith("EDITION="))

@@ -1,6 +1,6 @@
 """A lab in which n1 is Kybern's only node, and n2 a plain Docker host for Compose. Neither has a route out.
 
-Both run their containers on Docker, so both are observed in the same way: through the engine.
+n1 has a Docker engine even if its pods run on containerd. It stands for the one on the user's computer.
 """
 
 from __future__ import annotations
@@ -12,11 +12,8 @@ import signal
 import ssl
 import subprocess
 import sys
-import threading
 from abc import ABC, abstractmethod
-from collections import defaultdict
 from collections.abc import Iterator, Set
-from dataclasses import dataclass
 from multiprocessing.pool import Pool
 from pathlib import Path
 from typing import Any
@@ -30,6 +27,7 @@ from kybern.admin.compose.applying.rollout import has_failed, pending
 from kybern.api.types import Pod
 from kybern.client.objects import path
 from kybern.document import Document
+from kybern.host import example_images
 from lab.cluster import daemons, lifecycle
 from lab.cluster.state import DOCKER, Lab
 from lab.environment import environment
@@ -39,11 +37,13 @@ from lab.kubectl import ensure_kubectl
 from lab.progress import Progress
 from node.runtime.docker.config import CONTAINER, POD_NAMESPACE
 from tests.compare.compose import forked
+from tests.compare.compose.runtimes import ContainerdObserver, DockerObserver, Observer, Run
 from tests.lab.labs import PATIENT
 
 _KYBERN_HOST = "n1"
 _COMPOSE_HOST = "n2"
 _COMMAND_TIMEOUT = 600
+_IMAGES = {target: f"compare/{target}:1" for target in ("plain", "declaring")}
 _COMMANDS = {
     # Kybern builds each time.
     "up": ("up", "--detach", "--build"),
@@ -52,22 +52,10 @@ _COMMANDS = {
 }
 
 
-@dataclass
-class Run:
-    """One run of a container. Times are in seconds."""
-
-    container: str
-    started: float
-    ended: float | None = None
-    exit_code: int | None = None
-    # Its first process, once somebody has asked for that.
-    pid: int = 0
-
-
 class Side(ABC):
     """One of the two. `labels` are those that name a container's project and service."""
 
-    def __init__(self, lab: Lab, host: str, labels: tuple[str, str]) -> None:
+    def __init__(self, lab: Lab, host: str, labels: tuple[str, str], runtime: str = DOCKER) -> None:
         self.lab = lab
         self.host = host
         self._labels = labels
@@ -79,16 +67,30 @@ class Side(ABC):
             "DOCKER_BUILDKIT": "0",
             "WORD": "word",
         }
-        for target in ("plain", "declaring"):
-            build = ["docker", "build", "--network=none", f"--target={target}", f"--tag=compare/{target}:1", "."]
+        for target, image in _IMAGES.items():
+            build = ["docker", "build", "--network=none", f"--target={target}", f"--tag={image}", "."]
             subprocess.run(build, cwd=Path(__file__).parent, env=self._variables, check=True, capture_output=True)
         self.engine: Any = docker.APIClient(endpoint, version="auto", timeout=_COMMAND_TIMEOUT)
         # Otherwise each request searches the environment for a proxy.
         self.engine.trust_env = False
-        # By project and service.
-        self.runs: dict[tuple[str, ...], list[Run]] = defaultdict(list)
-        self._events = self.engine.events(decode=True, filters={"type": "container", "event": ["start", "die"]})
-        threading.Thread(target=self._follow, daemon=True).start()
+        self.observer: Observer
+        if runtime == DOCKER:
+            self.observer = DockerObserver(self.engine, labels)
+        else:
+            socket, process = daemons.socket_path(lab, host, runtime), lab.process(host, runtime)
+            assert process is not None
+            for image in _IMAGES.values():
+                load = ["ctr", f"--address={socket}", "--namespace=k8s.io", "images", "import", "-"]
+                subprocess.run(load, input=b"".join(self.engine.get_image(image)), check=True, capture_output=True)
+            self.observer = ContainerdObserver(socket, Path(f"/proc/{process.pid}/root"))
+        self.runs = self.observer.runs
+
+    def inside(self, run: Run, *command: str, **variables: str) -> bytes:
+        """What a command prints in a container. An exec would cost several times as much."""
+        if not (pid := self.observer.pid(run)):
+            return b""
+        enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--pid", "--uts", *command]
+        return subprocess.run(enter, env={"PATH": os.defpath, **variables}, capture_output=True, check=False).stdout
 
     @abstractmethod
     def verb(self, folder: Path, *words: str) -> tuple[int, str, str]:
@@ -108,19 +110,8 @@ class Side(ABC):
         return self.lab.folder / "projects" / self.host / project
 
     def close(self) -> None:
-        self._events.close()
+        self.observer.close()
         self.engine.close()
-
-    def _follow(self) -> None:
-        for event in self._events:
-            container, attributes = event["Actor"]["ID"], event["Actor"]["Attributes"]
-            runs, now = self.runs[tuple(attributes.get(label, "") for label in self._labels)], event["timeNano"] / 1e9
-            if event["Action"] == "start":
-                runs.append(Run(container, now))
-                continue
-            for each in runs:
-                if each.container == container and each.ended is None:
-                    each.exit_code, each.ended = int(attributes["exitCode"]), now
 
 
 class ComposeSide(Side):
@@ -153,7 +144,7 @@ class KybernSide(Side):
     """Kybern. Its commands return before the containers have followed, so its API says when a step is over."""
 
     def __init__(self, lab: Lab, commands: Pool) -> None:
-        super().__init__(lab, _KYBERN_HOST, (POD_NAMESPACE, CONTAINER))
+        super().__init__(lab, _KYBERN_HOST, (POD_NAMESPACE, CONTAINER), lab.file.runtime)
         self._commands = commands
         # msgspec examines a type at its first use, and can crash if a second thread uses the type meanwhile.
         msgspec.json.Decoder(Pod)
@@ -187,13 +178,17 @@ class KybernSide(Side):
 
 
 @contextlib.contextmanager
-def two_sides(compose: Path, width: int) -> Iterator[tuple[Side, Side]]:
+def two_sides(compose: Path, width: int, runtime: str) -> Iterator[tuple[Side, Side]]:
     """Kybern and Compose, for `width` projects at once. The lab is taken down afterwards."""
     lab_names, progress = names.check(f"cmp{os.getpid()}"), Progress()
     with contextlib.ExitStack() as stack:
         stack.callback(lifecycle.down, lab_names, progress)
         settings = [word.removeprefix("--set=") for word in PATIENT if word != "--set"]
-        lab = lifecycle.up(lab_names, 1, 2, progress, runtime=DOCKER, settings=settings)
+        lab = lifecycle.up(lab_names, 1, 2, progress, runtime=runtime, settings=settings)
+        for host in lab.file.nodes if runtime != DOCKER else ():
+            daemons.start(lab, host, DOCKER)
+            daemons.wait_ready(lab, host, DOCKER)
+            example_images.load_into(daemons.socket_path(lab, host, DOCKER))
         _make_docker_host(lab, _COMPOSE_HOST)
         first = KybernSide(lab, stack.enter_context(forked.pool(width)))
         stack.callback(first.close)

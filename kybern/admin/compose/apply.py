@@ -19,6 +19,7 @@ from kybern.admin.compose.applying import (
     container_data,
     copying,
     data_backups,
+    docker_hostnames,
     docker_images,
     exposure,
     following,
@@ -174,7 +175,11 @@ class Applier:
         built = await asyncio.to_thread(building.build_images, converted.builds, self._output.line)
         async with self._tentatively(converted, plan) as uploads:
             await self._find_images(draft, built, copies, uploads)
-            final = self._result(draft)
+            if options.with_data:
+                draft.keep_hostnames(
+                    await asyncio.to_thread(docker_hostnames.of_moving_services, draft.converted, state)
+                )
+            final, mounted = self._result(draft), draft.settings.mounted
             is_other = (final.manifests(), final.notes) != (converted.manifests(), converted.notes)
             if is_other or self._inspector.is_unable:
                 shown, converted = plan.notes, final

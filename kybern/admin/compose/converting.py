@@ -14,6 +14,7 @@ from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import (
+    addresses,
     backup_hooks,
     build,
     container,
@@ -134,8 +135,10 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     storage = Storage()
     service_networks = {name: _read(pod, storage) for name, pod in pods.items()}
     record = binds.mount_all(building, storage)
+    has_dnsrr = any((pod.definition.get("deploy") or {}).get("endpoint_mode") == "dnsrr" for pod in pods.values())
     for pod in pods.values():
         backup_hooks.read(pod)
+        addresses.note_reliance(pod, has_dnsrr=has_dnsrr)
     scheduled = _tasks(pods, hosts, schedule)
     order = _start_order(conditions)
     for name in pods:

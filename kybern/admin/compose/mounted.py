@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from kybern.api.wellknown import LABEL_HOSTNAME
+from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_HOSTNAME
 
 # The names of the objects that hold a copy of configuration or code begin with this.
-COPY_PREFIX = "files-"
+COPY_PREFIX = COMPOSE_COPY_PREFIX
 # So do the names of the claims that stand for folders of the host, unless --rename has given them another.
 FOLDER_PREFIX = "folder-"
 # With this value of --mount, a folder is a claim that gets the changes of this checkout.
@@ -101,6 +101,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     images: dict[str, str] = {}
     # By service, the image that it was last given. This outlasts the workload.
     last_images: dict[str, str] = {}
+    # By service, the host name that its container had in Docker when its data moved in.
+    hostnames: dict[str, str] = {}
 
     @property
     def claims(self) -> set[str]:
@@ -126,6 +128,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
             rules=max(self.rules, newer.rules),
             images=self.images,
             last_images=self.last_images,
+            hostnames=self.hostnames | newer.hostnames,
         )
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from msgspec import structs
+
 from kybern.admin.compose.applying import container_data, keeping, older_versions, pinning, registry_images, unchanged
 from kybern.admin.compose.applying.objects import ObjectName, name_of
 from kybern.admin.compose.applying.registry_images import Pins
@@ -67,6 +69,14 @@ class Draft:
             known[service] = image.without_digest()
         if known != self.settings.images:
             self.settings = replace(self.settings, images=known)
+            self.converted = convert(self.project, self.settings, self.namespace)
+
+    def keep_hostnames(self, hostnames: Mapping[str, str]) -> None:
+        """Take in the host names of the services that move in from Docker."""
+        if hostnames:
+            mounted = self.settings.mounted
+            record = structs.replace(mounted.record, hostnames={**mounted.record.hostnames, **hostnames})
+            self.settings = replace(self.settings, mounted=replace(mounted, record=record))
             self.converted = convert(self.project, self.settings, self.namespace)
 
     def to_inspect(self, policy: str = "") -> tuple[ConvertedProject, dict[str, InspectedImage]]:

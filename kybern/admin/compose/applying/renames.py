@@ -108,7 +108,8 @@ def _service(mounted: Mounted, project: Project, old_name: str, new_name: str) -
     services = {name: mounts for name, mounts in mounted.services.items() if name != old}
     if old in mounted.services:
         services.setdefault(new, mounted.services[old])
-    record = structs.replace(mounted.record, volumes=volumes)
+    hostnames = {new if name == old else name: host for name, host in mounted.record.hostnames.items()}
+    record = structs.replace(mounted.record, volumes=volumes, hostnames=hostnames)
     return replace(mounted, services=services, record=record, renamed={**mounted.renamed, old: new})
 
 

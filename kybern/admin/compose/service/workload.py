@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
+from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service import anonymous, placement, serving
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.api.helpers.pods import docker_extras, like_docker
@@ -62,9 +63,9 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     spec: Document = {"replicas": count, "selector": {"matchLabels": selector}, "template": _template(pod)}
     if pod.keeps:
         # Replace pods without overlap, so that the volume has a single writer.
-        if "hostname" in pod.spec:
+        if hostname := pod.spec.get("hostname") or _hostname_from_docker(pod, count):
             # A StatefulSet names its hosts after its pods.
-            spec["template"]["spec"].setdefault("hostnameOverride", pod.spec["hostname"])
+            spec["template"]["spec"].setdefault("hostnameOverride", hostname)
         other_fields = {k: v for k, v in strategy.items() if k != "strategy"}
         if claim_templates:
             spec["volumeClaimTemplates"] = claim_templates
@@ -75,6 +76,19 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     elif _is_one_per_node(pod):
         strategy = {**strategy, "strategy": _stopping_first(strategy.get("strategy"), count)}
     return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
+
+
+def _hostname_from_docker(pod: PodBuilder, replicas: int) -> str:
+    """The host name with which the service has moved in, if it can still have it."""
+    hostname = pod.building.settings.mounted.record.hostnames.get(pod.label, "")
+    if not hostname or "hostNetwork" in pod.spec:
+        return ""
+    if replicas > 1:
+        text = f"replicas are named after their pods, so they do not find data that is kept under the name {hostname}"
+        pod.note("hostname", DataNote(text))
+        return ""
+    pod.remark("hostname", f"it stays {hostname}, as it was in Docker")
+    return hostname
 
 
 def is_single(pod: PodBuilder) -> bool:

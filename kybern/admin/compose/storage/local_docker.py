@@ -25,7 +25,7 @@ _EMPTY_ARCHIVE = bytes(1024)
 _UNITS = ("B", "kB", "MB", "GB", "TB")
 _FORMAT = (
     '{"name":{{json .Name}},"running":{{.State.Running}},"labels":{{json .Config.Labels}},"mounts":{{json .Mounts}},'
-    '"image":{{json .Config.Image}},"image_id":{{json .Image}}}'
+    '"image":{{json .Config.Image}},"image_id":{{json .Image}},"hostname":{{json .Config.Hostname}}}'
 )
 _DIGESTS = "{{.Id}}{{range .RepoDigests}} {{.}}{{end}}"
 # Docker Desktop's virtual machine has this computer's folders here.
@@ -60,6 +60,7 @@ class Container(msgspec.Struct, frozen=True):
     # The name that it was created with, which may stand for another image by now.
     image: str = ""
     image_id: str = ""
+    hostname: str = ""
 
     def service_in(self, project: str) -> str:
         """The container's service, if Compose has made it for this project."""

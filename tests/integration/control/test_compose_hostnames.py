@@ -1,0 +1,47 @@
+"""A service that moves in keeps the host name under which it has written its data."""
+
+from dataclasses import replace
+
+from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.applying import docker_hostnames
+from kybern.admin.compose.applying.deleting import delete_project
+from kybern.admin.compose.storage import local_docker
+from kybern.api.kinds.apps import STATEFUL_SETS
+from tests.integration.control.compose_shop import open_shop
+
+UP = ApplyOptions(like_up=True)
+DATA = "volumes: [/data]"
+HOSTNAME = "3f2a9c01b7de"
+
+
+def docker_has_the_service(monkeypatch):
+    labels = {"com.docker.compose.project": "shop", "com.docker.compose.service": "db"}
+    container = local_docker.Container("/shop-db-1", False, labels, [], hostname=HOSTNAME)
+    monkeypatch.setattr(docker_hostnames, "has_docker", lambda: True)
+    monkeypatch.setattr(local_docker, "containers", lambda: [container])
+
+
+def hostname(shop, name="db"):
+    return shop.read(STATEFUL_SETS, name)["spec"]["template"]["spec"].get("hostnameOverride")
+
+
+async def test_the_name_outlives_docker_down_and_a_rename_until_the_file_gives_one(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        docker_has_the_service(monkeypatch)
+        await shop.apply(DATA, "", UP)
+        assert hostname(shop) == HOSTNAME
+        monkeypatch.setattr(local_docker, "containers", list)
+        await delete_project(shop.client, volumes=False, report=shop.line, like_down=True)
+        await shop.apply(DATA, "", replace(UP, renames={"db": "queue"}), name="queue")
+        assert hostname(shop, "queue") == HOSTNAME
+        await shop.apply(f"{DATA}, hostname: mine", "", UP, name="queue")
+        assert hostname(shop, "queue") == "mine"
+
+
+async def test_a_service_that_has_run_in_the_cluster_keeps_the_name_of_its_pod(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        await shop.apply(DATA, "", UP)
+        await delete_project(shop.client, volumes=False, report=shop.line, like_down=True)
+        docker_has_the_service(monkeypatch)
+        await shop.apply("volumes: [/data, /more]", "", UP)
+        assert hostname(shop) is None

@@ -14,7 +14,7 @@ from pathlib import Path
 from node.runtime.interface import ContainerRuntimeError, Output
 
 _MAX_BYTES_WHILE_RUNNING = 128 << 10
-# The pipes hold little, but a full TCP socket takes more only once a good part of its buffers is free.
+# Enough for all buffers on the way. That of a runtime's TCP socket alone has up to 4 MiB.
 MAX_BYTES_AFTER_EXIT = 8 << 20
 _CHECK_INTERVAL = 0.2
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from kybern.pb.cri import containerd_containers_pb2 as containers_pb
 from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
-from kybern.pb.cri.containerd_tasks_pb2 import DeleteProcessRequest
+from kybern.pb.cri.containerd_tasks_pb2 import DeleteProcessRequest, GetRequest, Process
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
 
@@ -38,6 +38,13 @@ async def set_limits(client: CriClient, container_id: str, limits: ProcessLimits
         mask = containers_pb.FieldMask(paths=["spec"])
         update = containers_pb.UpdateContainerRequest(container=record, update_mask=mask)
         await client.containers.Update(update, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
+
+
+async def main_process(client: CriClient, container_id: str) -> Process:
+    """The main process of a container that runs. Raises ContainerRuntimeError."""
+    request = GetRequest(container_id=container_id)
+    with client.translate_errors():
+        return (await client.tasks.Get(request, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)).process
 
 
 async def delete_process(client: CriClient, container_id: str, exec_id: str) -> None:

@@ -462,13 +462,22 @@ class CriRuntime(Runtime, ImageExporter):
         inspected = await self._running(container_id)
         request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
         response = await self._client.call(self._client.runtime.Attach, request, seconds=REQUEST_TIMEOUT)
-        return await streams.connect(
+        is_once = cri_config.STDIN_ONCE in inspected.labels and not tty
+        process = await streams.connect(
             response.url,
             tty=tty,
             stdin=stdin,
             main_process=streams.MainProcess(partial(self._pid, container_id), partial(self._exit_code, container_id)),
-            half_closes=cri_config.STDIN_ONCE in inspected.labels and not tty,
+            half_closes=is_once,
         )
+        # Only one client can have the leftovers: the one that the container was started for.
+        if is_once and stdin and self._name == "containerd":
+            try:
+                await process.leftovers.open(self._client, container_id)
+            except asyncio.CancelledError:
+                await process.close()
+                raise
+        return process
 
     @override
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import math
+import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
@@ -20,6 +21,7 @@ from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
 from kybern.tasks import spawn
 from node.runtime.cri.client import unavailable_error
+from node.runtime.cri.leftovers import Leftovers
 from node.runtime.docker.http import EngineHttp, EngineResponse
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
 from node.runtime.last_output import saving_the_end
@@ -29,6 +31,7 @@ _PROTOCOL = "v4.channel.k8s.io"
 _CHUNK_SIZE = 64 * 1024
 # What a process wrote that waits for its reader.
 _MAX_QUEUED_CHUNKS = 16
+_RECEIVE_BUFFER_BYTES = 512 * 1024
 # Seconds without a full queue, after which the buffers before it have room too.
 _CATCH_UP_TIME = 1.0
 
@@ -91,6 +94,9 @@ async def connect(
     if response.status != 101:
         response.close()
         raise ContainerRuntimeError(f"the runtime does not serve streams: HTTP {response.status}")
+    if main_process is not None:
+        # The kernel would let the buffer grow beyond what `saving_the_end` reads ahead.
+        response.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
     process = CriProcess(response, main_process, half_closes=half_closes)
     try:
         await process.begin(tty=tty, stdin=stdin, pipes=pipes)
@@ -107,6 +113,7 @@ class CriProcess(ProcessStream):
         self._answer = response
         self._half_closes = half_closes
         self._detached = False
+        self.leftovers = Leftovers()
         self._session = Session(_Connection(response))
         self._main_process = main_process
         self._running: asyncio.Task[None] | None = None
@@ -158,6 +165,8 @@ class CriProcess(ProcessStream):
                     left -= 1
                 else:
                     yield output
+            async for output in self.leftovers.read():
+                yield output
         finally:
             for task in copying:
                 task.cancel()
@@ -200,6 +209,7 @@ class CriProcess(ProcessStream):
     @override
     async def close(self) -> None:
         self._answer.close()
+        self.leftovers.close()
         tasks = [task for task in (self._running, self._outcome) if task is not None]
         for task in tasks:
             task.cancel()

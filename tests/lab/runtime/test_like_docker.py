@@ -109,7 +109,9 @@ kill $!; touch /out/ended
 @pytest.mark.parametrize("verb", ["attach", "exec"])
 async def test_a_stalled_reader_gets_the_end_of_the_output(pods: Pods, runtime: Runtime, tmp_path: Path, verb) -> None:
     script = FILLS_ALL_BUFFERS if verb == "attach" else "exec sleep 600"
-    container = await pods.start(script, stdin=True, closes_exec_pipes=True, mounts=[Mount(tmp_path, "/out")])
+    container = await pods.start(
+        script, stdin=True, stdin_once=True, closes_exec_pipes=True, mounts=[Mount(tmp_path, "/out")]
+    )
     if verb == "attach":
         process = await runtime.attach(container, tty=False, stdin=True)
     else:

@@ -122,7 +122,7 @@ def test_mounted_files_keep_their_x_bit_and_their_privacy(tmp_path: Path) -> Non
     project = converted(tmp_path, "services: {web: {image: a, volumes: ['./start.sh:/a:ro', './key.pem:/b']}}")
     script, key = specs(project, "Deployment")["web"]["template"]["spec"]["volumes"]
     assert (script["configMap"]["items"][0]["mode"], key["secret"]["items"][0]["mode"]) == (0o755, 0o644)
-    assert "single files are read-only" in notes(project)[0]
+    assert "add --mount ./key.pem=data" in notes(project)[0]
 
 
 @pytest.mark.parametrize(

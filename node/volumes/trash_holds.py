@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -74,9 +74,10 @@ def holds_for(
         held |= {entry for entry in of_claim if since is not None and times[entry] >= since - _MAX_CLOCK_SKEW}
         # The age of imported files is unknown, so the files that the claim had when it was deleted may be newer.
         for last in [entry for entry in of_claim if not _was_replaced(entry)][-1:]:
-            together = (entry for entry in times if abs(times[entry] - times[last]) <= _TOGETHER)
-            # The restore of a namespace comes to those claims next.
-            held |= {last, *(e for e in together if since and not _was_replaced(e) and _are_neighbours(e, last))}
+            held |= _with_neighbours(last, times)
+    # A deleted namespace may be coming back, beginning with a claim that was on another node.
+    if earlier := [e for e in times if namespace_of(e) == name and e not in ours and not _was_replaced(e)]:
+        held |= _with_neighbours(max(earlier, key=times.__getitem__), times)
     folders = frozenset(entry.folder for entry in held)
     # What is held of an earlier namespace counts too: others must not pay for it.
     shared = frozenset(share_of(entry) for entry in (*ours, *held) if namespace_of(entry) == name)
@@ -92,6 +93,12 @@ def share_of(entry: Entry) -> str:
 def namespace_of(entry: Entry) -> str:
     """The namespace of an entry's claim; empty if that is unknown."""
     return _key_of(entry).partition("/")[0]
+
+
+def _with_neighbours(last: Entry, times: Mapping[Entry, datetime]) -> set[Entry]:
+    """An entry and the claims that were deleted with it, to which the restore or import of a namespace comes next."""
+    together = (entry for entry in times if abs(times[entry] - times[last]) <= _TOGETHER)
+    return {last, *(entry for entry in together if not _was_replaced(entry) and _are_neighbours(entry, last))}
 
 
 def _are_neighbours(one: Entry, other: Entry) -> bool:

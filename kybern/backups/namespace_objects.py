@@ -18,7 +18,7 @@ from kybern.api.helpers.docker_network import SHARED_NETWORK
 from kybern.api.helpers.pods import pod_security
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, VOLUME_HOLD
 from kybern.api.types.ingresses import RESERVED_HOSTS
-from kybern.backups import helm_releases
+from kybern.backups import helm_releases, per_node_volumes
 from kybern.backups.cluster_state import Stored
 from kybern.backups.new_cluster import MIRROR_POD, annotate, is_local
 from kybern.document import Document
@@ -145,10 +145,10 @@ def namespace_changes(stored: Stored, live: Document, part: str) -> tuple[dict[s
     return added, lacking
 
 
-def shares_files(stored: Stored) -> bool:
-    """Whether a copy of a workload mounts the files of the original, because its pods name them without a claim."""
-    volumes = pod_spec(stored).get("volumes") or ()
-    return stored.plural not in HISTORY and any(volume.keys() & {"nfs", "csi", "hostPath"} for volume in volumes)
+def unclaimed_volumes(stored: Stored) -> list[Document]:
+    """The volumes whose files a workload's pods name without a claim, so that no backup or export has them."""
+    volumes = () if stored.plural in HISTORY else pod_spec(stored).get("volumes") or ()
+    return [volume for volume in volumes if volume.keys() & {"nfs", "csi", "hostPath"}]
 
 
 def bindings_for(objects: Sequence[Stored], namespace: str) -> list[str]:
@@ -184,6 +184,7 @@ def rewritten(stored: Stored, target: str, backup: str) -> Document:
         # The status of a custom resource without that subresource is part of its data.
         document.pop("status", None)
     source = stored.name if stored.plural == "namespaces" else stored.namespace
+    document = per_node_volumes.renamed(document, source, target)
     if stored.annotations.get(_HELM_NAMESPACE) == source:
         annotate(document, {_HELM_NAMESPACE: target})
     match stored.plural:

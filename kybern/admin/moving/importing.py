@@ -7,15 +7,17 @@ Everything raises UserError, StatusError and OSError.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from kybern.admin.backups.restoring import images as saved_images
-from kybern.admin.moving import classes, discovery, folder, objects, restrictions, stopping, tar_pods
+from kybern.admin.backups.restoring import namespace_plan
+from kybern.admin.moving import access, classes, discovery, folder, objects, restrictions, stopping, tar_pods
 from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.folder import Archive, Index
 from kybern.admin.moving.objects import CLAIMS
@@ -34,6 +36,7 @@ from kybern.backups import namespace_objects
 from kybern.backups.cluster_state import Stored
 from kybern.backups.helm_releases import ReleaseError
 from kybern.backups.new_cluster import annotate
+from kybern.claims import gathering, stakes
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
@@ -59,6 +62,7 @@ class Options:
     image: str = tar_pods.IMAGE
     with_images: bool = True
     dry_run: bool = False
+    role_bindings: bool = False
 
 
 class Importer:
@@ -83,9 +87,12 @@ class Importer:
         if not index.complete:
             raise UserError(f"{self._source} has an unfinished export", "repeat `kybern namespace export` to finish it")
         self._is_kybern = await discovery.is_kybern(self._api)
-        namespace, own = await self._read_objects()
+        namespace, own, saved = await self._read_objects()
         notes = [*stopping.at_rest(own), *await self._map_classes(own)]
+        notes += namespace_plan.copy_warnings(saved, self._namespace)
         await self._check_target(own)
+        additions, withheld = await self._plan_access(saved, own, notes)
+        own = [one for one in own if one not in withheld]
         images = await self._images_to_push(own, notes)
         claims = {one.name: one for one in own if one.plural == CLAIMS and one.name in index.volumes}
         if lacking := sorted(index.volumes.keys() - claims.keys()):
@@ -101,7 +108,7 @@ class Importer:
                 await self._check_filling(group, like)
         for archive in (*unfilled.values(), *images.values()):
             folder.verify(self._source, archive, partial(output.progress, f"checking {archive.file}"))
-        for note in notes:
+        for note in (*notes, *await self._newer_data(unfilled)):
             output.line(note)
         summary = f"{count(len(own), 'object')} and {count(len(claims), 'volume')}"
         if self._options.dry_run:
@@ -112,12 +119,15 @@ class Importer:
             await self._push(name, archive)
         for group, like in groups:
             await self._fill(group, like, unfilled)
-        await self._complete_namespace(namespace)
+        await self._complete_namespace(namespace, additions)
         await self._create_all([one for one in own if one.plural != CLAIMS or one.name not in claims])
         output.line(f"imported {summary} into namespace {self._namespace}")
 
-    async def _read_objects(self) -> tuple[Stored, list[Stored]]:
-        """The Namespace and its objects as they are to be created. Raises UserError for kinds that the target lacks."""
+    async def _read_objects(self) -> tuple[Stored, list[Stored], list[Stored]]:
+        """The Namespace and its objects as they are to be created, and all of them as they were exported.
+
+        Raises UserError for kinds that the target lacks.
+        """
         manifests = folder.read_manifests(self._source)
         served: dict[tuple[str, str], Resource] = {}
         for version in {document["apiVersion"] for _, document in manifests}:
@@ -127,13 +137,17 @@ class Importer:
             hint = f"install their definitions, or delete {several([str(file) for file, _ in lacking], _MAX_NAMED)}"
             raise UserError(f"nothing was changed: the target lacks these kinds: {', '.join(kinds)}", hint)
         namespace, own = objects.stored(resources.NAMESPACES, {"metadata": {"name": self._namespace}}), []
+        saved = []
         for file, document in manifests:
             resource = served[document["apiVersion"], document["kind"]]
             if not resource.namespaced and folder.key_of(document) != f"Namespace/{self._index.namespace}":
                 raise UserError(f"nothing was changed: {file} has an object that is not in the namespace")
             document["metadata"] |= {"namespace": self._index.namespace} if resource.namespaced else {}
             try:
-                one = objects.stored(resource, objects.portable(objects.stored(resource, document), self._namespace))
+                saved.append(objects.stored(resource, document))
+                one = objects.stored(resource, objects.portable(saved[-1], self._namespace))
+                # An edited RoleBinding that lacks a field is reported here, with its file.
+                list(namespace_plan.access_lines([one], (), self._namespace))
             except ReleaseError as error:
                 raise UserError(f"nothing was changed: {file}: {error}") from error
             except (KeyError, TypeError, AttributeError) as error:
@@ -143,7 +157,7 @@ class Importer:
                 own.append(one)
             else:
                 namespace = one
-        return namespace, own
+        return namespace, own, saved
 
     async def _map_classes(self, own: Sequence[Stored]) -> list[str]:
         """Give the objects the target's classes, suspend CronJobs, and return what to tell of both."""
@@ -195,6 +209,51 @@ class Importer:
             hint = f"create each in namespace {self._namespace} first, or its pods would start without their files"
             raise UserError(f"nothing was changed: the export has left out the claims {', '.join(absent)}", hint)
 
+    async def _plan_access(
+        self, saved: Sequence[Stored], own: Sequence[Stored], notes: list[str]
+    ) -> tuple[Document, list[Stored]]:
+        """What the metadata of a namespace that exists gets, and the objects that are withheld from it."""
+        target, why = self._namespace, namespace_plan.IN_USE
+        live = await discovery.find(self._api, resources.NAMESPACES, target)
+        missing = [one for one in own if folder.key_of(one.document) not in self._present]
+        additions: Document = {}
+        withheld: list[Stored] = []
+        if live is not None and _mark_of(live) != self._index.id:
+            is_unconfined = False
+            for namespace in (one for one in saved if one.plural == "namespaces"):
+                additions, lines = namespace_plan.additions(namespace, live["metadata"], "export")
+                if additions and (refusal := await access.refusal_of(self._api, target, additions)):
+                    keys = ", ".join(key for part in additions.values() for key in part)
+                    lines = [f"warning: namespace {target} does not get {keys}: {refusal}"]
+                    is_unconfined, additions = access.confines(additions), {}
+                notes += lines
+            if not self._options.role_bindings and any(one.plural in ("roles", "rolebindings") for one in missing):
+                others = await self._other_objects(own)
+                why = "the namespace lacks its Pod Security level" if is_unconfined else why
+                if is_unconfined or access.is_in_use(live["metadata"], others, self._index):
+                    withheld = access.for_outsiders(missing, others, target)
+        notes += namespace_plan.access_lines((one for one in missing if one not in withheld), withheld, target, why)
+        return additions, withheld
+
+    async def _other_objects(self, own: Sequence[Stored]) -> list[Stored]:
+        """The target's objects that somebody has created, and that are not of this import."""
+        present = [
+            objects.stored(resource, document)
+            for resource in {*namespace_plan.SIGNS_OF_USE, *(one.resource for one in own)}
+            for document in await discovery.documents(self._api, resource, self._namespace)
+            if _mark_of(document).removesuffix(_FILLING) != self._index.id
+        ]
+        return objects.chosen(present, self._namespace)
+
+    async def _newer_data(self, claims: Collection[str]) -> list[str]:
+        """Where the cluster still has files of the claims that are about to be filled."""
+        if not self._is_kybern or not claims:
+            return []
+        facts = await gathering.gather(self._api, self._namespace, backups=(), patience=gathering.BRIEF)
+        # The namespace may have been created again for this import, so the data of an earlier one counts.
+        facts, now = replace(facts, adopted=None), datetime.now(UTC)
+        return [line for claim in claims for line in stakes.of_filling(facts, claim, None, now, overwrite=False)]
+
     async def _images_to_push(self, own: Sequence[Stored], notes: list[str]) -> dict[str, Archive]:
         """By the name to push it as, the archive of each image that the target lacks."""
         files = {entry.image.digest: entry.archive for entry in self._index.images if entry.archive}
@@ -229,7 +288,10 @@ class Importer:
             }
             await self._post(namespace, namespace.document | {"metadata": namespace.metadata | meta})
 
-    async def _complete_namespace(self, namespace: Stored) -> None:
+    async def _complete_namespace(self, namespace: Stored, additions: Document) -> None:
+        """Give the namespace its Pod Security level, before its users get their rights."""
+        if additions:
+            await self._api.patch(resources.NAMESPACES, self._namespace, {"metadata": additions})
         live = await discovery.find(self._api, resources.NAMESPACES, self._namespace)
         if live is not None and _mark_of(live) == self._index.id and _lacks_managers(live):
             meta = {"labels": namespace.metadata.get("labels") or {}}

@@ -169,7 +169,7 @@ def needs(own: Sequence[Stored]) -> Iterator[str]:
             name for name, spec in specs if spec.get("nodeSelector") or "nodeAffinity" in (spec.get("affinity") or {})
         ),
         "the files of hostPath, nfs and csi volumes, which are not exported, for": (
-            str(one) for one in own if namespace_objects.shares_files(one)
+            str(one) for one in own if namespace_objects.unclaimed_volumes(one)
         ),
         "Kybern's imitation of Docker, such as users by name and volumes filled from the image, for": (
             str(one) for one in own if like_docker.ANNOTATION in _template_annotations(one)

@@ -104,6 +104,9 @@ def import_(
     ingress_class: Annotated[list[str] | None, typer.Option(metavar="OLD=NEW", help="The same for Ingresses.")] = None,
     to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node that gets the claims' files.")] = "",
     images: Annotated[bool, typer.Option(help="Push the folder's images, if the target is Kybern.")] = True,
+    role_bindings: Annotated[
+        bool, typer.Option("--role-bindings", help="Give people their exported roles in a namespace that is in use.")
+    ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Check the folder and the target; change nothing.")
     ] = False,
@@ -120,7 +123,7 @@ def import_(
         _check_name("--namespace", name)
     options = importing.Options(
         name, _pairs("--storage-class", storage_class), _pairs("--ingress-class", ingress_class),
-        node_name("--to", to) if to else "", image, with_images=images, dry_run=dry_run,
+        node_name("--to", to) if to else "", image, with_images=images, dry_run=dry_run, role_bindings=role_bindings,
     )  # fmt: skip
 
     async def run(output: _Output) -> None:

@@ -74,8 +74,8 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
     live = await _look(api, choice.target, namespace_objects.chosen(objects, choice.namespace))
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
     own = list(plan.objects)
-    if choice.target != choice.namespace and (sharing := list(filter(namespace_objects.shares_files, own))):
-        tell(f"warning: these mount the same nfs, csi or hostPath volumes as the original: {_listed(sharing)}")
+    for warning in namespace_plan.copy_warnings(own, choice.target):
+        tell(warning)
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])
     facts = await gathering.gather(api, choice.namespace, backups=())
@@ -201,7 +201,7 @@ async def _look(api: ObjectsClient, target: str, own: Iterable[Stored]) -> Live 
         return None
     if "deletionTimestamp" in metadata:
         raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
-    usual = (ROLE_BINDINGS, resources.SECRETS, resources.CONFIG_MAPS, resources.PODS, PERSISTENT_VOLUME_CLAIMS)
+    usual = namespace_plan.SIGNS_OF_USE
     listed: dict[str, Sequence[bytes]] = {}
     for name, resource in {r.qualified: r for r in (*(stored.resource for stored in own), *usual)}.items():
         try:
@@ -263,11 +263,6 @@ def _listed(items: Iterable[Stored | str]) -> str:
     return ", ".join(map(str, items))
 
 
-def _pairs(values: dict[str, str]) -> str:
-    """Format labels or annotations as a list of KEY=VALUE."""
-    return _listed(f"{key}={value}" for key, value in values.items())
-
-
 class _Restorer:
     """Creates a namespace and its objects from a backup through the API, and collects the outcome."""
 
@@ -316,14 +311,11 @@ class _Restorer:
 
     async def _complete_namespace(self, stored: Stored, live: Document) -> None:
         """Give a namespace that exists its labels and annotations back, before its users get their rights back."""
-        target = self._choice.target
-        for part in ("labels", "annotations"):
-            added, lacking = namespace_objects.namespace_changes(stored, live, part)
-            if added:
-                await self._api.patch(resources.NAMESPACES, target, {"metadata": {part: added}})
-                self._tell(f"namespace {target} exists, and gets these {part} of the backup: {_pairs(added)}")
-            if lacking:
-                self._tell(f"warning: namespace {target} does not get these {part} of the backup: {_pairs(lacking)}")
+        added, lines = namespace_plan.additions(stored, live, "backup")
+        if added:
+            await self._api.patch(resources.NAMESPACES, self._choice.target, {"metadata": added})
+        for line in lines:
+            self._tell(line)
 
     async def create(self, objects: Sequence[Stored]) -> _Outcome:
         """Create the objects in order, and then set their owners.

@@ -1,4 +1,7 @@
-"""Decides what the restore of a namespace creates, and whom it gives access, before anything is written. Pure."""
+"""Decides what the restore of a namespace creates, and whom it gives access, before anything is written. Pure.
+
+The import of a namespace follows the same rules.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +9,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from kybern.api.helpers.backups import namespace_uids
-from kybern.api.resources import BUILT_IN
-from kybern.backups import namespace_objects
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.kinds.rbac import ROLE_BINDINGS
+from kybern.api.resources import BUILT_IN, CONFIG_MAPS, PODS, SECRETS
+from kybern.backups import namespace_objects, per_node_volumes
 from kybern.backups.cluster_state import Stored
 from kybern.claims.users import users_in
 from kybern.document import Document
@@ -15,7 +20,10 @@ from kybern.errors import UserError
 from kybern.formatting import several
 
 # Controllers put these into every namespace.
-_ALWAYS_THERE = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
+ALWAYS_THERE = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
+IN_USE = "the namespace is in use"
+# A namespace that is in use has some of these, whatever was saved.
+SIGNS_OF_USE = (ROLE_BINDINGS, SECRETS, CONFIG_MAPS, PODS, PERSISTENT_VOLUME_CLAIMS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,11 +81,59 @@ class Plan:
             yield f"warning: the backup is of an earlier namespace {target}, and its objects go into the present one"
         plain = [stored for stored in self.missing if stored.plural not in namespace_objects.HISTORY]
         yield f"to restore: {', '.join(map(str, plain)) or 'nothing'}"
-        for stored in self.missing:
-            if stored.plural == "rolebindings":
-                yield f"access comes back: {_access(stored, target)}"
-        for stored in self.withheld:
-            yield f"not restored without --role-bindings, because the namespace is in use: {_access(stored, target)}"
+        yield from access_lines(self.missing, self.withheld, target)
+
+
+def access_lines(
+    created: Iterable[Stored], withheld: Iterable[Stored], target: str, why: str = IN_USE
+) -> Iterator[str]:
+    """Who gets access through saved objects, and who does not."""
+    for stored in created:
+        if stored.plural == "rolebindings":
+            yield f"access comes back: {_access(stored, target)}"
+    for stored in withheld:
+        yield f"not restored without --role-bindings, because {why}: {_access(stored, target)}"
+
+
+def giving_access(missing: Iterable[Stored], bindings: Iterable[Document]) -> list[Stored]:
+    """The missing RoleBindings, and the missing roles that one of the present `bindings` names."""
+    bound = {(one["roleRef"]["kind"], one["roleRef"]["name"]) for one in bindings}
+    return [one for one in missing if one.plural == "rolebindings" or (one.document["kind"], one.name) in bound]
+
+
+def people_of(binding: Document, namespace: str) -> set[str]:
+    """A RoleBinding's subjects, without the namespace's own accounts, which are those of its applications."""
+    return {one for one in _subjects(binding, namespace) if not one.startswith(f"serviceaccount {namespace}/")}
+
+
+def additions(saved: Stored, live: Document, source: str) -> tuple[Document, list[str]]:
+    """What the metadata of a namespace that exists gets from the `source`, such as "backup", and the same in words."""
+    metadata, lines = {}, []
+    for part in ("labels", "annotations"):
+        added, lacking = namespace_objects.namespace_changes(saved, live, part)
+        what = f"these {part} of the {source}"
+        if added:
+            metadata[part] = added
+            lines.append(f"namespace {live['name']} exists, and gets {what}: {_pairs(added)}")
+        if lacking:
+            lines.append(f"warning: namespace {live['name']} does not get {what}: {_pairs(lacking)}")
+    return metadata, lines
+
+
+def copy_warnings(saved: Iterable[Stored], target: str) -> Iterator[str]:
+    """What becomes of the files outside claims if saved objects go into a namespace of another name."""
+    sharing, folders = set(), set()
+    for stored in (one for one in saved if one.namespace != target):
+        for volume in namespace_objects.unclaimed_volumes(stored):
+            if folder := per_node_volumes.folder_of(volume, stored.namespace):
+                folders.add(folder)
+            else:
+                sharing.add(str(stored))
+    if names := ", ".join(sorted(sharing)):
+        yield f"warning: these mount the same nfs, csi or hostPath volumes as the original: {names}"
+    if names := ", ".join(sorted(folders)):
+        own = f"{per_node_volumes.FOLDER}/{target}"
+        yield f"warning: the per-node volumes are in {own}, without the files that each node has in {names}"
 
 
 def lineage_of(namespace: Stored) -> frozenset[str]:
@@ -102,14 +158,13 @@ def make(saved: Stored, state: Sequence[Stored], live: Live | None, choice: Choi
     is_resumed = (
         live is not None and (live.metadata.get("annotations") or {}).get(namespace_objects.RESTORING) == backup
     )
-    fills = is_resumed or not (is_same or set(present) - _ALWAYS_THERE)
+    fills = is_resumed or not (is_same or set(present) - ALWAYS_THERE)
     objects = _with_dependents(own, choice.only) if choice.only else list(own)
-    missing = [stored for stored in objects if _identity(stored) not in {*_ALWAYS_THERE, *present}]
+    missing = [stored for stored in objects if _identity(stored) not in {*ALWAYS_THERE, *present}]
     withheld = []
     if live is not None and not (fills or choice.role_bindings):
-        bound = {(one["roleRef"]["kind"], one["roleRef"]["name"]) for one in live.bindings}
         roles = [s for s in namespace_objects.needed(state, objects) if s.name not in live.cluster_roles]
-        gives = (s for s in (*missing, *roles) if s.plural == "rolebindings" or (s.document["kind"], s.name) in bound)
+        gives = giving_access((*missing, *roles), live.bindings)
         withheld = [stored for stored in gives if not any(is_named(stored, word) for word in choice.only)]
     away = {stored.key for stored in withheld}
     objects, missing = ([stored for stored in some if stored.key not in away] for some in (objects, missing))
@@ -128,6 +183,10 @@ def is_named(stored: Stored, word: str) -> bool:
     short = (one for known in BUILT_IN if known.qualified == resource.qualified for one in known.short_names)
     names = (resource.kind.lower(), resource.plural, *short)
     return kind.lower() in (*names, *(f"{one}.{resource.group}" for one in names))
+
+
+def _pairs(values: dict[str, str]) -> str:
+    return ", ".join(f"{key}={value}" for key, value in values.items())
 
 
 def _identity(stored: Stored) -> tuple[str, str]:
@@ -152,9 +211,8 @@ def _with_dependents(own: Sequence[Stored], words: Sequence[str]) -> list[Stored
 def _require_same_people(own: Iterable[Stored], live: Live, name: str, backup: str) -> None:
     """A namespace that was only created again has no users that the saved one lacked."""
     before = {one for stored in own if stored.plural == "rolebindings" for one in _subjects(stored.document, name)}
-    now = {one for binding in live.bindings for one in _subjects(binding, name)}
-    # The namespace's own accounts are those of its applications.
-    if newcomers := sorted(one for one in now - before if not one.startswith(f"serviceaccount {name}/")):
+    now = {one for binding in live.bindings for one in people_of(binding, name)}
+    if newcomers := sorted(now - before):
         raise UserError(
             f"backup {backup} has an earlier namespace {name}, and the present one has other users, who would get its "
             f"Secrets and files: {several(newcomers)}",

@@ -11,9 +11,8 @@ from kybern.admin.compose.notes import Blocker, DataNote, Inherited
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.admin.compose.storage import claim_names
 from kybern.admin.compose.storage.model import Storage
+from kybern.backups.per_node_volumes import FOLDER
 from kybern.document import Document
-
-_FOLDER = "/var/lib/kybern-compose"
 
 
 def is_global(definition: Mapping[str, object]) -> bool:
@@ -27,7 +26,7 @@ def mount(pod: PodBuilder, key: str, target: str, options: Document, storage: St
     """Give each pod a folder of its node in the place of a named volume."""
     building = pod.building
     name = claim_names.docker_name(building.project, key)
-    path = f"{_FOLDER}/{building.namespace}/{naming.label(name)}"
+    path = f"{FOLDER}/{building.namespace}/{naming.label(name)}"
     users = {
         service: definition
         for service, definition in building.project.services.items()
@@ -56,7 +55,7 @@ def has_folder(pod: PodBuilder, target: str) -> bool:
 
 def is_own_folder(path: str) -> bool:
     """Whether a path of a node stands for a named volume."""
-    return path.startswith(f"{_FOLDER}/")
+    return path.startswith(f"{FOLDER}/")
 
 
 def _has_it_now(pod: PodBuilder, target: str) -> bool:

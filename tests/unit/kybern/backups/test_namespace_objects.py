@@ -126,7 +126,7 @@ def test_a_helm_release_that_cannot_be_renamed_is_refused(text, count):
 def test_a_workload_that_names_a_share_itself_shares_files_with_its_copy():
     def shares(source):
         spec = {"template": {"spec": {"volumes": [{"name": "v", source: {}}]}}}
-        return namespace_objects.shares_files(stored("deployments/shop/web", "Deployment", spec=spec))
+        return bool(namespace_objects.unclaimed_volumes(stored("deployments/shop/web", "Deployment", spec=spec)))
 
     assert (shares("nfs"), shares("persistentVolumeClaim")) == (True, False)
 

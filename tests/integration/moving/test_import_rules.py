@@ -1,0 +1,122 @@
+"""An import follows the rules of a restore: for access, for Pod Security, and for files outside claims."""
+
+import hashlib
+from datetime import UTC, datetime
+
+import pytest
+
+from kybern.admin.moving import folder
+from kybern.admin.moving.importing import Importer, Options
+from kybern.api import resources
+from kybern.api.helpers.backups.volume_transfers import new_claim
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
+from kybern.backups.per_node_volumes import FOLDER
+from kybern.errors import UserError
+from tests.integration.logs.site import make
+from tests.integration.moving.other_cluster import Said
+from tests.integration.ui.cluster import token
+
+LEVEL = "pod-security.kubernetes.io/enforce"
+SETTINGS = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}}
+
+
+def binding(name, **subject):
+    return {
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": "RoleBinding",
+        "metadata": {"name": name},
+        "roleRef": {"kind": "ClusterRole", "name": "edit"},
+        "subjects": [{"name": name, **subject}],
+    }
+
+
+def write_export(out, *documents, origin="backup 1", **fields):
+    namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {LEVEL: "baseline"}}}
+    folder.write_manifests(out, [namespace, *documents])
+    index = folder.Index(id="0" * 16, namespace="shop", origin=origin, time=datetime.now(UTC), complete=True, **fields)
+    folder.write_index(out, index)
+
+
+async def import_into(site, out, namespace, bearer="", **options):
+    async with site.api(bearer) as api:
+        await Importer(api, out, Options(namespace, **options), said := Said()).run()
+    return said.text
+
+
+async def test_people_get_roles_only_with_pod_security_and_in_an_unused_namespace(site, out):
+    def state(namespace):
+        read = site.world.client.read
+        level = read(resources.NAMESPACES, namespace, "")["metadata"]["labels"].get(LEVEL)
+        return level, [name for name in ("ada", "app") if read(ROLE_BINDINGS, name, namespace)]
+
+    origin = f"namespace {(await site.namespace('shop'))['metadata']['uid']}"
+    bindings = binding("ada", kind="User"), binding("app", kind="ServiceAccount", namespace="shop")
+    write_export(out, SETTINGS, *bindings, origin=origin)
+    for name in ("empty", "used", "tenant"):
+        await site.namespace(name)
+    await make(site.world, resources.SECRETS, {"metadata": {"name": "password"}}, "used")
+
+    assert "edit to user ada" in await import_into(site, out, "empty", dry_run=True)
+    assert state("empty") == (None, [])
+    for name in ("new", "empty"):
+        assert "access comes back: rolebinding/ada" in await import_into(site, out, name)
+        assert state(name) == ("baseline", ["ada", "app"])
+    # An interrupted run has left only its own objects.
+    await site.world.client.delete(ROLE_BINDINGS, "ada", "empty")
+    assert "access comes back: rolebinding/ada" in await import_into(site, out, "empty")
+    for name in ("shop", "used"):
+        assert "the namespace is in use: rolebinding/ada" in await import_into(site, out, name)
+        assert state(name) == ("baseline", ["app"])
+    await import_into(site, out, "used", role_bindings=True)
+    assert state("used") == ("baseline", ["ada", "app"])
+
+    rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "create", "bind"]}
+    await make(site.world, CLUSTER_ROLES, {"metadata": {"name": "creator"}, "rules": [rule]})
+    said = await import_into(site, out, "tenant", await token(site.world, "creator", "creator"))
+    assert "lacks its Pod Security level: rolebinding/ada" in said
+    assert state("tenant") == (None, ["app"])
+
+
+async def test_a_copy_has_its_own_per_node_volumes_and_names_what_it_shares(site, out):
+    def mounting(name, path):
+        pod = {"containers": [{"name": "c", "image": "a"}], "volumes": [{"name": "v", "hostPath": {"path": path}}]}
+        labels = {"app": name}
+        spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
+        return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec}
+
+    write_export(out, mounting("db", f"{FOLDER}/shop/rows"), mounting("web", f"{FOLDER}/shopping/rows"))
+    assert "warning" not in await import_into(site, out, "shop")
+    said = await import_into(site, out, "copy")
+    assert "as the original: deployment/web\n" in said
+    assert f"without the files that each node has in {FOLDER}/shop/rows\n" in said
+    for name in ("shop", "copy"):
+        (volume,) = site.world.client.read(resources.DEPLOYMENTS, "db", name)["spec"]["template"]["spec"]["volumes"]
+        assert volume["hostPath"]["path"] == f"{FOLDER}/{name}/rows"
+
+
+async def test_an_import_overwrites_nothing_and_names_the_data_that_the_cluster_still_has(site, out):
+    archive = folder.Archive("volumes/data.tar", 0, hashlib.sha256().hexdigest())
+    write_export(out, new_claim("data", "1Gi"), SETTINGS, volumes={"data": archive}, skipped=["media"])
+    (out / "volumes").mkdir()
+    (out / archive.file).touch()
+    await site.namespace("shop")
+    with pytest.raises(UserError, match="has left out the claims media"):
+        await import_into(site, out, "shop")
+    await site.claim("shop", "media")
+    spec = {
+        "capacity": {"storage": "1Gi"},
+        "accessModes": ["ReadWriteOnce"],
+        "hostPath": {"path": str(out / "retained")},
+        "claimRef": {"namespace": "shop", "name": "data", "uid": "deleted"},
+    }
+    await make(site.world, PERSISTENT_VOLUMES, {"metadata": {"name": "kept"}, "spec": spec})
+    await site.world.client.patch(PERSISTENT_VOLUMES, "kept", {"status": {"phase": "Released"}}, subresource="status")
+    assert "the newest data of claim data is in" in await import_into(site, out, "shop", dry_run=True)
+    (out / archive.file).write_text("x")
+    with pytest.raises(UserError, match="is damaged"):
+        await import_into(site, out, "shop")
+    await site.claim("shop", "data")
+    await make(site.world, resources.CONFIG_MAPS, SETTINGS, "shop")
+    with pytest.raises(UserError, match=r"has persistentvolumeclaim/data.*configmap/settings"):
+        await import_into(site, out, "shop")

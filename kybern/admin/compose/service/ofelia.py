@@ -9,10 +9,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.definitions import fields_of, labels_of, variables_of
-from kybern.admin.compose.notes import Blocker, Inherited, Remark
+from kybern.admin.compose.notes import Blocker, DataNote, Inherited, Remark
 from kybern.admin.compose.project import Project
-from kybern.admin.compose.service import tasks
+from kybern.admin.compose.service import local_commands, tasks
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
 from kybern.admin.compose.service.tasks import Task
 
@@ -82,6 +83,25 @@ def _read_jobs(building: ProjectBuilder, name: str, labels: Mapping[str, str], r
         if task.command:
             text = "its jobs run in a further container with its volumes, so they reach it by name and not at localhost"
             notes.add(service, "labels", text)
+            if problem := _local_server_problem(building, service, task):
+                notes.add(name, f"{_PREFIX}{kind}.{job}", problem)
+
+
+def _local_server_problem(building: ProjectBuilder, service: str, task: Task) -> str:
+    """Ofelia runs a command beside the server. Without that, `dump | gzip >file` empties the file, and succeeds."""
+    fields, label = fields_of(building.project, service), naming.label(service)
+    variables = {**variables_of(building.project, service), **task.environment}
+    host_network = fields.text("network_mode") == "host"
+    risk = local_commands.risk_of(task.command, fields.text("image") or "", variables, host_network=host_network)
+    if risk is None:
+        return ""
+    text = (
+        f"{risk.reason}, and the job runs in a further container, where it could replace a dump with an empty file. "
+        f"Make it connect to the host {label}; if it needs no change, {_INSTEAD}"
+    )
+    # A mere suspicion must not stop a project that has moved in already.
+    has_run = label in building.settings.mounted.record.last_images
+    return DataNote(text) if has_run and not risk.is_certain else Blocker(text)
 
 
 def _labels(project: Project, service: str) -> dict[str, str]:

@@ -11,6 +11,7 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.mounted import Mounted, Record
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
@@ -94,3 +95,38 @@ def test_ofelias_jobs_run_as_root_unless_an_older_version_has_ignored_them(tmp_p
     older = project(tmp_path, db, applied={("StatefulSet", "db"): workload})
     assert not of_kind(older, "CronJob")
     assert [(note.weight, note.harmless) for note in older.notes] == [(Weight.DIFFERENCE, True)]
+
+
+@pytest.mark.parametrize(
+    ("image", "command", "stops"),
+    [
+        ("app", "wget -qO- http://127.0.0.1:5000/rows | gzip >/data/x", "always"),
+        ("app", "pg_dump postgres://me@localhost/shop", "always"),
+        ("app", "mysqldump -hlocalhost shop", "always"),
+        ("postgres:17", "pg_dump -U me shop | gzip >/data/x", "always"),
+        ("postgres:17", "psql -h db -c checkpoint; /usr/bin/pg_dumpall >/data/x; df -h", "always"),
+        ("docker.io/library/mariadb", "mariadb-dump -A >/data/x", "always"),
+        ("redis", "redis-cli save", "always"),
+        ("postgres:17", "/backup.sh", "the move"),
+        ("app", "mysqldump shop", "the move"),
+        ("app", "dump | gzip >/data/x", "the move"),
+        ("postgres:17", "pg_dump -h db shop | gzip >/data/x", "never"),
+        ("postgres:17", "PGHOST=db pg_dump shop", "never"),
+        ("mysql", "find /var/lib/mysql -name old -delete", "never"),
+        ("app", "/cron.sh | mail root@localhost >/dev/null 2>&1", "never"),
+    ],
+)
+def test_an_ofelia_job_that_needs_its_local_server_stops(tmp_path: Path, image: str, command: str, stops: str) -> None:
+    job = {"ofelia.job-exec.dump.schedule": "@daily", "ofelia.job-exec.dump.command": f"sh -c '{command}'"}
+    db = {"image": image, "labels": LABELS | job}
+    first = project(tmp_path, db)
+    later = project(tmp_path, db, mounted=Mounted(record=Record(last_images={"db": image})))
+    assert [bool(texts(each, Weight.BLOCKS)) for each in (first, later)] == [stops != "never", stops == "always"]
+    assert any("connect to the host db" in note.text for note in later.notes) == (stops != "never")
+
+
+@pytest.mark.parametrize(("host", "stops"), [("db", False), ("localhost", True), ("/run/postgresql", True)])
+def test_a_variable_can_name_the_host_for_an_ofelia_job(tmp_path: Path, host: str, stops: bool) -> None:
+    job = {"schedule": "@daily", "command": "pg_dumpall", "environment": f"PGHOST={host}"}
+    labels = LABELS | {f"ofelia.job-exec.dump.{key}": value for key, value in job.items()}
+    assert bool(texts(project(tmp_path, {"image": "postgres", "labels": labels}), Weight.BLOCKS)) == stops

@@ -23,9 +23,11 @@ from kybern.admin.compose.applying import (
     exposure,
     following,
     keeping,
+    moved_out,
     older_versions,
     orphans,
     pinning,
+    protections,
     registry_images,
     renames,
     saved_records,
@@ -180,6 +182,8 @@ class Applier:
             left = keeping.limited(converted, state, (self._scope.chosen or converted.services) - self._scope.idle)
             images = draft.pins.to_record(draft.converted, converted)
             revision = Revision.of(replace(left, record=msgspec.structs.replace(left.record, images=images)))
+            if not history.is_current(revision):
+                await way_back.confirm_late_success(client, state, history)
             amends = history.has_succeeded and not plan.changes_services(only_workloads=bool(self._scope.idle))
             is_new = not amends and not history.is_current(revision)
             back = WayBack(client, history, options.timeout, self._output.line)
@@ -455,6 +459,11 @@ class Applier:
         verdict = claim_changes.judge(converted, mounted, facts, copies, removed=plan.outdated, consent=consent)
         plan.stop_first, plan.awaited = verdict.stop_first, verdict.awaited
         plan.notes = [*notes, *verdict.notes, *converted.notes, *plan.notes]
+        covered = [each.document for each in converted.workloads if self._scope.covers(each.document)]
+        plan.stale_claims = moved_out.stale_claims(state, covered)
+        plan.notes += moved_out.notes(plan.stale_claims, converted.namespace, with_data=options.with_data)
+        plan.inherited, about_routes = protections.plan(converted, state, plan.outdated, mounted.renamed)
+        plan.notes += about_routes
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)
         if self._inspector.is_unable and not options.force:
             plan.notes += older_versions.unmounted_claims(converted, state)
@@ -556,6 +565,7 @@ class Applier:
         *,
         wait: bool,
     ) -> None:
+        await moved_out.mark(self._client, plan.stale_claims, is_stale=False)
         for kind, name in plan.unlabelled:
             label = {"metadata": {"labels": {ROLE: COPY}}}
             await self._client.api.patch(RESOURCES[kind], name, label, self._client.namespace)
@@ -563,10 +573,15 @@ class Applier:
         first = [name for name in plan.outdated if name[0] in (CRON_JOB, *WORKLOADS, "Service", "Ingress")]
         # A restricted Ingress goes last, or an open one for a shorter path would get its requests meanwhile.
         first = [name for name in first if not is_restricted(state.owned[name])]
+        first = [name for name in first if not protections.added_to(state.owned[name], state.project)]
         await self._remove([*first, *plan.stop_first])
         for pod in plan.awaited:
             await self._rollout.wait_until_gone(pod)
         await sharing.join(self._client, converted)
+        # Protected Ingresses come first, or an open one for a shorter path would get their requests meanwhile.
+        for document in converted.shared:
+            if protection := plan.inherited.get(name_of(document)):
+                await protections.create(self._client, document, protection)
         for document in converted.shared:
             if document["kind"] != CLAIM or document["metadata"]["name"] not in filled:
                 await self._apply(document, plan)

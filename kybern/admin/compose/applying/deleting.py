@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import following, keeping, saved_records, stopping
+from kybern.admin.compose.applying import following, keeping, protections, saved_records, stopping
 from kybern.admin.compose.applying.history import History
 from kybern.admin.compose.applying.objects import (
     CLAIM,
@@ -114,6 +114,10 @@ def plan_deletion(
     if folders:
         remarks.append(f"The next apply uses {', '.join(folders)} again. {option} forgets that, and leaves the files.")
     remarks += _on_each_node(mounted, mounted.services) if volumes else ()
+    protected, about_routes = _protected(name, owned, option, removes=everything)
+    kept += protected
+    remarks += about_routes
+    keeps_data = keeps_data or bool(protected)
     # Without them, the next apply would take a site down, or publish a host that was kept private.
     if (choices := choices_name(name)) in owned and not everything:
         # Legacy (0.3.0): scripts count on it that `kybern delete` removes the namespace of a project without data.
@@ -125,6 +129,22 @@ def plan_deletion(
     doomed = [each for each in owned if each not in kept]
     is_stored = record != Record() and (record != mounted.record or not keeps_data)
     return Deletion(doomed, record if is_stored else None, warnings, remarks, keeps_data, spared)
+
+
+def _protected(
+    project: str, owned: Mapping[ObjectName, Document], option: str, *, removes: bool
+) -> tuple[list[ObjectName], list[str]]:
+    """The Ingresses that stay because the next apply would create them unprotected, and what to say."""
+    kept, remarks = [], []
+    for name, document in owned.items():
+        if not (added := protections.added_to(document, project)):
+            continue
+        if removes:
+            remarks.append(f"warning: the next apply creates {format_name(name)} without {added}")
+        else:
+            kept.append(name)
+            remarks.append(f"Kept: {format_name(name)}, with what was added by hand: {added}. {option} removes it.")
+    return kept, remarks
 
 
 def _at_stake(project: str, claims: Sequence[str], facts: Facts) -> tuple[list[str], dict[str, str]]:

@@ -85,10 +85,10 @@ class ProjectClient:
             if is_applied(document, self.project) and not document["metadata"].get("ownerReferences")
         }
 
-    async def apply(self, document: Document, *, force: bool, dry_run: bool = False) -> Document:
-        """Apply an object as the project's field manager, and return the result."""
+    async def apply(self, document: Document, *, force: bool, dry_run: bool = False, manager: str = "") -> Document:
+        """Apply an object as the project's field manager or as another `manager`, and return the result."""
         kind, name = name_of(document)
-        query = {"fieldManager": field_manager(self.project), "force": str(force).lower()}
+        query = {"fieldManager": manager or field_manager(self.project), "force": str(force).lower()}
         query |= {"dryRun": "All"} if dry_run else {}
         where = path(RESOURCES[kind], self.namespace, name)
         stored = await self.api.ask("PATCH", where, query, msgspec.json.encode(document), PatchType.APPLY.value)

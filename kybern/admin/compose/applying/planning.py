@@ -27,6 +27,7 @@ from kybern.admin.compose.applying.objects import (
     references,
     service_of,
 )
+from kybern.admin.compose.applying.protections import Protection
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import locations_of
@@ -81,6 +82,10 @@ class Plan:
     stop_first: Sequence[ObjectName] = ()
     # Pods that are on their way out, and still write to a claim that another is to get.
     awaited: Sequence[ObjectName] = ()
+    # The claims that services go on with although their data has moved out.
+    stale_claims: Sequence[str] = ()
+    # What new Ingresses take over from the present ones.
+    inherited: dict[ObjectName, Protection] = field(default_factory=dict)
     notes: list[Note] = field(default_factory=list)
 
     @property

@@ -12,15 +12,19 @@ from kybern.admin.compose.applying import data_backups, keeping, pinning, regist
 from kybern.admin.compose.applying.data_backups import BackupFailedError, Report
 from kybern.admin.compose.applying.draft import Draft
 from kybern.admin.compose.applying.history import Backups, History, Revision
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.applying.objects import ProjectClient, name_of
 from kybern.admin.compose.applying.registry_images import Pins
+from kybern.admin.compose.applying.rollout import Rollout, RolloutError
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.ownership import Document
-from kybern.api.errors import StatusError
+from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import NO_DESTINATION
 from kybern.errors import UserError
 from kybern.formatting import several
+
+# A service that keeps crashing is ready now and then, so one look does not show that it works.
+_PROBATION_SECONDS = 5.0
 
 
 class Backup(StrEnum):
@@ -82,6 +86,32 @@ def claims_to_back_up(draft: Draft, converted: ConvertedProject) -> dict[str, st
     return {claim: data_backups.why_left_out(draft.state.claims[claim], converted) for claim in sorted(claims)}
 
 
+async def confirm_late_success(client: ProjectClient, state: State, history: History) -> None:
+    """Record the last apply as a success if its services have become healthy after its command ended.
+
+    Call before they are changed or stopped. Otherwise the next way back would skip that apply, and give up all that
+    was written under it. Raises StatusError.
+    """
+    if (revision := history.unfinished) is None:
+        return
+    documents = [workload.document for workload in revision.workloads]
+    for document in documents:
+        present = state.owned.get(name_of(document))
+        if present is None or other_images([present], revision):
+            return
+        if stopping.is_stopped(present) and not stopping.is_stopped(document):
+            return
+    try:
+        await Rollout(client, 0, lambda _: None).wait(list(map(name_of, documents)), steady_for=_PROBATION_SECONDS)
+        await history.succeed()
+    except RolloutError:
+        return
+    except StatusError as error:
+        # A role for stopping services need not cover the history.
+        if error.reason != Reason.FORBIDDEN:
+            raise
+
+
 class WayBack:
     """Notes in the history what a rollback needs. Methods raise StatusError."""
 
@@ -104,11 +134,16 @@ class WayBack:
         last = [each.document for each in history.current.workloads] if history.is_down and history.current else []
         has_run = not of_current and base is not None and bool(other_images([*last, *draft.state.workloads], base))
         kept = noted.claims if has_run or noted.phase == "used" else {}
-        # The services go on writing after a `run`, perhaps for weeks, so the update still gets a backup of its own.
-        done = () if of_current and not draft.scope.idle else kept
+        # Services go on writing after a `run` or a failed apply, perhaps for weeks, so each update gets a backup.
+        done = kept if draft.scope.idle and noted.phase == "used" else ()
+        wanted = {claim for claim, why in claims_to_back_up(draft, converted).items() if not why}
+        if backup is Backup.REQUIRED and has_run and wanted <= kept.keys():
+            # The hooks of a broken service fail, and that must not hold up its repair.
+            backup = Backup.TRIED
         made = {} if backup is Backup.SKIPPED else await self._back_up(draft, converted, done, backup)
         if older := sorted(made.keys() & kept.keys()):
-            self._report(f"--rollback --with-data takes {several(older)} back to before `run` first had a new image.")
+            event = "the last update, which has not succeeded" if has_run else "`run` first had a new image"
+            self._report(f"--rollback --with-data takes {several(older)} back to before {event}.")
         made = {claim: each for claim, each in made.items() if claim not in kept}
         await data_backups.spare(self._client, made)
         if updated or is_new:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Output
-from kybern.admin.compose.applying import deleting, stopping
+from kybern.admin.compose.applying import deleting, moved_out, stopping, way_back
 from kybern.admin.compose.applying.history import History
 from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, containers_of, format_name, name_of
 from kybern.admin.compose.applying.rollout import Rollout
@@ -54,7 +54,7 @@ class Lifecycle:
 
     async def stop(self, scope: Scope, grace: int | None = None) -> None:
         """Stop services, each after those that depend on it. `grace` shortens their grace periods."""
-        state = await read_state(self._client)
+        state = await self._state_before_stop()
         await self._stop(state, scope.workloads(state), grace)
 
     async def start(self, scope: Scope, *, wait: bool = False) -> None:
@@ -89,7 +89,7 @@ class Lifecycle:
     ) -> None:
         """Remove services and those that depend on them; or the whole project, if no service would be left."""
         client, report = self._client, self._output.line
-        state = await read_state(client)
+        state = await self._state_before_stop()
         after = stopping.dependencies(client, state)
         chosen = {name for _, name in scope.workloads(state)}
         if scope.names:
@@ -131,6 +131,15 @@ class Lifecycle:
         else:
             self._output.line("No service is stopped.")
 
+    async def _state_before_stop(self) -> State:
+        """Only running services can show that the last apply has worked after all."""
+        state = await read_state(self._client)
+        history = History(self._client, state)
+        if history.unfinished is None:
+            return state
+        await way_back.confirm_late_success(self._client, state, history)
+        return await read_state(self._client)
+
     def _existing(self, scope: Scope, state: State) -> list[ObjectName]:
         present = {each["name"] for workload in state.workloads for each in containers_of(workload)}
         # Compose passes over these too, and succeeds.
@@ -153,6 +162,9 @@ class Lifecycle:
         self, state: State, names: Collection[ObjectName], again: Collection[ObjectName], *, in_turn: bool = True
     ) -> None:
         """With `in_turn`, each service waits for the conditions of its `depends_on`, which a restart does not."""
+        if stale := moved_out.stale_claims(state, [state.owned[name] for name in names]):
+            self._output.line(f"warning: {moved_out.warning(stale)}")
+            await moved_out.mark(self._client, stale, is_stale=False)
         after = stopping.dependencies(self._client, state)
         for name in (name for group in reversed(stopping.in_stop_order(names, after)) for name in group):
             workload = state.owned[name]

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from kybern.admin.compose.apply import Output
+from kybern.admin.compose.applying import moved_out
 from kybern.admin.compose.applying.objects import ProjectClient
 from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.building import has_docker
@@ -39,7 +40,8 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     containers = local_docker.containers() if has_docker() else []
     unfinished = docker_volumes.unfinished({volume.name for volume in plan.volumes}, containers)
     present = _check(plan, project, containers, unfinished, set_aside=set_aside)
-    for claim in dict.fromkeys([*(home.claim for home in plan.paths), *(home.claim for home in plan.volumes)]):
+    claims = dict.fromkeys([*(home.claim for home in plan.paths), *(home.claim for home in plan.volumes)])
+    for claim in claims:
         await _check_export(client, claim)
     await Lifecycle(client, output).stop(Scope())
     now = f"{datetime.now(UTC):%Y%m%d-%H%M%S}"
@@ -66,6 +68,7 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
                 output.line(f"Docker's volume {volume.name} is set aside as {aside}")
             await copy(volume.claim, docker_volumes.NewVolume(volume.name, volume.labels))
             output.line(f"copied {volume.claim} to Docker's volume {volume.name}")
+        await moved_out.mark(client, claims, is_stale=True)
         _hand_over(project, plan, output)
     for note in plan.notes:
         output.line(f"warning: {note}")

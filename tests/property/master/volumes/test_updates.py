@@ -2,17 +2,20 @@
 
 import asyncio
 import itertools
+from unittest import mock
 
 import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.objects import ProjectClient
 from kybern.admin.compose.applying.rollout import Rollout, RolloutError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.verbs import running
+from kybern.admin.compose.verbs import moving_out, running
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.util.compose_project import TerminalOutput
 from kybern.errors import UserError
 from tests.property.master.volumes import scenario
@@ -143,7 +146,10 @@ def test_a_second_attempt_at_an_update_keeps_the_backup_from_before_the_first(mo
         with monkeypatch.context() as patched:
             patched.setattr(Rollout, "wait", fail)
             for file in (NEW, File(version=3)):
-                assert (await story.run(file, wait=True)).says("not healthy")
+                outcome = await story.run(file, wait=True)
+                assert outcome.says("not healthy")
+                assert outcome.says("volume data backed up")
+                assert outcome.says("before the last update, which has not succeeded") == (file != NEW)
                 await story.running(file)
         assert (await story.run()).has_succeeded
         assert not await story.running(OLD) & story.migrated()
@@ -256,7 +262,9 @@ def test_the_way_back_outlasts_down(steps, monkeypatch):
         before = await story.running(OLD)
         for step in steps.split():
             if step == "down":
-                await take_down(story)
+                with monkeypatch.context() as patched:
+                    patched.setattr(Rollout, "wait", fail)
+                    await take_down(story)
             elif step == "run":
                 await start_command(story, NEW)
             else:
@@ -268,6 +276,76 @@ def test_the_way_back_outlasts_down(steps, monkeypatch):
         assert (await story.run()).has_succeeded
         rows = await story.running(OLD)
         assert (before - rows, rows & story.migrated()) == (set(), set())
+
+    scenario.play(0, script, COMPOSE)
+
+
+async def type_verb(story, verb):
+    async def command(api):
+        await verb(Lifecycle(ProjectClient(api, PROJECT, PROJECT), TerminalOutput(all_notes=True)), Scope())
+
+    return await story.shop.terminal.run(f"compose {verb.__name__}", command)
+
+
+@pytest.mark.parametrize("between", ["nothing", "stop", "down"])
+def test_an_update_that_works_after_its_timeout_is_the_next_way_back(between):
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await story.run(OLD)
+        await story.running(OLD)
+        assert (await story.run(NEW, wait=True, timeout=0)).says("after 0 s")
+        before = await story.running(NEW)
+        await asyncio.sleep(10)
+        if between != "nothing":
+            await (take_down(story) if between == "down" else type_verb(story, Lifecycle.stop))
+        assert (await story.run(File(version=3))).says("backed up")
+        await story.running(File(version=3))
+        assert (await story.run()).has_succeeded
+        assert await story.running(NEW) >= before
+
+    scenario.play(0, script, COMPOSE)
+
+
+async def move_out(story):
+    """Docker and the transfer of the files are left out."""
+
+    async def command(api):
+        client = ProjectClient(api, PROJECT, PROJECT)
+        await moving_out.move_out(client, OLD.project(), TerminalOutput(all_notes=True), set_aside=True)
+
+    exports = mock.Mock(check=mock.AsyncMock(), receive=mock.AsyncMock(return_value=mock.Mock(warnings=[])))
+    volumes = mock.Mock(ASIDE="-before-", unfinished=lambda *_: {})
+    with mock.patch.multiple(
+        moving_out, exports=exports, docker_volumes=volumes, blockers=mock.Mock(), has_docker=lambda: True
+    ):
+        assert (await story.shop.terminal.run("compose move-out", command)).has_succeeded
+
+
+@pytest.mark.parametrize("choice", ["start", "no data", "move in"])
+def test_after_move_out_no_apply_starts_on_the_stale_claim_unasked(choice):
+    async def script(rig, shop):
+        story = Story(rig, shop)
+        await story.run(File(version=0))
+        await story.running(File(version=0))
+        await story.run(OLD)
+        before = await story.running(OLD)
+        await move_out(story)
+        if choice != "start":
+            await take_down(story)
+        for file, idle in ((OLD, []), (OLD, ["db"]), (None, [])):
+            outcome = await story.run(file, idle=idle)
+            assert (outcome.has_succeeded, outcome.says("move-out")) == (False, True)
+        assert not any(machine.containers for machine in rig.machines.values())
+        if choice == "move in":
+            rig.ledger.delete(rig.client.read(PERSISTENT_VOLUME_CLAIMS, "data", PROJECT)["metadata"]["uid"])
+            await rig.client.delete(PERSISTENT_VOLUME_CLAIMS, "data", PROJECT)
+            await rig.until(lambda: not rig.client.stored(PERSISTENT_VOLUME_CLAIMS, PROJECT))
+            assert (await story.run(OLD, consent=Consent(copy_again=["data"]))).says("copying Docker")
+        else:
+            chosen = type_verb(story, Lifecycle.start) if choice == "start" else story.run(OLD, with_data=False)
+            assert (await chosen).says("move-out")
+            assert await story.running(OLD) >= before
+        assert (await story.run(OLD)).has_succeeded
 
     scenario.play(0, script, COMPOSE)
 

@@ -1,0 +1,52 @@
+"""Marks the claims that `move-out` has handed to Docker, so that no service starts on their stale files unasked."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClient
+from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
+from kybern.claims.users import users_in
+from kybern.formatting import kubectl, several
+
+# On a claim, the project that has moved out. Other projects that share the claim go on using it.
+MOVED_OUT = "compose.kybern.io/moved-out"
+
+
+def stale_claims(state: State, workloads: Sequence[Document]) -> list[str]:
+    """The claims of these workloads whose data has moved out. Pure."""
+    marked = {
+        name
+        for name, claim in state.claims.items()
+        if claim["metadata"].get("annotations", {}).get(MOVED_OUT) == state.project
+    }
+    return sorted(marked.intersection(user.claim for user in users_in(workloads, marked)))
+
+
+def warning(claims: Sequence[str]) -> str:
+    """What is wrong with stale claims. Pure."""
+    return f"the cluster's copy of {several(claims)} lacks whatever was written under Docker since `move-out`"
+
+
+def notes(claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Note]:
+    """What an apply says about stale claims. It stops unless the user does without this computer's data. Pure."""
+    if not claims:
+        return []
+    if not with_data:
+        return [Note("", "volumes", warning(claims), Weight.DATA)]
+    again = " ".join(f"--copy-again {claim}" for claim in claims)
+    delete = kubectl(namespace, "delete", "pvc", *claims)
+    text = (
+        f"{warning(claims)}. To go on with that copy, run `kybern compose up --no-data`. To move in again with "
+        f"Docker's data: `kybern compose down; {delete}; kybern compose up {again}`"
+    )
+    return [Note("", "volumes", text, Weight.BLOCKS)]
+
+
+async def mark(client: ProjectClient, claims: Iterable[str], *, is_stale: bool) -> None:
+    """Set or remove the mark. Raises StatusError."""
+    patch = {"metadata": {"annotations": {MOVED_OUT: client.project if is_stale else None}}}
+    for claim in claims:
+        await client.api.patch(RESOURCES[CLAIM], claim, patch, client.namespace)

@@ -75,8 +75,9 @@ def holds_for(
         # The age of imported files is unknown, so the files that the claim had when it was deleted may be newer.
         for last in [entry for entry in of_claim if not _was_replaced(entry)][-1:]:
             held |= _with_neighbours(last, times)
-    # A deleted namespace may be coming back, beginning with a claim that was on another node.
-    if earlier := [e for e in times if namespace_of(e) == name and e not in ours and not _was_replaced(e)]:
+    # An import may be bringing a deleted namespace back, beginning with a claim that was on another node.
+    earlier = [e for e in times if namespace_of(e) == name and e not in ours and not _was_replaced(e)]
+    if earlier and since is None:
         held |= _with_neighbours(max(earlier, key=times.__getitem__), times)
     folders = frozenset(entry.folder for entry in held)
     # What is held of an earlier namespace counts too: others must not pay for it.

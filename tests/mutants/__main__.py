@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -20,7 +21,7 @@ from tests.mutants.sandbox import confined
 HERE = Path(__file__).parent
 PYTEST = (
     "-m pytest -p tests.mutants.plugin -p no:terminal -p no:cacheprovider -p no:faulthandler -p no:cov "
-    "-o addopts= --hypothesis-profile=ci --assert=plain --basetemp=/tmp/pytest"
+    "-o addopts= --hypothesis-profile=ci --assert=plain --basetemp=/tmp/pytest -m 'not slow'"
 )
 ENVIRONMENT = {"PYTHONHASHSEED": "1", "HYPOTHESIS_STORAGE_DIRECTORY": "/tmp/hypothesis"}
 
@@ -36,7 +37,8 @@ def measure(name: str, size: int, seed: int) -> str:
             sample, total = mutate(area, size, seed)
         mutants = {mutant.name: mutant for mutant in sample}
         (tree / "mutants.json").write_text(json.dumps(list(mutants)))
-        command = [*confined(tree), sys.executable, *PYTEST.split(), *(f"tests/{path}" for path in area.tests)]
+        command = [*confined(tree), sys.executable, *shlex.split(PYTEST), *(f"tests/{path}" for path in area.tests)]
+        command += (f"--deselect=tests/{test}" for test in area.without)
         with subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | ENVIRONMENT) as process:
             for mutant, verdict in map(json.loads, process.stdout or ()):
                 verdicts[verdict] += 1
@@ -54,7 +56,7 @@ def measure(name: str, size: int, seed: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
     parser.add_argument("areas", nargs="*", metavar="AREA", help=f"{', '.join(AREAS)} (default: all)")
-    parser.add_argument("--sample", type=int, help="the most mutants to try in each area (default: 40 to 120)")
+    parser.add_argument("--sample", type=int, help="the most mutants to try in each area (default: 25 to 120)")
     parser.add_argument("--seed", type=int, default=1, help="chooses the sample (default: 1)")
     options = parser.parse_args()
     if unknown := set(options.areas) - AREAS.keys():

@@ -14,6 +14,8 @@ class Area:
     tests: tuple[str, ...]
     # How many mutants are tried unless the command says otherwise: fewer where the tests are slow.
     sample: int
+    # Single tests among `tests` that cannot run in the sandbox.
+    without: tuple[str, ...] = ()
 
 
 AREAS = {
@@ -124,5 +126,76 @@ AREAS = {
         },
         ("unit/node/proxy/ingress",),
         sample=120,
+    ),
+    "compose": Area(
+        {
+            "kybern/admin/compose/apply.py": "_after_failure",
+            "kybern/admin/compose/applying/claim_changes.py": "",
+            "kybern/admin/compose/applying/data_backups.py": "",
+            "kybern/admin/compose/applying/deleting.py": "",
+            "kybern/admin/compose/applying/history.py": "backups note begin go_back succeed take_down _is_of_a_project",
+            "kybern/admin/compose/applying/moved_out.py": "",
+            "kybern/admin/compose/applying/protections.py": "",
+            "kybern/admin/compose/applying/stopping.py": "wait_for_pods _wait_for delete_pod",
+            "kybern/admin/compose/applying/way_back.py": "",
+            "kybern/admin/compose/https/routes.py": "merged is_restricted documents",
+            "kybern/admin/compose/ownership.py": "",
+        },
+        (
+            "unit/kybern/admin/compose",
+            "property/master/volumes/test_project_data.py",
+            "property/master/volumes/test_updates.py",
+            "integration/control/test_compose_lifecycle.py",
+            "integration/control/test_compose_ownership.py",
+            "integration/control/test_compose_protections.py",
+            "integration/control/test_compose_updates.py",
+        ),
+        sample=25,
+    ),
+    "moving": Area(
+        {
+            "kybern/admin/moving/access.py": "",
+            "kybern/admin/moving/exporting.py": "export _with_data _begin _go_on _add_volume",
+            "kybern/admin/moving/folder.py": "read_index verify",
+            "kybern/admin/moving/importing.py": "run _check_target _plan_access _other_objects _newer_data "
+            "_create_namespace _complete_namespace _is_filled _fill _send _fill_through_pod _create",
+            "kybern/admin/moving/objects.py": "chosen portable has_data claims_of writers groups",
+            "kybern/admin/moving/restrictions.py": "",
+            "kybern/admin/moving/stopping.py": "",
+            "kybern/backups/per_node_volumes.py": "",
+        },
+        (
+            "unit/kybern/admin/moving",
+            "property/master/volumes/test_imports.py",
+            "integration/moving/test_import_rules.py",
+        ),
+        sample=25,
+    ),
+    "claims": Area(
+        dict.fromkeys((f"kybern/claims/{name}.py" for name in ("gathering", "stakes", "users", "whereabouts")), ""),
+        (
+            "unit/kybern/test_claims.py",
+            "unit/kybern/test_claim_facts.py",
+            "unit/kybern/admin/compose/test_claim_changes.py",
+        ),
+        sample=25,
+    ),
+    "disks": Area(
+        {
+            "node/disk/owner.py": "",
+            "node/disk/policy.py": "",
+            "node/volumes/trash_gate.py": "",
+            "node/volumes/trash_holds.py": "",
+            "node/volumes/trash_keeper.py": "_through_gate _purge_if_free _deleted _is_held _expire",
+        },
+        (
+            "unit/node/backup/test_room.py",
+            "unit/node/disk",
+            "unit/node/volumes/test_trash_holds.py",
+            "unit/node/volumes/test_trash_keeper.py",
+            "integration/apiserver/test_trash_gate.py",
+        ),
+        sample=25,
+        without=("unit/node/backup/test_room.py::test_an_import_gets_room_for_each_piece_that_has_arrived",),
     ),
 }

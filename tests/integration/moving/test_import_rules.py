@@ -1,6 +1,8 @@
 """An import follows the rules of a restore: for access, for Pod Security, and for files outside claims."""
 
 import hashlib
+import os
+import tarfile
 from datetime import UTC, datetime
 
 import pytest
@@ -9,12 +11,12 @@ from kybern.admin.moving import folder
 from kybern.admin.moving.importing import Importer, Options
 from kybern.api import resources
 from kybern.api.helpers.backups.volume_transfers import new_claim
-from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.backups.per_node_volumes import FOLDER
 from kybern.errors import UserError
 from tests.integration.logs.site import make
-from tests.integration.moving.other_cluster import Said
+from tests.integration.moving.other_cluster import OtherNodes, Said
 from tests.integration.ui.cluster import token
 
 LEVEL = "pod-security.kubernetes.io/enforce"
@@ -120,3 +122,37 @@ async def test_an_import_overwrites_nothing_and_names_the_data_that_the_cluster_
     await make(site.world, resources.CONFIG_MAPS, SETTINGS, "shop")
     with pytest.raises(UserError, match=r"has persistentvolumeclaim/data.*configmap/settings"):
         await import_into(site, out, "shop")
+
+
+async def test_in_another_cluster_nothing_is_created_before_each_claim_has_its_files(site, out, monkeypatch):
+    (nodes := OtherNodes(site.folder, {"two"})).install(monkeypatch)
+    (out / "volumes").mkdir()
+    volumes, read = {}, site.world.client.read
+    for claim in ("one", "two"):
+        member, file = tarfile.TarInfo(f"./{claim}"), folder.volume_file(claim)
+        member.uid, member.gid = os.getuid(), os.getgid()
+        with tarfile.open(out / file, "w") as archive:
+            archive.addfile(member)
+        data = (out / file).read_bytes()
+        volumes[claim] = folder.Archive(file, len(data), hashlib.sha256(data).hexdigest())
+    account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}}
+    documents = [*(new_claim(claim, "1Gi") for claim in volumes), account | {"automountServiceAccountToken": False}]
+    helm = {"manager": "helm", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1"}
+    managed = {"settings": resources.CONFIG_MAPS, "two": PERSISTENT_VOLUME_CLAIMS, "shop": resources.NAMESPACES}
+    fields: dict[str, object] = {"fieldsV1": {"f:metadata": {"f:labels": {}}}}
+    managers = {f"{resource.kind}/{name}": [helm | fields] for name, resource in managed.items()}
+    write_export(out, *documents, SETTINGS, volumes=volumes, managers=managers)
+    with pytest.raises(UserError, match="the disk has failed"):
+        await import_into(site, out, "shop")
+    assert read(resources.CONFIG_MAPS, "settings", "shop") is None
+    assert LEVEL not in read(resources.NAMESPACES, "shop", "")["metadata"]["labels"]
+    nodes.failing.clear()
+    assert "claim two: filled" in await import_into(site, out, "shop")
+    await import_into(site, out, "shop")
+    assert nodes.used == ["one", "two"]
+    assert all((site.folder / f"shop-{claim}" / claim).exists() for claim in volumes)
+    assert read(resources.SERVICE_ACCOUNTS, "default", "shop")["automountServiceAccountToken"] is False
+    assert read(resources.NAMESPACES, "shop", "")["metadata"]["labels"][LEVEL] == "baseline"
+    for name, resource in managed.items():
+        entries = read(resource, name, "shop" if resource.namespaced else "")["metadata"]["managedFields"]
+        assert [entry["manager"] for entry in entries] == ["helm"]

@@ -9,10 +9,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.backups.namespace_uids import NAMESPACE_UID
+from kybern.api.helpers.backups.volume_backups import LAST_BACKUP, Backup, LastBackup
 from kybern.api.helpers.backups.volume_trash import Item
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.claims import stakes
+from kybern.claims.users import User, pods_of, users_in
 from kybern.claims.whereabouts import Copy, Facts, Place, locate
 from kybern.document import Document
 
@@ -139,6 +142,8 @@ def test_scaling_down_names_the_claims_that_go(policy: str, replicas: int, delet
         ("db", 2, "ReadWriteMany", ""),
         ("db", 0, "ReadWriteOnce", ""),
         ("reader", 2, "ReadWriteOnce", ""),
+        ("db", 1, "ReadWriteOnce", ""),
+        ("old", 0, "ReadWriteOnce", ""),
     ],
 )
 def test_scaling_up_names_a_second_writer(name: str, replicas: int, mode: str, expected: str) -> None:
@@ -186,3 +191,160 @@ def test_shorter_settings_name_what_they_give_up() -> None:
     (stake,) = stakes.of_shorter_retention(facts, {"last": 2}, {"last": 1})
     assert stake.text == "claim shop/db loses 1 backup, the oldest from 2030-01-06 00:00 UTC, and keeps 1 backup"
     assert not list(stakes.of_shorter_retention(facts, {"last": 5}, {"last": 3}))
+
+
+def test_each_mount_of_a_statefulset_is_listed_for_the_ordinals_that_run() -> None:
+    templates = [{"metadata": {"name": "own"}}]
+    db = workload("StatefulSet", "db", "shared", replicas=2, ordinals={"start": 1}, volumeClaimTemplates=templates)
+    db["metadata"]["labels"] = {LABEL_COMPOSE_PROJECT: "shop"}
+    pod = db["spec"]["template"]["spec"]
+    pod["volumes"][0]["persistentVolumeClaim"]["readOnly"] = True
+    pod["initContainers"] = [{"name": "init", "image": "i", "volumeDevices": [{"name": "own", "devicePath": "/dev/x"}]}]
+    assert users_in([db], [f"own-db-{ordinal}" for ordinal in (0, 2, 3, "test-1")]) == [
+        User("own-db-1", "StatefulSet", "db", "init", "/dev/x", "i", writes=True, pods=1, project="shop"),
+        User("own-db-2", "StatefulSet", "db", "init", "/dev/x", "i", writes=True, pods=1, project="shop"),
+        User("shared", "StatefulSet", "db", "main", "/d", "", writes=False, pods=2, project="shop"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("kind", "spec", "status", "pods"),
+    [
+        ("Pod", {}, {"phase": "Pending"}, 1),
+        ("Pod", {}, {"phase": "Succeeded"}, 0),
+        ("Pod", {}, {"phase": "Failed"}, 0),
+        ("Job", {"parallelism": 3}, {"conditions": [{"type": "Failed", "status": "False"}]}, 3),
+        ("Job", {}, {"conditions": [{"type": "Failed", "status": "True"}]}, 0),
+        ("CronJob", {}, {}, 1),
+        ("CronJob", {"suspend": True}, {}, 0),
+        ("DaemonSet", {}, {}, 1),
+    ],
+)
+def test_how_many_pods_may_run(kind: str, spec: Document, status: Document, pods: int) -> None:
+    assert pods_of({"kind": kind, "spec": spec, "status": status}) == pods
+
+
+def test_a_pod_of_an_earlier_template_still_counts_and_a_deleted_one_is_leaving() -> None:
+    old, deleted, bare = (workload("Pod", name, "a") for name in ("db-0", "deleted", "bare"))
+    old["metadata"]["ownerReferences"] = [{"kind": "StatefulSet", "name": "db", "controller": True}]
+    deleted["metadata"]["deletionTimestamp"] = NOW.isoformat()
+    users = locate(Facts("shop", workloads=[workload("StatefulSet", "db", "b"), old, deleted, bare]), "a").users
+    assert {str(u): u.leaving for u in users} == {"statefulset/db": False, "pod/deleted": True, "pod/bare": False}
+
+
+def test_the_data_of_an_earlier_namespace_counts_only_on_request_and_is_marked() -> None:
+    retained = volume("v", "Retain")
+    retained.metadata.annotations[NAMESPACE_UID] = "earlier"
+    trash = [entry("e", 2, namespace_uid="earlier", secondary=True), entry("own", 4, namespace_uid="present")]
+    backups = [msgspec.structs.replace(backup("b", 3), namespace_uid="earlier")]
+    facts = Facts("shop", volumes=[retained], trash=trash, backups=backups, uids=frozenset({"present"}))
+    assert locate(facts, "db").copies == [Copy(Place.TRASH, "db", "own", NOW - timedelta(4))]
+    assert locate(replace(facts, adopted=None), "db").copies[:3] == [
+        Copy(Place.RETAINED, "db", "v", NOW - timedelta(1), earlier=True),
+        Copy(Place.TRASH, "db", "e", NOW - timedelta(2), secondary=True, earlier=True),
+        Copy(Place.BACKUP, "db", "b", NOW - timedelta(3), earlier=True),
+    ]
+    for only in (None, ["db"]):
+        (note,) = stakes.of_namespace_restore(facts, NOW - timedelta(4), "shop", (), only)
+        assert "leaves out newer files of claim shop/db in the retained volume v of another namespace" in note
+    assert not list(stakes.of_namespace_restore(facts, NOW - timedelta(9), "shop", (), ["other"]))
+    assert not list(stakes.of_namespace_restore(facts, NOW - timedelta(1), "shop", ()))
+
+
+def test_the_restore_of_a_namespace_names_the_way_to_newer_data_and_what_it_cannot_see() -> None:
+    trash, unseen = [entry("e", 1, "shop/logs")], {Place.TRASH: "n1 is silent"}
+    facts = Facts("shop", volumes=[volume("v", "Retain")], trash=trash, unseen=unseen)
+    for only in (None, ["db", "logs"]):
+        newer, unknown = stakes.of_namespace_restore(facts, NOW - timedelta(2), "copy", ["v"], only)
+        assert newer.endswith("kybern volume import logs --from-trash e -n copy --overwrite")
+        assert unknown.endswith("n1 is silent")
+
+
+def test_a_claim_knows_its_last_backup_although_the_destination_is_silent() -> None:
+    own = claim("db")
+    own.metadata.annotations[LAST_BACKUP] = msgspec.json.encode(LastBackup(NOW, id="b", succeeded=NOW)).decode()
+    facts = Facts("shop", [own], [volume("pv-db", "Retain", uid="new")], sources={"db": "./data"})
+    assert locate(facts, "db").copies == [
+        Copy(Place.VOLUME, "db", "pv-db"),
+        Copy(Place.BACKUP, "db", "b", NOW),
+        Copy(Place.SOURCE, "db", "./data"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("policy", "kind", "name", "expected"),
+    [
+        ("Retain", "PersistentVolumeClaim", "db", "whose files stay in the volume pv-db. It is used by pod/p."),
+        ("Retain", "PersistentVolume", "pv-db", "gives up the files of shop/db"),
+        ("Delete", "Pod", "p", "since its creation)."),
+        ("", "Namespace", "shop", "unless its volume's reclaim policy is Retain"),
+    ],
+)
+def test_a_deletion_says_whether_the_files_stay(policy: str, kind: str, name: str, expected: str) -> None:
+    document = msgspec.to_builtins(claim("db"))
+    document["metadata"]["ownerReferences"] = [{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p"}]
+    unbound = msgspec.convert({"metadata": {"name": "a"}}, StorageObject)
+    volumes = [volume("pv-db", policy, uid="new")] if policy else []
+    facts = Facts("shop", [unbound, msgspec.convert(document, StorageObject)], volumes, [workload("Pod", "p", "db")])
+    (stake,) = stakes.of_deletion(facts, kind, name, NOW)
+    assert (stake.claim, expected in stake.text, "used by" in stake.text) == ("db", True, kind != "Pod")
+
+
+def test_deleting_a_retained_volume_warns_if_it_has_the_newest_data() -> None:
+    facts = Facts("shop", volumes=[volume("newer", "Retain"), volume("older", "Retain", days=2)])
+    (stake,) = stakes.of_deletion(facts, "PersistentVolume", "newer", NOW)
+    assert (stake.claim, "newest data of the deleted claim shop/db" in stake.text) == ("db", True)
+    assert not list(stakes.of_deletion(facts, "PersistentVolume", "older", NOW))
+
+
+def test_scaling_down_counts_from_the_first_ordinal() -> None:
+    facts = database(whenScaled="Delete")
+    facts.workloads[0]["spec"]["ordinals"] = {"start": 1}
+    assert [stake.claim for stake in stakes.of_scaling(facts, "StatefulSet", "db", 2, NOW)] == ["data-db-3"]
+
+
+@pytest.mark.parametrize(("present", "claim_name", "replicas"), [(1, "", 2), (0, "db", 1), (2, "db", 3)])
+def test_scaling_that_adds_no_second_writer_says_nothing(present: int, claim_name: str, replicas: int) -> None:
+    templates = [] if claim_name else [{"metadata": {"name": "data"}}]
+    db = workload("StatefulSet", "db", claim_name, replicas=present, volumeClaimTemplates=templates)
+    facts = Facts("shop", [claim(claim_name or "data-db-0")], workloads=[db])
+    assert not list(stakes.of_scaling(facts, "StatefulSet", "db", replicas, NOW))
+    assert [user.claim for user in users_in([db], [])] == [claim_name or "data-db-0"]
+
+
+@pytest.mark.parametrize(
+    ("place", "target", "advice"),
+    [
+        (Place.BACKUP, "db", "kybern backup volume restore db --backup 01234567 -n shop"),
+        (Place.BACKUP, "new", "kybern backup volume restore new --from db --backup 01234567 -n shop"),
+        (Place.TRASH, "new", "kybern volume import new --from-trash 0123456789 -n shop"),
+        (
+            Place.RETAINED,
+            "new",
+            (
+                "create the claim with volumeName: 0123456789, and run kubectl patch pv 0123456789 -p "
+                """'{"spec": {"claimRef": {"namespace": "shop", "name": "new", "uid": null}}}'"""
+            ),
+        ),
+        (Place.RELEASED, "db", "import it once `kybern volume trash -n shop` lists it"),
+        (Place.VOLUME, "db", ""),
+    ],
+)
+def test_the_commands_that_bring_a_copy_back(place: Place, target: str, advice: str) -> None:
+    assert Copy(place, "db", "0123456789").way_back(target, "shop") == advice
+
+
+def test_a_copy_is_not_newer_than_itself_and_says_if_it_may_lack_writes() -> None:
+    copy = Copy(Place.TRASH, "db", "e", NOW, secondary=True)
+    assert not copy.is_newer_than(replace(copy, time=NOW - timedelta(1)))
+    assert str(copy) == "a secondary copy in the trash, from 2030-01-10 00:00 UTC"
+
+
+def test_each_loss_says_how_old_the_last_backup_is() -> None:
+    facts, name, then = database(whenScaled="Delete"), "data-db-2", NOW - timedelta(3)
+    facts.claims[2].metadata.annotations[LAST_BACKUP] = msgspec.json.encode(LastBackup(then, succeeded=then)).decode()
+    (scaled,) = stakes.of_scaling(facts, "StatefulSet", "db", 2, NOW)
+    (deleted,) = stakes.of_deletion(facts, "PersistentVolumeClaim", name, NOW)
+    (replaced,) = stakes.of_filling(facts, name, None, NOW, overwrite=True)
+    assert all("last backup 3d ago" in text for text in (scaled.text, deleted.text, replaced))
+    assert "used by" not in scaled.text

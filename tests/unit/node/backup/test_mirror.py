@@ -110,6 +110,17 @@ def test_writes_through_a_mapping_are_noticed_and_copied_although_no_time_change
     assert (mirror.path / "shared").read_bytes()[0] == 2
 
 
+def test_a_file_that_was_settled_is_copied_again_once_it_is_found_mapped(volume, tmp_path):
+    (file := volume / "shared").write_bytes(bytes(4096))
+    mirror = Mirror(tmp_path / "copy", 1 << 30)
+    with file.open("r+b") as stream, mmap.mmap(stream.fileno(), 0) as memory:
+        memory[0] = 1
+        update(mirror, volume, since_ns=time.time_ns() + 10**9)
+        memory[0] = 2
+        update(mirror, volume, mapped={file.stat().st_ino})
+    assert (mirror.path / "shared").read_bytes()[0] == 2
+
+
 def test_holes_take_no_room_and_a_volume_cannot_outgrow_its_room(volume, tmp_path):
     with (volume / "sparse").open("wb") as file:
         os.pwrite(file.fileno(), b"x", 1 << 32)

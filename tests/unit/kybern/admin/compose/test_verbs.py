@@ -153,3 +153,13 @@ def test_an_attached_up_ends_with_the_code_of_a_container_that_has_ended_since()
     assert ending.exit_code([db]) is None
     assert ending.exit_code([db, tests]) == 3
     assert Ending(["db", "tests"]).exit_code([db, tests]) is None
+
+
+@pytest.mark.parametrize(("mode", "kept"), [(0o755, 0o755), (0o600, 0o600), (0o4711, 0o711)])
+def test_cp_keeps_a_files_mode_except_for_setuid(tmp_path, mode, kept):
+    (source := tmp_path / "source").write_text("true")
+    source.chmod(mode)
+    archives.pack(source, "script", archive := io.BytesIO(), follow=False, owners=False)
+    archive.seek(0)
+    archives.unpack(archive, tmp_path / "copy", owners=False)
+    assert (tmp_path / "copy").stat().st_mode & 0o7777 == kept

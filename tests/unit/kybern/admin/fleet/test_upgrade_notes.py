@@ -194,3 +194,8 @@ async def test_a_build_has_the_changes_that_its_own_manual_describes(on_machines
     shells = [shell(rows) for rows in on_machines]
     text = "\n".join(await upgrade_notes.that_apply(wheel, ["0.3.0+g1"], Inventory(), shells[0], shells))
     assert [each for each in ("No upgrade note", "- a", "- b", "downgrade") if each in text] == printed
+
+
+def test_the_oldest_machine_decides_which_notes_apply():
+    conditions = upgrade_notes.met_by_versions(["0.4.0", "0.3.0+g1234567890", "0.10.0"])
+    assert (bool(conditions["before-0.3"]), bool(conditions["before-0.4"])) == (False, True)

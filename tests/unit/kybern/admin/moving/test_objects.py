@@ -5,12 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from kybern.admin.moving import folder, objects
 from kybern.api import resources
+from kybern.api.helpers.backups.volume_backups import SCHEDULE
+from kybern.api.helpers.imports import IMPORTED_FROM
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.resources import Resource
 from kybern.backups.cluster_state import Stored
+from kybern.errors import UserError
 
 # What version 0.4.0 writes. Users keep such folders, so this must never change.
 FORMAT_1 = """
@@ -71,3 +76,52 @@ def test_the_first_format_is_read(tmp_path: Path) -> None:
     assert (index.complete, index.skipped, list(index.managers)) == (True, ["films"], ["Deployment.apps/web"])
     assert index.volumes == {"data": folder.Archive("volumes/data.tar", 1, "a")}
     assert index.images[0].archive == folder.Archive("images/0-a.tar", 2, "b")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "message"),
+    [
+        ('"format": 1', '"format": 2', "has the format 2"),
+        ('"shop"', '"../shop"', "no valid name"),
+        ('"films"', '"../films"', "no valid name"),
+        ("volumes/data.tar", "../data.tar", "cannot be read"),
+        ('"volumes": {', '"volumes": {"lost": null, ', "lacks an archive"),
+        ('"archive"', '"other"', "lacks an archive"),
+    ],
+)
+def test_a_damaged_index_is_refused(tmp_path: Path, old: str, new: str, message: str) -> None:
+    with pytest.raises(UserError, match="is not the export of a namespace"):
+        folder.read_index(tmp_path)
+    (tmp_path / folder.INDEX).write_text(FORMAT_1.replace(old, new))
+    with pytest.raises(UserError, match=message):
+        folder.read_index(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("file", "size", "message"), [("a", 4, "SHA-256"), ("a", 5, "has 4 bytes"), ("b", 4, "cannot be read")]
+)
+def test_a_damaged_archive_is_refused(tmp_path: Path, file: str, size: int, message: str) -> None:
+    (tmp_path / "a").write_text("rows")
+    with pytest.raises(UserError, match=message):
+        folder.verify(tmp_path, folder.Archive(file, size, "0"), lambda _done, _total: None)
+
+
+def test_a_manifest_has_nothing_that_ties_it_to_the_sources_volumes_or_addresses() -> None:
+    ties = dict.fromkeys(("volumeName", "dataSource", "dataSourceRef", "selector"), "x")
+    claim = stored(PERSISTENT_VOLUME_CLAIMS, "data", storageClassName="local", **ties)
+    claim.metadata["annotations"] = {SCHEDULE: "never", IMPORTED_FROM: "x", "mine": "kept"}
+    document = objects.portable(claim, "copy")
+    assert document["metadata"] == {"name": "data", "namespace": "copy", "annotations": {"mine": "kept"}}
+    assert document["spec"] == {"storageClassName": "local"}
+    service = stored(resources.SERVICES, "db", clusterIP="10.0.0.1", ports=[{"nodePort": 30000}])
+    assert objects.portable(service, "copy")["spec"] == {"ports": [{"nodePort": 30000}]}
+    db = stored(STATEFUL_SETS, "db", volumeClaimTemplates=[{"status": {}}, {}])
+    assert objects.portable(db, "copy")["spec"] == {"volumeClaimTemplates": [{}, {}]}
+
+
+def test_the_default_account_is_exported_only_with_settings_and_no_pod_that_copies_files() -> None:
+    account = stored(resources.SERVICE_ACCOUNTS, "default")
+    pod, copier = (stored(resources.PODS, name) for name in ("debug", f"{objects.POD_PREFIX}1"))
+    assert objects.chosen([account, pod, copier], "shop") == [pod]
+    account.document["automountServiceAccountToken"] = False
+    assert objects.chosen([account], "shop") == [account]

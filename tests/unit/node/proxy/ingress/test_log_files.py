@@ -68,3 +68,10 @@ async def test_a_visitors_bytes_mean_nothing_to_a_terminal(tmp_path: Path) -> No
     (folder := tmp_path / log_files.FOLDER).mkdir()
     Copier(folder).copy([line(1) + "\x1b[2J\r\u202e 1".encode()])
     assert await read(tmp_path, LogOptions()) == [b"1%1B[2J%0D%E2%80%AE 1ms"]
+
+
+async def test_a_restarted_copier_repeats_no_line(tmp_path: Path) -> None:
+    (folder := tmp_path / log_files.FOLDER).mkdir()
+    for last in (2, 3):
+        Copier(folder).copy([line(second) for second in range(1, last + 1)])
+    assert await read(tmp_path, LogOptions()) == [b"1ms", b"2ms", b"3ms"]

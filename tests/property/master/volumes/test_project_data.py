@@ -1,0 +1,137 @@
+"""What the commands of a Compose project with several services back up, stop, restore and delete."""
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.api.helpers.backups.volume_backups import KEPT_BACKUP, SCHEDULE
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.cli.util.compose_project import TerminalOutput
+from tests.property.master.volumes import scenario
+from tests.property.master.volumes.compose import PROJECT
+from tests.property.master.volumes.mixtures import COMPOSE
+
+
+class Project:
+    """`web` depends on `api`, and that on `db`. `mail` stands alone. Each has a volume of its own name."""
+
+    def __init__(self, rig, shop, folder):
+        self.rig, self.terminal, self.file = rig, shop.terminal, folder / "compose.yaml"
+        self.services: dict[str, Any] = {
+            name: {"image": f"{name}:1", "restart": "always", "volumes": [f"{name}:/{name}"], "depends_on": after}
+            for name, after in {"web": ["api"], "api": ["db"], "db": [], "mail": []}.items()
+        }
+        self.volumes: dict[str, Any] = {name: {} for name in self.services}
+        self.requests = list[Any]()
+
+    def load(self):
+        self.file.write_text(json.dumps({"services": self.services, "volumes": self.volumes}))
+        return load(LoadOptions([self.file], name=PROJECT))
+
+    async def type(self, title, work, *, fails=False):
+        async def command(api):
+            ask = api.ask
+
+            async def noting(method, path, query, *more, **keywords):
+                self.requests.append((method, path, query))
+                return await ask(method, path, query, *more, **keywords)
+
+            api.ask = noting
+            await work(ProjectClient(api, PROJECT, PROJECT), TerminalOutput(all_notes=True))
+
+        outcome = await self.terminal.run(f"compose {title}", command)
+        assert outcome.has_succeeded != fails
+        return outcome
+
+    async def up(self, *updated, fails=False, **options):
+        for name in updated:
+            self.services[name]["image"] += "1"
+        chosen, project = ApplyOptions(like_up=True, **options), self.load()
+        outcome = await self.type(
+            "up", lambda c, o: Applier(c, chosen, o).apply(project, ConvertOptions()), fails=fails
+        )
+        await asyncio.sleep(10)
+        return outcome
+
+    async def roll_back(self, *, fails=False, **options):
+        chosen = ApplyOptions(like_up=True, **options)
+        outcome = await self.type("up --rollback", lambda c, o: Applier(c, chosen, o).roll_back(), fails=fails)
+        await asyncio.sleep(10)
+        return outcome
+
+    def claims(self):
+        stored = self.rig.client.stored(PERSISTENT_VOLUME_CLAIMS, PROJECT)
+        return {c["metadata"]["name"]: c["metadata"] for c in stored if "deletionTimestamp" not in c["metadata"]}
+
+    def backed_up(self):
+        return {name for name, metadata in self.claims().items() if KEPT_BACKUP in metadata.get("annotations", ())}
+
+    def running(self):
+        return {each.image: each for machine in self.rig.machines.values() for each in machine.containers.values()}
+
+
+def play(folder, story):
+    async def script(rig, shop):
+        project = Project(rig, shop, folder)
+        await project.up()
+        await story(project)
+
+    scenario.play(0, script, COMPOSE)
+
+
+@pytest.mark.parametrize(("updated", "reached"), [("web", {"web", "api", "db"}), ("db", {"db"})])
+def test_an_update_backs_up_and_restores_the_databases_that_it_depends_on(tmp_path, updated, reached):
+    async def story(project):
+        before = project.running()
+        await project.up(updated)
+        assert project.backed_up() == reached
+        after = project.running()
+        said = await project.roll_back(restore=True, dry_run=True)
+        assert {name for name in project.volumes if said.says(f"volume {name} goes back")} == reached
+        assert project.running() == after
+        await project.roll_back(restore=True)
+        assert {name for name in project.services if project.running()[f"{name}:1"] != before[f"{name}:1"]} == reached
+
+    play(tmp_path, story)
+
+
+def test_a_volume_that_is_left_out_of_the_backup_is_named(tmp_path):
+    async def story(project):
+        never = {"metadata": {"annotations": {SCHEDULE: "never"}}}
+        for claim in ("web", "api"):
+            await project.rig.client.patch(PERSISTENT_VOLUME_CLAIMS, claim, never, PROJECT)
+        project.volumes["mail"] = {"external": True, "name": f"{PROJECT}_mail"}
+        said = await project.up("web", "mail")
+        assert project.backed_up() == {"db"}
+        assert said.says("web is not backed up before the update: its annotation")
+        assert said.says("mail is not backed up before the update: it is external")
+        assert not said.says("api is not backed up")
+
+    play(tmp_path, story)
+
+
+@pytest.mark.parametrize("verb", ["stop", "down", "down db"])
+@pytest.mark.parametrize(("grace", "sent"), [(0, "1"), (3, "3")])
+def test_a_timeout_of_zero_does_not_make_the_api_forget_a_pod_that_may_still_write(tmp_path, verb, grace, sent):
+    async def story(project):
+        async def work(client, output):
+            lifecycle, scope = Lifecycle(client, output), Scope(verb.split()[1:])
+            if verb == "stop":
+                await lifecycle.stop(scope, grace)
+            else:
+                await lifecycle.down(scope, volumes=False, orphans=False, grace=grace)
+
+        await project.type(verb, work)
+        deletions = [query for method, path, query in project.requests if method == "DELETE" and "/pods/" in path]
+        assert {query["gracePeriodSeconds"] for query in deletions} == {sent}
+        assert list(project.running()) == (["mail:1"] if verb == "down db" else [])
+        assert project.claims().keys() == project.volumes.keys()
+
+    play(tmp_path, story)

@@ -1,0 +1,213 @@
+"""An export has each claim's last files, or says what it lacks, however often it is interrupted."""
+
+import asyncio
+import io
+import tarfile
+from typing import Any
+
+import pytest
+
+from kybern.admin.moving import exporting, folder, objects, stopping
+from kybern.admin.moving.sources import Snapshot
+from kybern.api import resources
+from kybern.api.helpers.backups.volume_exports import Note
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.batch import CRON_JOBS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS as CLAIMS
+from kybern.api.kinds.core.volumes import VOLUME_HOLD
+from kybern.client.fake import FakeClient
+from kybern.errors import UserError
+from tests.integration.moving.other_cluster import Said
+from tests.virtual_time import virtual
+
+
+def stored(resource, name, metadata=None, **spec):
+    return objects.stored(resource, {"metadata": {"name": name, "namespace": "shop", **(metadata or {})}, "spec": spec})
+
+
+def owned_by(kind):
+    return {"ownerReferences": [{"apiVersion": "v1", "kind": kind, "name": "x", "uid": "x", "controller": True}]}
+
+
+class Source:
+    """A namespace with a Deployment, and the claims `one` and `two`. Each has a file that is named after `rows`."""
+
+    def __init__(self, path):
+        self.path, self.rows, self.failing, self.unused = path, "old", "", ""
+        self.checked, self.writers = list[str](), list[str]()
+        self.web = stored(resources.DEPLOYMENTS, "web", {"managedFields": [{"manager": "helm"}]}, replicas=2)
+        claims = [*(stored(CLAIMS, name, volumeName=name) for name in ("one", "two")), stored(CLAIMS, "unbound")]
+        namespace = objects.stored(resources.NAMESPACES, {"metadata": {"name": "shop"}})
+        self.snapshot = Snapshot("namespace 1", namespace, [*claims, self.web])
+
+    async def look(self):
+        return self.snapshot
+
+    async def check_claim(self, claim):
+        self.checked.append(claim)
+
+    async def read_claim(self, claim, receiver):
+        if claim == self.failing:
+            raise UserError("the disk has failed")
+        if claim == self.unused:
+            return False
+        with tarfile.open(fileobj=(data := io.BytesIO()), mode="w") as archive:
+            archive.addfile(tarfile.TarInfo(self.rows))
+        for part in (Note(begins=0), data.getvalue(), Note(complete=data.tell(), warnings=(f"{self.rows} rows",))):
+            receiver.take(part)
+        return True
+
+    def read_image(self, image):
+        raise AssertionError(image)
+
+    async def stop(self, own):
+        assert self.web in own
+        self.web.spec["replicas"] = 0
+        return self.writers
+
+    async def export(self, *, stop=False, skip=()):
+        await exporting.export(self, self.path, said := Said(), skip=skip, stop=self.stop if stop else None)
+        return said.text
+
+    async def interrupt(self, **options):
+        self.failing = "two"
+        with pytest.raises(UserError, match="the disk has failed"):
+            await self.export(**options)
+        self.failing = ""
+        assert not folder.read_index(self.path).complete
+
+    def exported(self):
+        index, rows = folder.read_index(self.path), {}
+        assert index.complete
+        for claim, archive in index.volumes.items():
+            assert archive is not None
+            folder.verify(self.path, archive, lambda *_: None)
+            with tarfile.open(self.path / archive.file) as reader:
+                (rows[claim],) = reader.getnames()
+        assert {file.stem for file in (self.path / folder.VOLUMES).iterdir()} == rows.keys()
+        return rows
+
+
+@pytest.fixture
+def source(tmp_path):
+    return Source(tmp_path / "export")
+
+
+@pytest.mark.parametrize(
+    ("stopped", "writers", "replicas", "stops", "first"),
+    [
+        (True, [], 0, True, "old"),
+        (True, [], 2, True, "new"),
+        (True, ["job"], 0, True, "new"),
+        (False, [], 0, True, "new"),
+        (False, [], 2, False, "old"),
+    ],
+)
+async def test_stop_keeps_an_archive_only_if_nothing_has_run_since(source, stopped, writers, replicas, stops, first):
+    source.writers = writers
+    await source.interrupt(stop=stopped)
+    source.rows, source.web.spec["replicas"] = "new", replicas
+    said = await source.export(stop=stops)
+    assert source.exported() == {"one": first, "two": "new"}
+    assert [line for line in said.splitlines() if line.startswith("Claim one")] == [f"Claim one: {first} rows"]
+    assert said.count("kubectl -n shop scale deployment/web --replicas=2\n") == stopped
+    assert ("--stop does not end job" in said) == bool(writers)
+    assert folder.read_index(source.path).stopped == (stops and not writers)
+
+
+async def test_an_export_has_the_manifests_from_before_the_stop_and_names_what_it_lacks(source):
+    source.snapshot.objects += [stored(CLAIMS, "fresh", volumeName="v"), stored(STATEFUL_SETS, "idle", replicas=0)]
+    source.snapshot.objects.append(stored(CRON_JOBS, "dump", suspend=True))
+    source.unused = "fresh"
+    said = await source.export(stop=True, skip=["two"])
+    assert (source.exported(), source.checked) == ({"one": "old"}, ["one", "fresh"])
+    manifests = {each["metadata"]["name"]: each for _, each in folder.read_manifests(source.path)}
+    assert list(manifests) == ["shop", "one", "unbound", "fresh", "web", "idle", "dump"]
+    assert (manifests["web"]["spec"], manifests["one"]["spec"]) == ({"replicas": 2}, {})
+    assert folder.read_index(source.path).managers == {"Deployment.apps/web": [{"manager": "helm"}]}
+    report = (source.path / folder.REPORT).read_text()
+    for text in (
+        "claim two with its data",
+        "fresh: it has no archive",
+        "0 replicas: statefulset/idle.",
+        "`: cronjob/dump.",
+    ):
+        assert (text in said, text in report) == (True, True)
+    with pytest.raises(UserError, match="overwrites nothing"):
+        await source.export()
+
+
+async def test_a_resumed_export_misses_no_claim_and_mixes_no_sources(source):
+    await source.interrupt()
+    source.snapshot.origin = "namespace 2"
+    with pytest.raises(UserError, match="another source"):
+        await source.export()
+    source.snapshot.origin = "namespace 1"
+    source.snapshot.objects[2] = stored(CLAIMS, "unbound", volumeName="v")
+    source.snapshot.objects.append(stored(CLAIMS, "three", volumeName="v"))
+    with pytest.raises(UserError, match="three has got data"):
+        await source.export()
+    (source.path / "volumes/gone.tar.partial-1").mkdir()
+    await source.export(skip=["one", "two", "three"])
+    assert source.exported() == {"one": "old", "unbound": "old"}
+    assert folder.read_index(source.path).skipped == ["three", "two"]
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "message"),
+    [
+        (stored(CLAIMS, "raw", volumeName="v", volumeMode="Block"), "raw cannot be exported: it is a block device"),
+        (stored(CLAIMS, "lost", {"annotations": {VOLUME_HOLD: "x"}}), "lost cannot be exported: no backup"),
+        (stored(CLAIMS, "going", {"deletionTimestamp": "2027-01-01T00:00:00Z"}), "going is being deleted"),
+        (
+            stored(STATEFUL_SETS, "db", persistentVolumeClaimRetentionPolicy={"whenScaled": "Delete"}),
+            "delete its claims",
+        ),
+    ],
+)
+async def test_an_export_that_would_lose_data_changes_nothing(source, obstacle, message):
+    ephemeral = stored(CLAIMS, "scratch", {"deletionTimestamp": "2027-01-01T00:00:00Z", **owned_by("Pod")})
+    source.snapshot.objects += [ephemeral, obstacle]
+    source.snapshot.unreadable["lost"] = "no backup"
+    with pytest.raises(UserError, match=message) as refusal:
+        await source.export(stop=True)
+    assert (source.web.spec["replicas"], source.path.exists(), bool(refusal.value.hint)) == (2, False, True)
+
+
+async def test_skip_must_name_a_claim(source):
+    with pytest.raises(UserError, match="there is no claim web"):
+        await source.export(skip=["web"])
+
+
+@pytest.mark.parametrize("owner", ["ReplicaSet", "StatefulSet"])
+@virtual
+async def test_stop_waits_for_the_pods_of_workloads_and_names_other_writers(owner):
+    def pod(name, kind, claim="data", node="n1", **more):
+        volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": claim, **more}}] if claim else []
+        return stored(resources.PODS, name, owned_by(kind), nodeName=node, volumes=volumes)
+
+    api: Any = FakeClient()
+    workloads = [
+        stored(resources.DEPLOYMENTS, "web"),
+        stored(STATEFUL_SETS, "db", replicas=3),
+        stored(CRON_JOBS, "dump"),
+    ]
+    pods = [pod("ended", owner), pod("slow", owner), pod("stateless", owner, ""), pod("agent", "DaemonSet")]
+    pods += [pod("reader", "Job", readOnly=True), pod("pending", "Job", node=""), pod("elsewhere", "Job", "other")]
+    pods[0].document["status"] = {"phase": "Failed"}
+    for one in (*workloads, *pods):
+        api.put(resources.PODS if one in pods else one.resource, one.document)
+    own = [*workloads, stored(CLAIMS, "data")]
+    with pytest.raises(UserError, match=r"^slow did not end"):
+        await stopping.stop(api, "shop", own, Said())
+    specs = [api.read(one.resource, one.name, "shop")["spec"] for one in workloads]
+    assert specs == [{"replicas": 0}, {"replicas": 0}, {"suspend": True}]
+    waiting = asyncio.create_task(stopping.stop(api, "shop", own, Said()))
+    await asyncio.sleep(5)
+    await api.patch(resources.PODS, "slow", {"status": {"phase": "Succeeded"}}, "shop", subresource="status")
+    assert await waiting == ["agent"]
+    assert stopping.way_back(own) == [
+        """kubectl -n shop patch cronjob/dump -p '{"spec":{"suspend":false}}'""",
+        "kubectl -n shop scale deployment/web --replicas=1",
+        "kubectl -n shop scale statefulset/db --replicas=3",
+    ]

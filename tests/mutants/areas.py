@@ -142,7 +142,13 @@ AREAS = {
             "kybern/admin/compose/ownership.py": "",
         },
         (
-            "unit/kybern/admin/compose",
+            "unit/kybern/admin/compose/test_claim_changes.py",
+            "unit/kybern/admin/compose/test_forged_history.py",
+            "unit/kybern/admin/compose/test_https.py",
+            "unit/kybern/admin/compose/test_protections.py",
+            "unit/kybern/admin/compose/test_restrictions.py",
+            "unit/kybern/admin/compose/test_sharing.py",
+            "unit/kybern/admin/compose/test_storage.py",
             "property/master/volumes/test_project_data.py",
             "property/master/volumes/test_updates.py",
             "integration/control/test_compose_lifecycle.py",
@@ -191,6 +197,7 @@ AREAS = {
         (
             "unit/node/backup/test_room.py",
             "unit/node/disk",
+            "unit/node/volumes/test_trash_gate.py",
             "unit/node/volumes/test_trash_holds.py",
             "unit/node/volumes/test_trash_keeper.py",
             "integration/apiserver/test_trash_gate.py",

@@ -12,7 +12,7 @@ from kybern.admin.moving.importing import Importer, Options
 from kybern.api import resources
 from kybern.api.helpers.backups.volume_transfers import new_claim
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
+from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS, ROLES
 from kybern.backups.per_node_volumes import FOLDER
 from kybern.errors import UserError
 from tests.integration.logs.site import make
@@ -34,7 +34,11 @@ def binding(name, **subject):
 
 
 def write_export(out, *documents, origin="backup 1", **fields):
-    namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {LEVEL: "baseline"}}}
+    namespace = {
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": "shop", "labels": {LEVEL: "baseline", "team": "a"}},
+    }
     folder.write_manifests(out, [namespace, *documents])
     index = folder.Index(id="0" * 16, namespace="shop", origin=origin, time=datetime.now(UTC), complete=True, **fields)
     folder.write_index(out, index)
@@ -99,7 +103,9 @@ async def test_a_copy_has_its_own_per_node_volumes_and_names_what_it_shares(site
 
 async def test_an_import_overwrites_nothing_and_names_the_data_that_the_cluster_still_has(site, out):
     archive = folder.Archive("volumes/data.tar", 0, hashlib.sha256().hexdigest())
-    write_export(out, new_claim("data", "1Gi"), SETTINGS, volumes={"data": archive}, skipped=["media"])
+    write_export(
+        out, new_claim("data", "1Gi"), new_claim("media", "1Gi"), SETTINGS, volumes={"data": archive}, skipped=["media"]
+    )
     (out / "volumes").mkdir()
     (out / archive.file).touch()
     await site.namespace("shop")
@@ -145,7 +151,7 @@ async def test_in_another_cluster_nothing_is_created_before_each_claim_has_its_f
     with pytest.raises(UserError, match="the disk has failed"):
         await import_into(site, out, "shop")
     assert read(resources.CONFIG_MAPS, "settings", "shop") is None
-    assert LEVEL not in read(resources.NAMESPACES, "shop", "")["metadata"]["labels"]
+    assert read(resources.NAMESPACES, "shop", "")["metadata"]["labels"].keys() & {LEVEL, "team"} == {"team"}
     nodes.failing.clear()
     assert "claim two: filled" in await import_into(site, out, "shop")
     await import_into(site, out, "shop")
@@ -156,3 +162,20 @@ async def test_in_another_cluster_nothing_is_created_before_each_claim_has_its_f
     for name, resource in managed.items():
         entries = read(resource, name, "shop" if resource.namespaced else "")["metadata"]["managedFields"]
         assert [entry["manager"] for entry in entries] == ["helm"]
+
+
+async def test_a_role_that_a_present_binding_names_is_withheld(site, out):
+    await site.namespace("shop")
+    dangling = binding("ada", kind="User") | {"roleRef": {"kind": "Role", "name": "bound"}}
+    await make(site.world, ROLE_BINDINGS, dangling, "shop")
+    role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role"}
+    write_export(out, *({**role, "metadata": {"name": name}} for name in ("bound", "unbound")))
+    said = await import_into(site, out, "shop")
+    assert ("role/bound is named by a RoleBinding" in said, "gets these labels of the export" in said) == (True, True)
+    assert [name for name in ("bound", "unbound") if site.world.client.read(ROLES, name, "shop")] == ["unbound"]
+    index = folder.read_index(out)
+    index.complete = False
+    folder.write_index(out, index)
+    with pytest.raises(UserError, match="unfinished export") as refusal:
+        await import_into(site, out, "copy")
+    assert "kybern namespace export" in refusal.value.hint

@@ -66,6 +66,15 @@ class Project:
         await asyncio.sleep(10)
         return outcome
 
+    async def down(self, *names, volumes=True, **options):
+        """The ledger is told that any claim may go, so a test asserts which have."""
+        for claim in self.claims().values() if volumes else ():
+            self.rig.ledger.delete(claim["uid"])
+        scope = Scope(names, self.load())
+        return await self.type(
+            "down", lambda c, o: Lifecycle(c, o).down(scope, volumes=volumes, orphans=False, **options)
+        )
+
     def claims(self):
         stored = self.rig.client.stored(PERSISTENT_VOLUME_CLAIMS, PROJECT)
         return {c["metadata"]["name"]: c["metadata"] for c in stored if "deletionTimestamp" not in c["metadata"]}
@@ -133,5 +142,36 @@ def test_a_timeout_of_zero_does_not_make_the_api_forget_a_pod_that_may_still_wri
         assert {query["gracePeriodSeconds"] for query in deletions} == {sent}
         assert list(project.running()) == (["mail:1"] if verb == "down db" else [])
         assert project.claims().keys() == project.volumes.keys()
+
+    play(tmp_path, story)
+
+
+def test_down_deletes_only_the_volumes_that_were_asked_for_and_says_which_stay(tmp_path):
+    async def story(project):
+        said = await project.down("api")
+        assert (project.claims().keys(), project.running().keys()) == ({"db", "mail"}, {"db:1", "mail:1"})
+        assert all(said.says(f"Deleting the volume shop/{name} ") for name in ("api", "web"))
+        del project.services["web"], project.services["api"]
+        project.services["mail"]["volumes"] = []
+        assert (await project.up()).says("no longer gets the claim mail, which stays")
+        said = await project.down(volumes=False)
+        assert said.says("persistentvolumeclaim/mail. --volumes --all-data removes them")
+        assert project.claims().keys() == {"db", "mail"}
+        assert (await project.down()).says("Kept, with their data: persistentvolumeclaim/mail. As in Docker")
+        assert project.claims().keys() == {"mail"}
+        await project.down(all_data=True)
+        assert not project.claims()
+
+    play(tmp_path, story)
+
+
+def test_a_rollback_without_the_data_leaves_it_and_keeps_the_way_back(tmp_path):
+    async def story(project):
+        await project.up("db")
+        assert (await project.roll_back()).says("The data in db stays as it is")
+        assert "db:1" in project.running()
+        assert (await project.roll_back(restore=True)).says("volume db goes back")
+        assert (await project.roll_back(restore=True)).says("restored already")
+        assert "db:1" in project.running()
 
     play(tmp_path, story)

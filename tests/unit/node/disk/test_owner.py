@@ -1,9 +1,14 @@
 """The owner of a disk believes the disk, and not the sizes that images claim to have."""
 
+from pathlib import Path
+from unittest.mock import AsyncMock
+
 import pytest
 
 from node.backup.cache import FOLDER, ResticCache
+from node.disk.owner import DiskOwner
 from node.disk.policy import Amount, Item, Kind
+from node.disk.space import Space
 from tests.unit.node.volumes.small_disk import Disk
 from tests.virtual_time import virtual
 
@@ -77,3 +82,45 @@ async def test_the_cache_of_restic_goes_before_the_trash_unless_restic_runs(tmp_
     owner.add(cache)
     await owner.give_way()
     assert (index.exists(), disk.names()) == (False, {"photos"})
+
+
+def owner_with_logs(free, inodes=100):
+    """Returns the owner and the logs that it has asked to remove. Each takes 2 bytes, and the disk never notices."""
+    asked = list[str]()
+
+    async def measure(path):
+        if path != Path("/disk"):
+            raise FileNotFoundError(path)
+        return Space(1, free, 100, inodes, 100)
+
+    async def remove(item):
+        assert item.key not in asked
+        asked.append(item.key)
+        if item.key == "b":
+            raise PermissionError
+        return item.key != "d"
+
+    owner, logs = DiskOwner({}, measure), AsyncMock(remove=remove)
+    logs.folders.return_value = [Path("/lost"), Path("/disk")]
+    logs.offers.return_value = [Item(Kind.LOG, key, Amount(2)) for key in "abcdefghij"]
+    owner.add(logs)
+    return owner, asked
+
+
+async def test_no_more_last_copies_go_because_some_stay_or_the_disk_reports_late():
+    owner, asked = owner_with_logs(11)
+    await owner.give_way([Path("/lost")])
+    assert asked == list("abcde")
+
+
+async def test_last_copies_wait_for_a_holder_that_cannot_name_its_folders():
+    owner, asked = owner_with_logs(15)
+    owner.add(AsyncMock(folders=AsyncMock(side_effect=TimeoutError)))
+    await owner.give_way()
+    assert asked == []
+
+
+@pytest.mark.parametrize(("free", "inodes", "spare"), [(30, 17, 13), (17, 100, 0), (15, 100, -2), (30, 16, -1)])
+async def test_the_spare_room_of_a_folder_that_does_not_exist_yet(free, inodes, spare):
+    owner, path = owner_with_logs(free, inodes)[0], Path("/disk/new/folder")
+    assert (await owner.spare(path), await owner.is_short(path)) == (spare, spare < 0)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from node.disk.policy import Amount, Hold, Item, Kind, decide, levels_of
+from kybern.config.rules import thresholds
+from node.disk.policy import Amount, Hold, Item, Kind, decide, eviction_level, levels_of
 from node.disk.space import Space
 
 LEVELS = levels_of(Space(1, 0, 100, 0, 0), {})
@@ -55,3 +56,11 @@ def test_last_copies_wait_for_a_passing_shortage_until_the_disk_is_nearly_full(f
 def test_a_lack_of_inodes_is_paid_by_the_namespace_with_the_most_files():
     many = Item(Kind.TRASH, "many", Amount(1, 30), namespace="b")
     assert decide(Amount(90, 10), levels_of(Space(1, 0, 100, 0, 100), {}), [trash("a1", 50), many]) == [many]
+
+
+def test_things_give_way_before_the_highest_eviction_threshold():
+    signals = {"nodefs.available": "20%", "imagefs.available": "30%", "nodefs.inodesFree": "40%"}
+    eviction = thresholds.parse("", signals)
+    levels = levels_of(Space(1, 0, 100, 0, 1000), eviction)
+    assert (levels.urgent, levels.reserve, levels.ample) == (Amount(22, 420), Amount(32, 420), Amount(35, 450))
+    assert (eviction_level(100, eviction), eviction_level(100, {})) == (30, 0)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from kybern.api.syntax.names import FILE_NAME_LENGTH
 from kybern.formats.trash import Claim, Entry, Record, Removal
 from node.volumes.trash_holds import holds_for
 
@@ -49,3 +50,10 @@ def test_a_restore_holds_what_may_be_newer_than_its_backup_under_both_names():
     holds = holds_for(TARGET, entries, Path("/volumes/pvc-2_blog_posts"), NOW, ["present", "inherited"])
     assert (names(holds.held), names(holds.released)) == ({"own-1", "own-5", "origin"}, {"own-6"})
     assert (holds.namespace, holds.shared) == ("shop", {"shop/present", "shop/inherited"})
+
+
+@pytest.mark.parametrize(("spare", "held"), [(9, {"long"}), (10, set())])
+def test_a_claim_is_recognised_by_a_name_that_was_cut(spare, held):
+    unreadable = Entry(Path("/volumes/.trash/unreadable/old"), None)
+    target = Path("/volumes", "pvc-1_shop_".ljust(FILE_NAME_LENGTH - spare, "x"))
+    assert names(holds_for(target, [unreadable, entry("long", "shop/" + "x" * 253)]).held) == held

@@ -36,6 +36,7 @@ from node.volumes.interface import run_inline
 from node.volumes.replicated.files import CopyFiles
 from node.volumes.replicated.host import ThisHost
 from node.volumes.trash import Trash, purge
+from node.volumes.trash_holds import Holds
 from node.volumes.trash_keeper import HOLD_TIMEOUT
 from tests.unit.master.cluster import NAMESPACE
 from tests.unit.node.agent.bench import scenario
@@ -337,3 +338,16 @@ async def test_a_shorter_time_that_a_restored_store_has_brought_back_purges_noth
         keeper.settings.set(replace(keeper.settings.current, volume_trash_ttl=0), {TRASH_TTL: stamp})
         await run_for(keeper, 100)
         assert disk.names() == left
+
+
+@virtual
+async def test_an_entry_that_a_transfer_has_held_since_it_was_chosen_stays_until_it_is_released(disk):
+    disk.discard("photos")
+    disk.free_bytes, keeper = 24, disk.keeper()
+    (item,) = await keeper.offers(disk.root / FOLDER)
+    target, entry = disk.root / "pvc-1_shop_photos", frozenset({disk.root / item.key})
+    async with keeper.receiving(Holds(target, "shop", held=entry, released=frozenset())):
+        assert not await keeper.remove(item)
+    assert (await keeper.remove(item), disk.names()) == (False, {"photos"})
+    async with keeper.receiving(Holds(target, "shop", held=frozenset(), released=entry)):
+        assert (await keeper.remove(item), disk.names()) == (True, set())

@@ -139,6 +139,7 @@ async def test_an_export_has_the_manifests_from_before_the_stop_and_names_what_i
 
 async def test_a_resumed_export_misses_no_claim_and_mixes_no_sources(source):
     await source.interrupt()
+    await source.interrupt()
     source.snapshot.origin = "namespace 2"
     with pytest.raises(UserError, match="another source"):
         await source.export()
@@ -147,7 +148,9 @@ async def test_a_resumed_export_misses_no_claim_and_mixes_no_sources(source):
     source.snapshot.objects.append(stored(CLAIMS, "three", volumeName="v"))
     with pytest.raises(UserError, match="three has got data"):
         await source.export()
-    (source.path / "volumes/gone.tar.partial-1").mkdir()
+    for name in ("one", "two"):
+        (source.path / f"volumes/{name}.tar.partial-1").mkdir()
+    (source.path / "volumes/two.tar").touch()
     await source.export(skip=["one", "two", "three"])
     assert source.exported() == {"one": "old", "unbound": "old"}
     assert folder.read_index(source.path).skipped == ["three", "two"]

@@ -27,6 +27,7 @@ from kybern.admin.compose.applying.objects import (
     references,
     service_of,
 )
+from kybern.admin.compose.applying.protections import Protection
 from kybern.admin.compose.applying.renewal import Renewal
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
@@ -84,6 +85,10 @@ class Plan:
     awaited: Sequence[ObjectName] = ()
     # Claims that are deleted once those workloads have stopped, and are created empty.
     renewed: Sequence[ObjectName] = ()
+    # The claims that services go on with although their data has moved out.
+    stale_claims: Sequence[str] = ()
+    # What new Ingresses take over from the present ones.
+    inherited: dict[ObjectName, Protection] = field(default_factory=dict)
     notes: list[Note] = field(default_factory=list)
 
     @property

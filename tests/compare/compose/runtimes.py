@@ -20,7 +20,7 @@ from docker.errors import APIError
 from kybern.pb.cri.runtime_pb2 import ContainerStatusRequest
 from kybern.pb.cri.runtime_pb2_grpc import RuntimeServiceStub
 from kybern.rpc.credentials import DIRECT_OPTIONS
-from node.runtime.docker.config import CONTAINER, POD_NAMESPACE
+from node.runtime.cri.config import CONTAINER, POD_NAMESPACE
 
 _REQUEST_TIMEOUT = 60
 _TASK_EVENT = re.compile(r"(\S+ \S+) (\S+) \S+ k8s\.io /tasks/(start|exit) (.*)")

@@ -108,10 +108,10 @@ def rename(name: str, new_name: str) -> None:
     """Docker cannot rename a volume, so this copies it, and then removes the original."""
     with contextlib.closing(NewVolume(new_name, {})) as copy:
         copy.begin()
-        with contextlib.closing(local_docker.archive(DockerVolume(name))) as pieces:
+        # The engine removes no image while a `docker cp` is open, so the copy ends before its source is cleaned up.
+        with contextlib.closing(local_docker.archive(DockerVolume(name), copy.finish)) as pieces:
             for piece in pieces:
                 copy.write(piece)
-        copy.finish()
     docker("volume", "rm", "--", name)
 
 

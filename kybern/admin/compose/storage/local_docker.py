@@ -8,7 +8,7 @@ import re
 import socket
 import subprocess
 import tempfile
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -166,11 +166,13 @@ def volume_sizes() -> dict[str, int]:
     return {name: int(float(number) * 1000 ** _UNITS.index(unit)) for name, number, unit in sizes}
 
 
-def archive(source: DockerVolume | Path) -> Generator[bytes, None, None]:
+def archive(
+    source: DockerVolume | Path, when_whole: Callable[[], object] = lambda: None
+) -> Generator[bytes, None, None]:
     """A volume, folder or file as a tar archive, with the owners that containers see. Raises DockerError unless whole.
 
     The engine reads the files, through a container that is never started. So this needs no root and no registry, and
-    works where the engine runs in a virtual machine.
+    works where the engine runs in a virtual machine. `when_whole` is called before that container is removed.
     """
     if isinstance(source, DockerVolume):
         mount, inside = f"--volume={source.name}:/data:ro,nocopy", "/data/."
@@ -191,6 +193,7 @@ def archive(source: DockerVolume | Path) -> Generator[bytes, None, None]:
         if process.returncode:
             errors.seek(0)
             raise DockerError(f"cannot read all of {source}: {sentence(errors.read().decode(errors='replace'))}")
+        when_whole()
 
 
 def empty_image() -> str:

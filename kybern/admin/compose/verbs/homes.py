@@ -98,6 +98,16 @@ def plan(project: Project, state: State) -> Homes:
     return homes
 
 
+def hostnames(state: State) -> dict[str, str]:
+    """By service with data, the host name that it has here and would not have under Docker."""
+    names = {}
+    for workload in (each for each in state.workloads if each["kind"] == "StatefulSet"):
+        service, pod = workload["metadata"]["name"], workload["spec"]["template"]["spec"]
+        if not pod.get("hostname") and not pod.get("hostNetwork"):
+            names[service] = pod.get("hostnameOverride") or f"{service}-0"
+    return names
+
+
 def _check(claim: str, metadata: Document) -> None:
     if "deletionTimestamp" in metadata:
         problem = f"claim {claim} is being deleted, and its files would go with its last pod"

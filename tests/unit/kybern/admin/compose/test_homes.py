@@ -75,3 +75,8 @@ def test_a_claim_whose_data_would_be_lost_or_is_missing_is_refused(
     (state := applied(project)).claims["named"]["metadata"].update(metadata)
     with pytest.raises(UserError, match=refusal):
         homes.plan(project, state)
+
+
+def test_the_host_names_that_docker_would_change(tmp_path: Path) -> None:
+    text = "services: {queue: {image: a, volumes: [/d]}, db: {image: a, volumes: [/d], hostname: db}, web: {image: a}}"
+    assert homes.hostnames(applied(project_of(tmp_path, text))) == {"queue": "queue-0"}

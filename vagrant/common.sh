@@ -3,8 +3,13 @@
 # norandmaps: QEMU would translate each library again for each process that has it at another address.
 KERNEL_OPTIONS='root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 norandmaps mitigations=off init_on_alloc=0 audit=0'
 KERNEL_OPTIONS+=' nowatchdog cryptomgr.notests no_timer_check tsc=reliable'
-NODE_PACKAGES=systemd,systemd-sysv,dbus,udev,kmod,procps,python3-venv
-NODE_PACKAGES+=,docker.io,apparmor,iptables,nftables,conntrack,haproxy,wireguard-tools,drbd-utils,iproute2,busybox-static
+
+# Prints the packages of a node, with commas. The installer runs without a network, and what it asks for depends on the
+# kernel that it runs on, so these include all that it may ask for.
+node_packages() {
+  printf systemd,systemd-sysv,dbus,udev,kmod,procps,python3-venv,
+  (cd "$CHECKOUT" && python3 -B -c 'from kybern.host.installer import every_package; print(*every_package(), sep=",")')
+}
 
 # Prints a hook for mmdebstrap that adds the kernel for architecture $1.
 # It is only unpacked: installing it would build an initramfs for the disks of this machine.

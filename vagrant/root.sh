@@ -7,7 +7,7 @@
 ROOT=$WORK/root
 # shellcheck source=vagrant/common.sh
 . "$CHECKOUT/vagrant/common.sh"
-PACKAGES=$NODE_PACKAGES,openssh-server,sudo,rsync,tiny-initramfs-core
+PACKAGES=$(node_packages),openssh-server,sudo,rsync,tiny-initramfs-core
 
 inside() { env -i PATH=/usr/sbin:/usr/bin LANG=C.UTF-8 unshare --mount --net --mount-proc --root "$ROOT" env "$@"; }
 

@@ -29,6 +29,7 @@ flock --nonblock 9 || die "another run is using $WORK"
 trap 'rm -f "$WORK"/{disk,files.disk}' EXIT
 # shellcheck source=vagrant/common.sh
 . "$CHECKOUT/vagrant/common.sh"
+NODE_PACKAGES=$(node_packages)
 
 # Runs the stage $1 of arm64-guest.sh on $WORK/disk, with $2 as the first process; further arguments are for QEMU.
 boot() {

@@ -1,4 +1,4 @@
-"""The Vagrantfile."""
+"""The Vagrantfile, and the box that is built for it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,22 @@ from pathlib import Path
 
 import pytest
 
+from kybern.host.installer import HostFacts, missing_packages
+
 ROOT = Path(__file__).parents[3]
+
+
+def test_the_box_has_every_package_that_the_installer_asks_for(tmp_path: Path) -> None:
+    # This stands in for mmdebstrap, and ends the build.
+    (tmp_path / "mmdebstrap").write_text('#!/bin/sh\necho "$@"\nexit 1\n')
+    (tmp_path / "mmdebstrap").chmod(0o755)
+    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    result = subprocess.run(
+        [ROOT / "vagrant/box.sh", tmp_path], cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+    )
+    included = re.search(r"--include=(\S+)", result.stdout)
+    assert included is not None, result.stderr
+    assert set(missing_packages(HostFacts(apparmor=True, wireguard=False), node=True)) <= set(included[1].split(","))
 
 
 @pytest.mark.slow

@@ -72,7 +72,11 @@ options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).
     def load_busybox(self, name: str = "busybox:latest", *changes: str) -> None:
         """Make an image of Debian's static busybox, with all its names in /bin."""
         config = config_of(["ENV PATH=/usr/sbin:/usr/bin:/sbin:/bin", 'CMD ["sh"]', *changes])
-        self.ctr("images", "import", "-", stdin=image_archive([normalize(name)], layer_of(busybox_files()), config))
+        self.load(name, image_archive([normalize(name)], layer_of(busybox_files()), config))
+
+    def load(self, name: str, archive: bytes, *options: str) -> None:
+        """Import an image's archive, and wait until the CRI knows it."""
+        self.ctr("images", "import", *options, "-", stdin=archive)
         retry(lambda: self._has_image(name), TIMEOUT)
 
     def tag(self, name: str, other: str) -> None:

@@ -15,6 +15,9 @@ from kybern.pb.cri import (
     containerd_containers_pb2_grpc,
     containerd_content_pb2_grpc,
     containerd_events_pb2_grpc,
+    containerd_images_pb2_grpc,
+    containerd_leases_pb2_grpc,
+    containerd_snapshots_pb2_grpc,
     runtime_pb2,
     runtime_pb2_grpc,
 )
@@ -51,7 +54,7 @@ class CriClient:
                 f"runtime.endpoint must be unix:///path of a CRI runtime's socket, not {endpoint!r}"
             )
         self.endpoint = endpoint
-        self._path = Path(path)
+        self.socket = Path(path)
         options = [*RECONNECT_OPTIONS, ("grpc.max_receive_message_length", _MAX_RESPONSE_BYTES)]
         # A proxy that the environment names has nothing to do with a socket of this host.
         self._channel = grpc.aio.insecure_channel(f"unix:{path}", [*options, *DIRECT_OPTIONS])
@@ -60,6 +63,9 @@ class CriClient:
         self.containerd = containerd_events_pb2_grpc.EventsStub(self._channel)
         self.containers = containerd_containers_pb2_grpc.ContainersStub(self._channel)
         self.content = containerd_content_pb2_grpc.ContentStub(self._channel)
+        self.image_records = containerd_images_pb2_grpc.ImagesStub(self._channel)
+        self.leases = containerd_leases_pb2_grpc.LeasesStub(self._channel)
+        self.snapshots = containerd_snapshots_pb2_grpc.SnapshotsStub(self._channel)
 
     async def call(self, method: grpc.aio.UnaryUnaryMultiCallable[Q, A], request: Q, *, seconds: float | None) -> A:
         """The answer, within `seconds`.
@@ -133,7 +139,7 @@ class CriClient:
                 return ContainerRuntimeError(text, gone=code is grpc.StatusCode.NOT_FOUND)
 
     def _why(self, text: str) -> str:
-        if not self._path.exists():
+        if not self.socket.exists():
             return "there is no such socket; is the runtime running?"
         return text
 

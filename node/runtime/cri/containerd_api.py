@@ -10,7 +10,7 @@ from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
 
-_NAMESPACE = (("containerd-namespace", "k8s.io"),)
+NAMESPACE = (("containerd-namespace", "k8s.io"),)
 _RLIM_INFINITY = 2**64 - 1
 
 
@@ -18,7 +18,7 @@ async def image_config(client: CriClient, image_id: str) -> bytes:
     """See `ImageReader.image_config`."""
     request = ReadContentRequest(digest=image_id, size=MAX_IMAGE_CONFIG_BYTES + 1)
     with client.translate_errors():
-        pieces = client.content.Read(request, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
+        pieces = client.content.Read(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
         return b"".join([piece.data async for piece in pieces])
 
 
@@ -30,13 +30,13 @@ async def set_limits(client: CriClient, container_id: str, limits: ProcessLimits
     """
     with client.translate_errors():
         get = containers_pb.GetContainerRequest(id=container_id)
-        record = (await client.containers.Get(get, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)).container
+        record = (await client.containers.Get(get, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)).container
         spec = json.loads(record.spec.value)
         _add_limits(spec, limits)
         record.spec.value = json.dumps(spec).encode()
         mask = containers_pb.FieldMask(paths=["spec"])
         update = containers_pb.UpdateContainerRequest(container=record, update_mask=mask)
-        await client.containers.Update(update, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)
+        await client.containers.Update(update, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
 
 
 def _add_limits(spec: dict[str, Any], limits: ProcessLimits) -> None:

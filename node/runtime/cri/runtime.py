@@ -23,7 +23,7 @@ from kybern.pb.cri import runtime_pb2 as pb
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
-from node.runtime.cri import containerd_api, convert, crio_store, ctr, log_rotation, setup, streams
+from node.runtime.cri import containerd_api, convert, crio_store, ctr, image_mounts, log_rotation, setup, streams
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
 from node.runtime.cri.events import EventSource
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
@@ -86,7 +86,6 @@ class CriRuntime(Runtime, ImageExporter):
         self._config = config
         self._clock = clock or SystemClock()
         self._client = CriClient(config.endpoint)
-        self._socket = Path(config.endpoint.removeprefix("unix://"))
         self._settings: setup.CriSettings | None = None
         self._name = ""
         self._preparing = asyncio.Lock()
@@ -391,7 +390,7 @@ class CriRuntime(Runtime, ImageExporter):
             raise ContainerRuntimeError(f"this needs Docker, containerd or CRI-O; this node runs {self._name}")
         image = await self.pull_image(source)
         digests = [digest for digest in image.digests if digest.startswith(f"{source.rpartition(':')[0]}@")]
-        await ctr.rename_image(self._socket, source, name, digests)
+        await ctr.rename_image(self._client.socket, source, name, digests)
         # The CRI plugin learns of the new name a moment later.
         for _ in range(int(REQUEST_TIMEOUT / _RENAME_INTERVAL)):
             if (renamed := await self.image(name)) is not None and renamed.id == image.id:
@@ -406,7 +405,7 @@ class CriRuntime(Runtime, ImageExporter):
     @contextlib.asynccontextmanager
     async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
         """See `ImageReader`."""
-        async with ctr.mounted_image(self._socket, image_id, scratch / "view"):
+        async with image_mounts.mounted_image(self._client, image_id, scratch / "view", self._clock.now()):
             yield MountedImage(scratch / "view")
 
     @override
@@ -416,7 +415,7 @@ class CriRuntime(Runtime, ImageExporter):
         image = await self.image(reference)
         if image is None:
             raise ContainerRuntimeError(f"the image {reference} is not on this node", reason="ErrImagePull")
-        await ctr.export_image(self._socket, image.id, directory)
+        await image_mounts.export_image(self._client, image.id, directory, self._clock.now())
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
@@ -517,7 +516,7 @@ class CriRuntime(Runtime, ImageExporter):
             self._client.runtime.Status, pb.StatusRequest(verbose=True), seconds=REQUEST_TIMEOUT
         )
         if self._name == _CRIO:
-            settings = setup.settings_of_crio(await crio_store.read_config(self._socket))
+            settings = setup.settings_of_crio(await crio_store.read_config(self._client.socket))
         else:
             settings = setup.settings_of(convert.document(response.info, "config"), self._name)
         return replace(
@@ -566,7 +565,7 @@ class CriRuntime(Runtime, ImageExporter):
         if settings.crio is not None:
             await crio_store.import_pause(settings.crio)
         elif self._name == "containerd":
-            await setup.import_pause(self._socket, name)
+            await setup.import_pause(self._client.socket, name)
 
     # Sandboxes and containers.
 

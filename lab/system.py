@@ -54,6 +54,7 @@ PACKAGES: dict[str, dict[str, str]] = {
     # For `make test-slow`.
     "slow": {
         "git": "git",
+        "pipx": "pipx",
         "faketime": "faketime",
         "dig": "bind9-dnsutils",
         "mkfs.ext4": "e2fsprogs",

@@ -36,6 +36,21 @@ class Laptop:
             .local/bin/python -m pip -qq install --no-index --no-deps --ignore-installed --no-compile kybern-*.whl
             rm kybern-*.whl""")
 
+    def clone(self) -> None:
+        """Make the home folder a clone. There is no package index, so pipx shares the tests' libraries."""
+        library = ENVIRONMENT / packages.LIBRARY.relative_to(sys.prefix)
+        self.host(f"cp -r /{CHECKOUT}/. {HOME}; chown -R {USER}: {HOME}")
+        self(f"""set -e; shared=$(pipx environment --value PIPX_SHARED_LIBS)
+            {packages.PYTHON} -m venv --without-pip $shared
+            ln -s {library}/* $shared/lib/python3.*/site-packages
+            rm $shared/lib/python3.*/site-packages/*kybern*
+            mkdir -p .local/bin .config/pip
+            cp {ENVIRONMENT}/bin/pip $shared/bin
+            cp {ENVIRONMENT}/bin/protoc-gen-* .local/bin
+            sed -i "s|{sys.prefix}|$shared|" $shared/bin/pip .local/bin/*
+            # pip reads no-build-isolation inverted.
+            printf '[global]\\nno-index = yes\\nno-build-isolation = no\\ncompile = no\\n' >.config/pip/pip.conf""")
+
     @property
     def home(self) -> Path:
         """The user's home folder, as the tests reach it."""
@@ -44,7 +59,7 @@ class Laptop:
     def line(self, command: str) -> str:
         """What root types to run a command as the user."""
         user = f"setpriv --reuid={USER} --regid={USER} --init-groups env HOME={HOME} PATH={HOME}/.local/bin:{PATH}"
-        return f"{user} bash -c {shlex.quote(f'cd; {command}')}"
+        return f"{user} PIPX_DEFAULT_PYTHON={packages.PYTHON} bash -c {shlex.quote(f'cd; {command}')}"
 
     def run(self, command: str, timeout: float = TIMEOUT) -> subprocess.CompletedProcess[str]:
         return self.host.run(self.line(command), timeout)

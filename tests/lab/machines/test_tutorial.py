@@ -54,9 +54,8 @@ def equip(tmp_path_factory):
 
 @pytest.fixture
 def world(tmp_path_factory, equip):
-    """A laptop with the client, and three machines without Kybern that share /mnt/backup."""
+    """A laptop with a clone and no wheel, and three machines without Kybern that share /mnt/backup."""
     source = packages.checkout(tmp_path_factory.mktemp("checkout"))
-    wheel = packages.build(source)
     key = make_key(tmp_path_factory.mktemp("key"))
     shared = {tmp_path_factory.mktemp("backup"): "/mnt/backup"}
     with hosts(tmp_path_factory.mktemp("hosts"), ADDRESSES, source, binds=shared) as machines:
@@ -66,10 +65,7 @@ def world(tmp_path_factory, equip):
         laptop.host("rm -r /opt/kybern")
         laptop.set_up(key)
         shutil.copy(f"{key}.pub", laptop.home / ".ssh")
-        shutil.copy(wheel, laptop.home)
-        laptop.install()
-        # The wheel is all that the user has.
-        laptop("rm -r examples")
+        laptop.clone()
         for host in site.values():
             admit(host, key)
         yield laptop, site
@@ -121,8 +117,9 @@ def test_from_an_image_to_https_an_update_a_restored_database_and_a_restored_clu
             line = m1.outside(*shlex.split(command), *options)
             return subprocess.run(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout
 
-        laptop(build)
-        # The four commands; the first has installed the client.
+        laptop(build, timeout=900)
+        # Whoever has only a wheel gets the same examples.
+        laptop("kybern examples written && diff --recursive examples written")
         make_the_cluster(laptop, site, pebble.pairs[1:])
         print(laptop(push), laptop(apply))
         wait_for(lambda: all(curl(host) == "Guest book 1\n\n" for host in site.values()))

@@ -3,10 +3,12 @@
 # commands on the PATH, systemd units). Running it again upgrades. Nothing is started here.
 #
 #   sudo deploy/install.sh [--node] [--runtime RUNTIME] [--dry-run] [SOURCE]
+#   sudo deploy/install.sh --repair [--dry-run]
 #
 #   --node     also what a node needs (a container runtime, iptables, nftables, conntrack, haproxy, wireguard-tools, drbd-utils, dmsetup)
 #   --runtime  what runs its containers: docker (the default), containerd, or cri for another one that you install
 #   --dry-run  show what would be done, and any problems
+#   --repair   only rebuild the environment if its Python has changed, and keep the installed version
 #   SOURCE     what to install: a folder, a wheel, or git+https://HOST/kybern.git; by default the checkout of this script
 #
 # For machines without internet access, deploy/bundle.sh makes a folder with this script and everything it installs.
@@ -21,15 +23,16 @@ HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." 2>/dev/null && pwd)
 
 die() { echo "install.sh: $*" >&2; exit 1; }
 
-options=() source= dry= runtime=
+options=() source= dry= runtime= repair=
 while [ $# -gt 0 ]; do
   case $1 in
   --node) options+=(--node) ;;
   --runtime) [ $# -gt 1 ] || die "--runtime needs a value: docker, containerd or cri"; runtime=$2; shift ;;
   --runtime=*) runtime=${1#*=} ;;
   --dry-run) dry=yes ;;
+  --repair) repair=yes ;;
   -h | --help) sed -n '2,/^set /{/^#/s/^# \{0,1\}//p}' "$0"; exit 0 ;;
-  -*) die "unknown option $1: there are --node, --runtime and --dry-run" ;;
+  -*) die "unknown option $1: there are --node, --runtime, --repair and --dry-run" ;;
   *) [ -z "$source" ] || die "one SOURCE is enough: $source or $1?"; source=$1 ;;
   esac
   shift
@@ -38,6 +41,10 @@ if [ -n "$runtime" ]; then
   case $runtime in docker | containerd | cri) ;; *) die "--runtime $runtime: must be docker, containerd or cri" ;; esac
   [ ${#options[@]} -gt 0 ] || die "--runtime is for nodes: add --node"
   options+=("--runtime=$runtime")
+fi
+if [ -n "$repair" ]; then
+  [ -z "$source${options[*]}" ] || die "--repair keeps what is installed, so it takes neither a SOURCE nor --node"
+  [ -f "$PREFIX/pyvenv.cfg" ] || die "--repair: Kybern is not installed in $PREFIX"
 fi
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
@@ -53,12 +60,12 @@ if [ -f "$HERE/debs/Packages" ]; then
   printf '%s "%s";\n' Dir::Etc::SourceList "$scratch/sources.list" Dir::Etc::SourceParts /dev/null \
     Dir::State::Lists "$scratch/lists" APT::Sandbox::User root >"$scratch/apt.conf"
   export APT_CONFIG=$scratch/apt.conf PIP_NO_INDEX=1 PIP_FIND_LINKS=$scratch/bundle/wheels
-elif [ -z "$source" ]; then
+elif [ -z "$source$repair" ]; then
   [ -f "$HERE/pyproject.toml" ] || die "this script is not in a checkout: name a SOURCE"
   source=$HERE
 fi
 # pip takes a bare word for the name of a package on PyPI, even if a folder has that name, and runs its code.
-if [[ $source != */* && $source != *==* ]]; then
+if [[ -n $source && $source != */* && $source != *==* ]]; then
   [ -e "$source" ] || die "there is no file or folder $source: name a release's wheel, a checkout or a git URL"
   source=./$source
 fi
@@ -77,8 +84,22 @@ elif ! command -v "$python" >/dev/null || ! fits "$python"; then die "needs Pyth
 elif ! "$python" -c 'import ensurepip' 2>/dev/null; then need=("$(basename "$python")-venv"); fi
 case $source in git+*) command -v git >/dev/null || need+=(git) ;; esac
 
+# An environment links to the system's Python, and has its packages in a folder that is named for the minor version.
+packages() { "$PREFIX/bin/python" -I -c 'import sysconfig; print(sysconfig.get_path("purelib"))' 2>/dev/null; }
+# Prints Kybern's .dist-info folder if only another Python has one. pip writes INSTALLER after the package's files.
+stranded() {
+  compgen -G "$(packages)/kybern-*.dist-info/INSTALLER" >/dev/null ||
+    ls -t "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER 2>/dev/null | sed -n '1s|/INSTALLER$||p' || true
+}
+if [ -n "$repair" ] && [ -z "$(stranded)" ]; then
+  echo "The Python of $PREFIX has not changed, so nothing was done."
+  exit 0
+fi
+
 if [ -n "$dry" ]; then
   [ ${#need[@]} = 0 ] || echo "would install ${need[*]} with apt-get"
+  [ -z "$(stranded)" ] || echo "would rebuild $PREFIX, because its Python has changed"
+  [ -z "$repair" ] || exit 0
   echo "would install $source into $PREFIX"
   command -v "$python" >/dev/null || python=python3
   # The checks need only the standard library of Python 3.10, so they run straight from a folder or a wheel.
@@ -125,12 +146,69 @@ if [ ! -f "$PREFIX/pyvenv.cfg" ] && [ -n "$(ls -A "$PREFIX" 2>/dev/null)" ]; the
   die "$PREFIX is not empty: KYBERN_PREFIX must name a folder of Kybern's own, since upgrades replace it whole"
 fi
 
-echo "==> install Kybern and its libraries into $PREFIX"
+pip=("$PREFIX/bin/python" -m pip --quiet --disable-pip-version-check)
+# A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
+kept=$PREFIX.previous
+
+# Installs the version with the .dist-info folder $1 for today's Python. Kybern is pure Python, so its installed files
+# make a wheel. Many of its libraries are compiled, so pip fetches those again.
+reinstall() (
+  old=${1%/*} info=${1##*/}
+  wheel=$scratch/installed/${info%.dist-info}-py3-none-any.whl
+  mkdir "$scratch/installed" || exit
+  cut -d, -f1 "$1/RECORD" | grep -vE '^\.\./|__pycache__|/INSTALLER$' | sort -u |
+    tar -c -C "$old" -T - | tar -x -C "$scratch/installed" || exit
+  (cd "$scratch/installed" && "$PREFIX/bin/python" -I -m zipfile --create "$wheel" ./*) || exit
+  tested=$scratch/installed/kybern/share/constraints.txt
+  [ ! -f "$tested" ] || export PIP_CONSTRAINT=$tested
+  # An interrupted run may have left this, and pip would take Kybern for installed.
+  rm -rf "$(packages)/${info:?}"
+  "${pip[@]}" install "$wheel" || exit
+  [ ! -f "$1/direct_url.json" ] || cp "$1/direct_url.json" "$(packages)/$info"
+)
+# Installs what `kybern install --dns-provider` has added to the folder of packages $1.
+reinstall_dns_library() {
+  local metadata name names=(dns-lexicon)
+  metadata=$(compgen -G "$1/dns_lexicon-*.dist-info/METADATA") || return 0
+  for name in $(sed -n 's/^Requires-Dist: \([A-Za-z0-9_.-]*\).*extra ==.*/\1/p' "$metadata" | sort -u); do
+    [ -z "$(find "$1" -maxdepth 1 -iname "${name//[-.]/?}-*.dist-info")" ] || names+=("$name")
+  done
+  "${pip[@]}" install --constraint "$1/kybern/share/constraints.txt" "${names[@]}" ||
+    echo "note: certificates by DNS-01 need \`kybern install --dns-provider NAME\` again"
+}
+
 # An interrupted run may have left an environment without pip.
-"$PREFIX/bin/python" -c 'import pip' 2>/dev/null || "$python" -m venv "$PREFIX"
+if [ -n "$(stranded)" ] || ! "$PREFIX/bin/python" -c 'import pip' 2>/dev/null; then
+  # venv keeps the links that exist, even if they lead nowhere. $python may be one of them.
+  python=$("$python" -c 'import sys; print(sys._base_executable)')
+  rm -f "$PREFIX"/bin/python{,3,3.*}
+  "$python" -m venv "$PREFIX"
+fi
+# This comes before an upgrade too, so that its rollback finds a version that starts.
+before=$(stranded)
+if [ -n "$before" ]; then
+  echo "==> rebuild $PREFIX for $("$PREFIX/bin/python" --version)"
+  reinstall_dns_library "${before%/*}"
+  if reinstall "$before"; then
+    sync --file-system "$PREFIX" || true
+    rm -rf "${before%/site-packages/*}"
+  elif [ -n "$repair" ]; then
+    die "cannot rebuild $PREFIX: fix the error above and run this again, or run a later version's install.sh without --repair"
+  else
+    echo "note: the installed version cannot be rebuilt for this Python, so there is no rollback to it"
+  fi
+  # A version that was saved for the old Python does not start either.
+  rm -rf "$kept/settings" "$kept"
+fi
+if [ -n "$repair" ]; then
+  "$PREFIX/bin/kybern" install --units "$UNITS" --commands "$COMMANDS" >/dev/null
+  echo "Repaired. Next, restart Kybern's daemons or reboot."
+  exit 0
+fi
+
+echo "==> install Kybern and its libraries into $PREFIX"
 # A copy, not a link to a checkout: the daemons must not change when the checkout does. Packages are told apart by
 # their digest, since a checkout changes without a new version number.
-pip=("$PREFIX/bin/python" -m pip --quiet --disable-pip-version-check)
 if [[ $source == *.whl && -f $source ]]; then cp "$source" "$scratch"
 else "${pip[@]}" wheel --no-deps --wheel-dir "$scratch" "$source"; fi
 wheel=$(compgen -G "$scratch/kybern-*.whl") || die "$source is not Kybern"
@@ -140,10 +218,8 @@ tested=$scratch/package/kybern/share/constraints.txt
 [ ! -f "$tested" ] || export PIP_CONSTRAINT=$tested
 digest=$(sha256sum <"$wheel" | cut -d' ' -f1)
 # pip records the digest of the URL that it installed from (PEP 610).
-installed() { grep -qs "$digest" "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/direct_url.json; }
+installed() { grep -qs "$digest" "$(packages)"/kybern-*.dist-info/direct_url.json; }
 
-# A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
-kept=$PREFIX.previous
 # Copies the files that a folder lacks. A rollback puts them back, so a full disk or a power cut must leave no part of one.
 save_in() {
   local file
@@ -169,7 +245,7 @@ if ! installed && [ -d "$kept/settings" ] && grep -qs discard_outdated "$scratch
 from kybern.cli.replacing import discard_outdated; discard_outdated(pathlib.Path(sys.argv[2]))' "$scratch/package" "$PREFIX" 2>&1) ||
     echo "note: a failed upgrade goes back to the version in $kept, which may be outdated. Its check failed: ${errors##*$'\n'}"
 fi
-if ! installed && [ -e /etc/kybern/cluster.yaml ] && [ -x "$PREFIX/bin/kybern" ] && [ ! -d "$kept/settings" ]; then
+if ! installed && [ -e /etc/kybern/cluster.yaml ] && [ -x "$PREFIX/bin/kybern" ] && [ -z "$(stranded)" ] && [ ! -d "$kept/settings" ]; then
   rm -rf "$kept" "$PREFIX/settings"
   cp -al "$PREFIX" "$kept"
   mkdir "$kept/settings.new"

@@ -1,4 +1,4 @@
-"""Data files that come with Kybern: systemd units, the example and the versions of libraries."""
+"""Data files that come with Kybern: systemd units, the installer, the example and the versions of libraries."""
 
 from __future__ import annotations
 
@@ -22,6 +22,11 @@ def example() -> Path:
 def constraints() -> Path:
     """`constraints.txt`, with the tested versions of libraries."""
     return _first_existing(_PACKAGE / "constraints.txt", _CHECKOUT / "constraints.txt")
+
+
+def installer() -> Path:
+    """`deploy/install.sh`."""
+    return _first_existing(_PACKAGE / "install.sh", _CHECKOUT / "deploy" / "install.sh")
 
 
 def _first_existing(*places: Path) -> Path:

@@ -14,6 +14,7 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 | `up.py`, `maintenance.py`, `upgrading.py`, `configuring.py`, `masters.py` | act |
 | `recovering.py`, `restoring.py`, `destroying.py`, `journals.py` | `recover`, `restore`, `destroy` and `logs` |
 | `emptying.py`, `volumes.py` | the pods and volumes of a machine that leaves |
+| `repairing.py`, `reviving.py` | machines whose Python has changed, or whose certificates have expired |
 | `executing.py` | `exec` |
 | `package.py`, `kubeconfig.py` | the wheel that machines get; the user's kubeconfig |
 """

@@ -115,6 +115,11 @@ class Facts:
         return self.membership is not None and self.membership.complete
 
     @property
+    def has_changed_python(self) -> bool:
+        """Whether Kybern was installed for another Python than the machine has now, and so does not start."""
+        return "python_changed" in self.flags
+
+    @property
     def has_invalid_certificate(self) -> bool:
         """Whether a daemon's certificate has expired or is not valid yet, by the machine's clock."""
         now = pki.utc_now() + timedelta(seconds=self.clock_offset)

@@ -40,7 +40,18 @@ cat /proc/net/udp /proc/net/udp6 | while read -r _ own _ state _; do
   [ "$state" != 07 ] || echo "udp $((16#${own##*:}))"
 done
 
-if has kybern; then echo "version $(kybern --version | cut -d ' ' -f 2)"; fi
+if has kybern; then
+  prefix=$(dirname "$(readlink -f "$(command -v kybern)")")/..
+  # The same test as `stranded` in install.sh. Kybern does not start then, so its files have to tell the version.
+  packages=$("$prefix/bin/python" -I -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
+  info=$(ls -t "$prefix"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER | sed -n '1s|/INSTALLER$||p')
+  if [ -f "$prefix/pyvenv.cfg" ] && [ -n "$info" ] && ! compgen -G "$packages/kybern-*.dist-info/INSTALLER" >/dev/null; then
+    echo "flag python_changed"
+    echo "version $(sed -n 's/^Version: //p' "$info/METADATA")$(sed 's/^/+/' "$info/../kybern/BUILD")"
+  else
+    echo "version $(kybern --version | cut -d ' ' -f 2)"
+  fi
+fi
 flag upgrading test -d /opt/kybern.previous/settings
 for file in cluster.yaml store.yaml master.yaml node.yaml pki/{ca,store,master,node}.crt record.json authentication.yaml audit-policy.yaml; do
   [ ! -e "/etc/kybern/$file" ] || echo "file $file $(base64 -w 0 "/etc/kybern/$file")"

@@ -20,6 +20,7 @@ from kybern.admin.fleet import (
     package,
     plan,
     record,
+    repairing,
     up,
     upgrade_notes,
     upgrading,
@@ -129,7 +130,7 @@ async def status(wanted: Inventory, connections: Connections) -> tuple[list[Mach
 
     found = zip(shells, await on_all(map(facts_of, shells)), strict=True)
     fleet, state = _fleet(wanted, {name: own for name, own in found if own is not None}), None
-    for master in fleet.masters:
+    for master in (master for master in fleet.masters if not master.facts.has_changed_python):
         try:
             state = await masters.status(shells[master.name])
             state = replace(state, findings=[for_laptop(finding, wanted.hosts) for finding in state.findings])
@@ -154,6 +155,8 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
             problem = "it lacks the new CAs: kybern cluster replace-ca"
         elif fleet.masters and member.role == MASTER and machine not in fleet.masters:
             problem = f"the other masters have given it up: kybern cluster remove {machine.name}"
+        elif machine.facts.has_changed_python:
+            problem = "its Python has changed, so Kybern cannot start: kybern cluster up"
         elif member.address_gone:
             problem = "none of its interfaces has that address: kybern cluster up"
         elif "upgrading" in machine.facts.flags:
@@ -192,8 +195,16 @@ async def upgrade(choice: Upgrade, request: up.Request, connections: Connections
     wheel = await asyncio.to_thread(package.build, choice.source) if choice.source else None
     target = wheel.version if wheel else version()
     order = upgrade_order(fleet, target, allow_downgrade=choice.allow_downgrade)
+    if broken := repairing.broken(fleet.members):
+        if request.dry_run:
+            repairing.preview(broken, report)
+            return
+        await repairing.repair(broken, shells, report)
+        await masters.until_serving(shells[fleet.masters[0].name], {m.name: repairing.daemons(m) for m in broken})
+        fleet = await look(request.inventory, shells, report)
+        order = upgrade_order(fleet, target, allow_downgrade=choice.allow_downgrade)
     if not order:
-        report(f"Every machine has Kybern {target}; nothing was changed.")
+        report(f"Every machine has Kybern {target}{'' if broken else '; nothing was changed'}.")
         return
     for machine in order:
         report(f"{machine.name}: from {machine.facts.version} to {target}")

@@ -21,6 +21,7 @@ from kybern.admin.fleet import (
     package,
     plan,
     record,
+    repairing,
     reviving,
     upgrading,
 )
@@ -107,19 +108,21 @@ async def _checked_machines(request: Request, by_key: Mapping[str, Shell], repor
     return plan.describe(request.inventory, found, version(), request.masters)
 
 
-async def _machines_with_certificates(
+async def _working_machines(
     request: Request, by_key: Mapping[str, Shell], report: Report
 ) -> tuple[list[Machine], bool]:
-    """Check the machines, and renew their expired certificates. Return the machines, and whether any was renewed."""
+    """Check the machines, and repair their environments and certificates. Return them, and whether any has changed."""
     try:
         machines = await _checked_machines(request, by_key, report)
     except RefusedError:
         # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
         # again.
         machines = await _checked_machines(request, by_key, report)
-    if request.dry_run or not reviving.overdue(machines):
+    if request.dry_run or not (repairing.broken(machines) or reviving.overdue(machines)):
         return machines, False
-    await reviving.revive(machines, by_name(machines, by_key), report)
+    await repairing.repair(machines, by_name(machines, by_key), report)
+    if reviving.overdue(machines):
+        await reviving.revive(machines, by_name(machines, by_key), report)
     return await _checked_machines(request, by_key, report), True
 
 
@@ -137,7 +140,10 @@ async def _stored_settings(master: Machine, shell: Shell, wanted: Inventory) -> 
 async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report) -> None:
     """Make one attempt at `up`: gather facts, plan, run the steps, and update the record and the user's files."""
     wanted = request.inventory
-    machines, has_revived = await _machines_with_certificates(request, by_key, report)
+    machines, has_revived = await _working_machines(request, by_key, report)
+    if request.dry_run and repairing.broken(machines):
+        repairing.preview(machines, report)
+        return
     shells = by_name(machines, by_key)
     own = plan.own_cluster(wanted, machines)
     recorded = own.record if own else record.Record()

@@ -43,3 +43,13 @@ def test_a_bare_word_is_a_folder_and_never_a_package_on_pypi(tmp_path: Path) -> 
     assert "there is no file or folder kybern" in refused.stderr
     (tmp_path / "kybern").mkdir()
     assert "./kybern" in dry_run(tmp_path, "kybern").stdout
+
+
+@pytest.mark.parametrize(
+    ("words", "error"), [([], "Kybern is not installed in"), (["--node"], "takes neither"), (["."], "takes neither")]
+)
+def test_a_repair_needs_an_installation_and_adds_nothing(tmp_path: Path, words: list[str], error: str) -> None:
+    environment = {**os.environ, "KYBERN_PREFIX": str(tmp_path)}
+    done = subprocess.run([SCRIPT, "--repair", *words], env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, list(tmp_path.iterdir())) == (1, [])
+    assert error in done.stderr

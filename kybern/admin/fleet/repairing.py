@@ -1,0 +1,62 @@
+"""Brings back machines whose Python has changed, as it does in an upgrade of the distribution.
+
+No command of Kybern starts there, so this client sends its own installer. The machine keeps its version of Kybern.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from kybern.admin.fleet import masters
+from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import PYTHON, Report, Shell, on_all
+from kybern.host import package_data
+
+_DOING = "rebuilding Kybern's environment, because its Python has changed"
+
+
+def broken(machines: Sequence[Machine]) -> list[Machine]:
+    """The members that need a repair. A machine that is no member yet gets one when Kybern is installed. Pure."""
+    return [machine for machine in machines if machine.member and machine.facts.has_changed_python]
+
+
+def preview(machines: Sequence[Machine], report: Report) -> None:
+    """End a dry run, which cannot ask these machines anything."""
+    for machine in broken(machines):
+        report(f"{machine.name}: would be {_DOING}")
+    report("Nothing was changed. Further steps can be planned only after that.")
+
+
+def daemons(machine: Machine) -> tuple[str, ...]:
+    """The kinds of daemons that a repair restarts, in dependency order. Pure."""
+    flags = machine.facts.flags
+    return tuple(kind for kind in ("store", "master", "node") if flags & {f"{kind}-enabled", f"{kind}-active"})
+
+
+async def repair(machines: Sequence[Machine], shells: Mapping[str, Shell], report: Report) -> None:
+    """Rebuild the environments of the broken machines, and restart their daemons.
+
+    Raises:
+        HostError: when that fails on a machine. Another run goes on from there.
+    """
+    files = {"deploy/install.sh": package_data.installer().read_bytes()}
+    restarted_masters: dict[str, tuple[str, ...]] = {}
+
+    async def rebuild(machine: Machine) -> None:
+        report(f"{machine.name}: {_DOING}")
+        lines = [f"python={PYTHON}", 'KYBERN_PREFIX="${python%/bin/python}" bash deploy/install.sh --repair']
+        # Without its address or a valid certificate, a daemon gets ready only after later steps.
+        is_stuck = machine.moves or machine.facts.has_invalid_certificate
+        lines += [f"systemctl restart {'--no-block ' if is_stuck else ''}kybern-{kind}" for kind in daemons(machine)]
+        await shells[machine.name].change("\n".join(lines), report, files)
+        if machine.is_master and not is_stuck:
+            restarted_masters[machine.name] = daemons(machine)
+
+    # Daemons run on until the machine reboots. Those restart in turn, so that the store keeps its quorum. The others
+    # start together, because a master serves only with a quorum.
+    running = [m for m in broken(machines) if ("store-active" if m.is_master else "node-active") in m.facts.flags]
+    await on_all(rebuild(machine) for machine in broken(machines) if machine not in running)
+    for machine in running:
+        if machine.is_master and restarted_masters:
+            await masters.until_serving(shells[min(restarted_masters)], restarted_masters)
+        await rebuild(machine)

@@ -1,0 +1,35 @@
+"""The order in which machines are repaired after a change of Python."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from unittest.mock import AsyncMock
+
+from kybern.admin.fleet import masters, repairing
+from kybern.admin.fleet.facts import Facts, Membership
+from kybern.admin.fleet.inventory import Host
+from kybern.admin.fleet.plan import Machine
+
+
+def master(name: str, *flags: str) -> Machine:
+    member = Membership("kybern", frozenset(), name, "master", "192.0.2.9", {})
+    facts = Facts(name, (), membership=member, flags=frozenset({"store-enabled", "master-enabled", *flags}))
+    return Machine(name, Host(name, "master"), facts)
+
+
+async def test_stopped_masters_start_together_before_running_ones_restart_in_turn(monkeypatch) -> None:
+    machines = [master(name, "python_changed", "store-active") for name in ("m1", "m2")]
+    machines += [master("m3", "python_changed"), master("m4", "python_changed"), master("m5")]
+    events = []
+
+    async def change(name: str, script: str, *_: object) -> None:
+        assert script.endswith("--repair\nsystemctl restart kybern-store\nsystemctl restart kybern-master")
+        events.append(f"+{name}")
+        await asyncio.sleep(0)
+        events.append(f"-{name}")
+
+    serving = AsyncMock(side_effect=lambda _, names: events.append(",".join(names)))
+    monkeypatch.setattr(masters, "until_serving", serving)
+    await repairing.repair(machines, {m.name: AsyncMock(change=partial(change, m.name)) for m in machines}, print)
+    assert " ".join(events) == "+m3 +m4 -m3 -m4 m3,m4 +m1 -m1 m3,m4,m1 +m2 -m2"

@@ -18,6 +18,7 @@ from kybern.pb.cri import (
     containerd_images_pb2_grpc,
     containerd_leases_pb2_grpc,
     containerd_snapshots_pb2_grpc,
+    containerd_tasks_pb2_grpc,
     runtime_pb2,
     runtime_pb2_grpc,
 )
@@ -61,6 +62,7 @@ class CriClient:
         self.runtime = runtime_pb2_grpc.RuntimeServiceStub(self._channel)
         self.images = runtime_pb2_grpc.ImageServiceStub(self._channel)
         self.containerd = containerd_events_pb2_grpc.EventsStub(self._channel)
+        self.tasks = containerd_tasks_pb2_grpc.TasksStub(self._channel)
         self.containers = containerd_containers_pb2_grpc.ContainersStub(self._channel)
         self.content = containerd_content_pb2_grpc.ContentStub(self._channel)
         self.image_records = containerd_images_pb2_grpc.ImagesStub(self._channel)

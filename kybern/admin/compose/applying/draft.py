@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from kybern.admin.compose.applying import container_data, keeping, pinning, registry_images, unchanged
+from msgspec import structs
+
+from kybern.admin.compose.applying import container_data, keeping, older_versions, pinning, registry_images, unchanged
 from kybern.admin.compose.applying.objects import ObjectName, name_of
 from kybern.admin.compose.applying.registry_images import Pins
 from kybern.admin.compose.applying.state import State
@@ -69,6 +71,14 @@ class Draft:
             self.settings = replace(self.settings, images=known)
             self.converted = convert(self.project, self.settings, self.namespace)
 
+    def keep_hostnames(self, hostnames: Mapping[str, str]) -> None:
+        """Take in the host names of the services that move in from Docker."""
+        if hostnames:
+            mounted = self.settings.mounted
+            record = structs.replace(mounted.record, hostnames={**mounted.record.hostnames, **hostnames})
+            self.settings = replace(self.settings, mounted=replace(mounted, record=record))
+            self.converted = convert(self.project, self.settings, self.namespace)
+
     def to_inspect(self, policy: str = "") -> tuple[ConvertedProject, dict[str, InspectedImage]]:
         """The chosen services with their images, and what is known of those. `policy` replaces their pull policies."""
         pinned, known, _ = self._pinned()
@@ -96,6 +106,9 @@ class Draft:
         for new in (document for document in fresh if name_of(document) in kept):
             if paths := several(list(unchanged.left_out(new, kept[name_of(new)]))):
                 notes.append(Note(name_of(new)[1], "volumes", f"it runs without {paths}, {_STAYS}", Weight.DATA))
+            if older_versions.extras_of(new).files and not older_versions.extras_of(kept[name_of(new)]).files:
+                text = f"its mounted files lack their modes and owners, {_STAYS}"
+                notes.append(Note(name_of(new)[1], "volumes", text, Weight.DATA))
         return replace(keeping.keeping(result, state, kept), notes=[*result.notes, *notes])
 
     def asked(self) -> list[Document]:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from kybern.version import build_of
 from tests.lab.machines import earlier, sites
 from tests.lab.machines.asking import ADMIN, until_ready, until_serving
 from tests.lab.machines.hosts import ROOT, Site, wait_for
@@ -62,7 +63,7 @@ def run_on_laptop(site: Site, source: Path, folder: Path, command: str) -> subpr
     return subprocess.run(site["m1"].outside(*words), capture_output=True, text=True, timeout=600, check=False)
 
 
-@pytest.mark.parametrize("release", [earlier.LATE_0_2, earlier.LATEST])
+@pytest.mark.parametrize("release", [earlier.LATE_0_2, earlier.VERSION_0_3, earlier.LATEST])
 def test_a_released_client_backs_up_restores_and_reboots(machines: Site, release: str, tmp_path: Path) -> None:
     (source := tmp_path / "source").mkdir()
     earlier.export(release, source)
@@ -77,7 +78,7 @@ def test_a_released_client_backs_up_restores_and_reboots(machines: Site, release
         machines["m1"].wait_until(ADMIN + "kubectl exec db-0 -- true")
         return machines["m1"](ADMIN + f"kubectl exec db-0 -- sh -ec '{script}'")
 
-    assert run_on_laptop(machines, source, tmp_path, "requests").returncode == 2, "this is not the released client"
+    assert build_of(source) in kybern("--version"), "this is not the released client"
     in_database(f"echo {release} >/data/rows")
     assert "cluster: backup" in kybern("backup run")
     kybern("backup check -n default")

@@ -127,8 +127,9 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
         run_script(m1, release)
     m1(ADMIN + "kubectl scale statefulset/archive --replicas=0")
     m1(f"{WAIT} pod/archive-0 --for=delete")
-    # Its sandbox may outlast the Pod.
-    wait_for(lambda: len(containers(n1)) == 2 * (len(PODS) - 1))
+    # Its sandbox may outlast the Pod. A script may have left a pod running.
+    pods = m1(ADMIN + "kubectl get pods --all-namespaces --output name").split()
+    wait_for(lambda: len(containers(n1)) == 2 * len(pods))
     visitor = start_site(m1, n1)
     running, states = containers(n1), pod_states(m1)
     # The agent may not have changed since the latest release.
@@ -141,8 +142,9 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
         m1.timed("kybern upgrade .", timeout=1000)
         until_serving(m1, 3)
 
-    # The agents of these releases close the sockets of DNS when they stop.
-    assert [failure for failure in visits.failures if "look-up" not in failure] == []
+    # Before 0.4.0, an agent closes the sockets of DNS when it stops.
+    dns_pauses = earlier.RELEASES.index(release) < earlier.RELEASES.index(earlier.VERSION_0_4)
+    assert [failure for failure in visits.failures if not (dns_pauses and "look-up" in failure)] == []
     assert installed_agent(m1) == installed_agent(n1) == current
     assert_installed(m1, "store", "master")
     assert_installed(n1, "node")
@@ -173,7 +175,7 @@ def test_an_upgrade_restarts_no_container_and_loses_no_byte(machines: Site, rele
         # The restore has replaced the pod.
         until_ready(m1, "database-0")
         assert shell("database-0", DESCRIBE) == data["database-0"]
-    for written_for in (earlier.LATEST, earlier.LATE_0_2):
+    for written_for in (earlier.VERSION_0_4, earlier.VERSION_0_3, earlier.LATE_0_2):
         run_script(m1, written_for)
     sites.assert_holds_virtual_address(m1)
     if release == earlier.LATEST:

@@ -37,6 +37,7 @@ AdminClient: TypeAlias = "GrpcClient | ObjectsClient"
 
 # A second apart.
 _MAX_RETRIES = 20
+_START_TIMEOUT = 180.0
 # A token for masters opens the whole cluster to whoever has it.
 NODE_TOKEN_TTL = timedelta(hours=24)
 MASTER_TOKEN_TTL = timedelta(hours=2)
@@ -45,6 +46,26 @@ MASTER_TOKEN_TTL = timedelta(hours=2)
 def new_token(*, master: bool = False, ttl: timedelta | None = None) -> Token:
     """A new token; `ttl` overrides the default lifetime."""
     return tokens.new(utc_now() + (ttl or (MASTER_TOKEN_TTL if master else NODE_TOKEN_TTL)), masters=master)
+
+
+async def wait_for_master(folder: Path) -> None:
+    """Wait for a master that was just started. On a slow machine, it lets systemd continue before it serves.
+
+    Raises:
+        UserError: when it refuses, or does not answer in time.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + _START_TIMEOUT
+    async with api_client(folder) as client:
+        while True:
+            try:
+                await client.list(resources.NAMESPACES)
+            except StatusError as error:
+                if error.code < 500 or loop.time() > deadline:
+                    raise
+                await asyncio.sleep(1)
+            else:
+                return
 
 
 async def store_token(folder: Path, join_token: Token) -> None:

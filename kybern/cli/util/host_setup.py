@@ -122,6 +122,7 @@ def join_instructions(layout: Layout, *, node: bool) -> list[str]:
     Raises:
         UserError: when it does not serve.
     """
+    run_with_spinner("waiting for the master", join_tokens.wait_for_master(layout.folder))
     lines = [f"It is running. For kubectl: export KUBECONFIG={layout.folder}/admin.kubeconfig"]
     for purpose, master in (("To add another master", True), ("To add a node", False)):
         join_token = join_tokens.new_token(master=master)

@@ -43,7 +43,7 @@ done
 if has kybern; then
   prefix=$(dirname "$(readlink -f "$(command -v kybern)")")/..
   # The same test as `stranded` in install.sh. Kybern does not start then, so its files have to tell the version.
-  packages=$("$prefix/bin/python" -I -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
+  packages=$prefix/lib/python$("$prefix/bin/python" --version | grep -o '3\.[0-9]*' | head -n 1)/site-packages
   info=$(ls -t "$prefix"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER | sed -n '1s|/INSTALLER$||p')
   if [ -f "$prefix/pyvenv.cfg" ] && [ -n "$info" ] && ! compgen -G "$packages/kybern-*.dist-info/INSTALLER" >/dev/null; then
     echo "flag python_changed"

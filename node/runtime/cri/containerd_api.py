@@ -44,7 +44,7 @@ async def main_process(client: CriClient, container_id: str) -> Process:
     """The main process of a container that runs. Raises ContainerRuntimeError."""
     request = GetRequest(container_id=container_id)
     with client.translate_errors():
-        return (await client.tasks.Get(request, metadata=_NAMESPACE, timeout=REQUEST_TIMEOUT)).process
+        return (await client.tasks.Get(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)).process
 
 
 async def delete_process(client: CriClient, container_id: str, exec_id: str) -> None:

@@ -167,6 +167,7 @@ nav:
       - design/benchmarks.md
       - design/api-machinery.md
       - design/apiserver.md
+      - design/applications.md
       - design/backups.md
       - design/clocks.md
       - design/compare.md

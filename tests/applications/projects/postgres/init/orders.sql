@@ -1,0 +1,1 @@
+CREATE TABLE orders (number integer PRIMARY KEY, shipped boolean DEFAULT false);

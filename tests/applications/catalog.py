@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
+
+import yaml
 
 from tests.applications import images
 from tests.applications.clients import Client, Shop, WordPress
@@ -22,6 +26,25 @@ class Application:
     # A shell script that makes the files which git cannot hold.
     prepare: str = ""
     fail_over: Callable[[Site], None] | None = None
+    # Does in the project's folder what the output of a move advises, and returns the advised options of `up`.
+    follow_advice: Callable[[str, Path], list[str]] | None = None
+
+
+def _override(folder: Path, services: Mapping[str, object]) -> None:
+    (folder / "compose.override.yaml").write_text(yaml.safe_dump({"services": services}))
+
+
+def _follow_redis_advice(output: str, folder: Path) -> list[str]:
+    if "endpoint_mode: dnsrr" in output:
+        _override(folder, {name: {"deploy": {"endpoint_mode": "dnsrr"}} for name in ("redis-1", "redis-2")})
+    option = "--mount ./sentinel.conf=data"
+    return option.split() if option in output else []
+
+
+def _follow_rabbitmq_advice(output: str, folder: Path) -> list[str]:
+    if advice := re.search(r"""hostname: ["']?([\w-]+)""", output):
+        _override(folder, {"rabbitmq": {"hostname": advice[1]}})
+    return []
 
 
 def _swap_redis_roles(site: Site) -> None:
@@ -49,8 +72,15 @@ APPLICATIONS = {
             "wordpress", {"db": images.MARIADB, "web": images.WORDPRESS}, WordPress(), "install -d -o 33 -g 33 uploads"
         ),
         Application("postgres", {"db": images.POSTGRES, "web": images.SHOP}, prepare=_KEYS),
-        Application("redis", {"redis-1": images.REDIS, "web": images.SHOP}, fail_over=_swap_redis_roles),
-        Application("rabbitmq", {"rabbitmq": images.RABBITMQ, "web": images.SHOP}),
+        Application(
+            "redis",
+            {"redis-1": images.REDIS, "web": images.SHOP},
+            fail_over=_swap_redis_roles,
+            follow_advice=_follow_redis_advice,
+        ),
+        Application(
+            "rabbitmq", {"rabbitmq": images.RABBITMQ, "web": images.SHOP}, follow_advice=_follow_rabbitmq_advice
+        ),
         Application("patroni", {"patroni1": images.PATRONI, "web": images.SHOP}),
     )
 }

@@ -42,8 +42,8 @@ class Terminal:
     variables: dict[str, str]
     transcript: TextIO
 
-    def __call__(self, *words: str | Path, stdin: bytes = b"", check: bool = True) -> str:
-        """A command's standard output. Raises CommandError if it fails and `check` is on."""
+    def __call__(self, *words: str | Path, stdin: bytes = b"", check: bool = True, with_errors: bool = False) -> str:
+        """A command's output. Raises CommandError if it fails and `check` is on."""
         line = shlex.join([Path(words[0]).name, *map(str, words[1:])])
         print(f"{time.strftime('%X')} $ {line}", file=self.transcript, flush=True)
         limited = ["timeout", "--foreground", "--verbose", "--kill-after=10", str(_COMMAND_TIMEOUT), *words]
@@ -53,7 +53,7 @@ class Terminal:
         print(output + errors, file=self.transcript, flush=True)
         if done.returncode and check:
             raise CommandError(f"`{line}` exited with {done.returncode}: {(errors or output).strip()[-1500:]}")
-        return output
+        return output + errors if with_errors else output
 
 
 @dataclass(frozen=True)
@@ -71,6 +71,10 @@ class Site(ABC):
 
     def compose(self, *words: str, check: bool = True) -> str:
         return self.terminal(*self.program, *words, check=check)
+
+    def preview(self) -> str:
+        """What a dry run of `up` prints."""
+        return self.terminal(*self.program, "up", "--detach", "--dry-run", check=False, with_errors=True)
 
     def describe(self) -> None:
         """Write the project's state and logs into the transcript."""
@@ -94,8 +98,8 @@ class Site(ABC):
         """Kill every process of every host, and start the hosts again."""
 
     @abstractmethod
-    def move_out(self, home: DockerHost) -> None:
-        """Stop the project, and leave its data where `up` finds it at home."""
+    def move_out(self, home: DockerHost) -> str:
+        """Stop the project, and leave its data where `up` finds it at home. Returns what was printed."""
 
 
 class DockerHost(Site):
@@ -116,8 +120,8 @@ class DockerHost(Site):
         self.terminal("tar", "--extract", "--absolute-names", "--file=../backup.tar")
         self.compose("start")
 
-    def move_out(self, home: DockerHost) -> None:
-        self.compose("stop")
+    def move_out(self, home: DockerHost) -> str:
+        return self.compose("stop")
 
     def reboot(self) -> None:
         faults.power_off(self.lab, _HOST)
@@ -151,10 +155,10 @@ class Cluster(Site):
     def restore(self) -> None:
         self.kybern("backup", "volume", "restore", "--overwrite", self._namespace, *self._claims())
 
-    def move_out(self, home: DockerHost) -> None:
+    def move_out(self, home: DockerHost) -> str:
         # The containers from before the move would keep their old anonymous volumes.
         home.compose("down")
-        self.compose("move-out", "--set-aside")
+        return self.terminal(*self.program, "move-out", "--set-aside", with_errors=True)
 
     def reboot(self) -> None:
         for host in self.lab.hosts:

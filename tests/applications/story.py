@@ -67,7 +67,7 @@ class Story:
     def move_in(self, target: Site) -> Outcome:
         def action() -> None:
             self.home.compose("stop")
-            self._up(target)
+            self._up(target, None if target is self.home else target.preview)
 
         return self.step("move in", action)
 
@@ -92,8 +92,8 @@ class Story:
 
     def move_out(self) -> Outcome:
         def action() -> None:
-            self.site.move_out(self.home)
-            self._up(self.home)
+            output = self.site.move_out(self.home)
+            self._up(self.home, lambda: output)
 
         return self.step("move out", action)
 
@@ -117,12 +117,14 @@ class Story:
             self.site.describe()
         return outcome
 
-    def _up(self, site: Site) -> None:
+    def _up(self, site: Site, advice: Callable[[], str] | None = None) -> None:
         for image in self.application.services.values():
             site.load(image, self._tag)
         (site.terminal.folder / ".env").write_text(f"TAG={self._tag}\n")
+        follow = self.application.follow_advice
+        options = follow(advice(), site.terminal.folder) if follow and advice else []
         self.site, self.writer.address = site, site.address
-        site.compose("up", "--detach", "--wait")
+        site.compose("up", "--detach", "--wait", *options)
 
     def _wait_for_writes(self) -> None:
         writer, start = self.writer, self.writer.current

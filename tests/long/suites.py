@@ -57,6 +57,11 @@ _LAB = ("run", "test")
 _LAB_WITH_TOOLS = (*_LAB, "slow")
 _WRITERS = "python -m tests.fault.replication --masters 1 --workload writers --slow-disks --devices"
 
+
+def _on_both_runtimes(command: str) -> str:
+    return f"{command} --runtime containerd && {command} --runtime docker"
+
+
 SUITES = (
     Suite(
         "compose",
@@ -270,9 +275,9 @@ SUITES = (
     ),
     Suite(
         "compare-compose",
-        "generated Compose projects against Docker Compose",
-        full="python -m tests.compare.compose",
-        smallest="python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --seed 21",
+        "generated Compose projects against Docker Compose, on both runtimes",
+        full=_on_both_runtimes("python -m tests.compare.compose"),
+        smallest=_on_both_runtimes("python -m tests.compare.compose --count 1 --stories 1 --sequences 1 --seed 21"),
         purposes=_LAB_WITH_TOOLS,
         programs=("micromamba",),
     ),
@@ -353,9 +358,9 @@ SUITES = (
     ),
     Suite(
         "conformance",
-        "Kubernetes' own end-to-end suite, which is built first",
-        full="python -m tests.e2e",
-        smallest="python -m tests.e2e --focus 'Pods should be submitted and removed'",
+        "Kubernetes' own end-to-end suite, which is built first, on both runtimes",
+        full=_on_both_runtimes("python -m tests.e2e"),
+        smallest=_on_both_runtimes("python -m tests.e2e --focus 'Pods should be submitted and removed'"),
         purposes=("run", "conformance"),
     ),
     Suite(

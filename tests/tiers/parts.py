@@ -107,12 +107,19 @@ _ON_ETCD = Part(
     {"KYBERN_TEST_STORE": "etcd"},
     needs=("lab", "etcd"),
 )
+# A new machine gets containerd, and the other parts of the core run on Docker.
+_ON_CONTAINERD = Part(
+    "on-containerd",
+    ("pytest", "tests/lab/runtime/test_image_mounts.py", "tests/lab/cluster/test_compose_verbs.py"),
+    {"KYBERN_TEST_CLUSTER_RUNTIME": "containerd"},
+    needs=("lab",),
+)
 
 TIERS = {
     "lint": [*_STYLE, *_TYPES],
     "check": [*_STYLE, *_TYPES, *map(_tests, _UNIT)],
     "quick": [*_STYLE, *_TYPES, *map(_tests, _QUICK_ORDER), _SITE],
-    "core": [*map(_tests, _CORE)],
-    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), _ALL_EXAMPLES, _ON_ETCD],
+    "core": [*map(_tests, _CORE), _ON_CONTAINERD],
+    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), _ALL_EXAMPLES, _ON_ETCD, _ON_CONTAINERD],
 }
 PARTS = {part.name: part for tier in TIERS.values() for part in tier}

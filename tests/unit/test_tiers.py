@@ -26,8 +26,9 @@ def runs(part, file, *, slow):
 
 @pytest.mark.parametrize("slow", [False, True])
 def test_every_test_file_is_in_exactly_one_part(slow):
-    # These two repeat tests of other parts under other conditions.
-    parts = [part for part in TIERS["quick"] + TIERS["slow"] if part.name not in ("on-etcd", "all-examples")]
+    # These repeat tests of other parts under other conditions.
+    repeating = ("on-etcd", "on-containerd", "all-examples")
+    parts = [part for part in TIERS["quick"] + TIERS["slow"] if part.name not in repeating]
     files = [file.relative_to(ROOT) for file in ROOT.glob("tests/**/test_*.py")]
     assert files
     assert [file for file in files if sum(runs(part, file, slow=slow) for part in parts) != 1] == []

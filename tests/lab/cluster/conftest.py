@@ -4,7 +4,8 @@ Its timings are patient, so that a busy machine loses no node and no leader. Tes
 such a loss. They run last, and share a second cluster, which has the default timings.
 
 With KYBERN_TEST_STORE=etcd the masters run on Debian's etcd, and all of it must hold as well, except for the test of
-`kybern store join`: leave that out with `-k "not disk_is_lost"`.
+`kybern store join`: leave that out with `-k "not disk_is_lost"`. With KYBERN_TEST_CLUSTER_RUNTIME=containerd the
+nodes have no Docker.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ class SharedCluster:
             self.close()
             self._command = command
             timings = () if failover else PATIENT
-            command("up", "--masters", "3", "--nodes", "2", "--store", chosen_store(), *timings, timeout=300)
+            runtime = os.environ.get("KYBERN_TEST_CLUSTER_RUNTIME") or state.DOCKER
+            choices = ("--store", chosen_store(), "--runtime", runtime, *timings)
+            command("up", "--masters", "3", "--nodes", "2", *choices, timeout=300)
             self._cluster = Cluster(command, state.open_lab(Names(command.name)), ensure_kubectl())
         return self._cluster
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 from lab.environment import environment
 from tests.lab.cluster.clusters import Cluster
+from tests.lab.engine import engine
 
 FILE = """
 name: verbs
@@ -19,9 +23,15 @@ volumes: {data: }
 """
 
 
-def test_commands_get_their_streams_users_and_volumes(cluster: Cluster, tmp_path: Path) -> None:
+@pytest.fixture
+def docker() -> Iterator[str]:
+    """The endpoint of the Docker on the user's computer. The nodes may have none."""
+    with engine() as own:
+        yield own.endpoint
+
+
+def test_commands_get_their_streams_users_and_volumes(cluster: Cluster, docker: str, tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(FILE)
-    docker = f"unix://{cluster.lab.run_folder / cluster.lab.file.nodes[0] / 'docker.sock'}"
     variables = {**os.environ, **environment(cluster.lab), "DOCKER_HOST": docker}
 
     def compose(*words: str, given: bytes = b"", code: int = 0) -> bytes:

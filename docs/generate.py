@@ -31,7 +31,8 @@ from kybern.bootstrap.cluster_file import ClusterFile
 from kybern.cli.help import pages as help_pages
 from kybern.cli.help import rendering
 from kybern.cli.main import application
-from kybern.config.models import MasterConfig, NodeConfig, StoreConfig
+from kybern.config.models import Cluster, MasterConfig, NodeConfig, StoreConfig
+from kybern.config.new_cluster import NEW_SETTINGS
 from lab.main import app as lab_application
 
 REFERENCE = Path(__file__).parent / "reference"
@@ -53,7 +54,8 @@ reserved: {memory: 1Gi, cpu: 500m}
 ```
 
 Change the settings under [`cluster`](#cluster) with [`kybern config set`](settings.md), and leave out that prefix:
-`kybern config set acme.email=admin@example.org`."""
+`kybern config set acme.email=admin@example.org`. Some have two defaults: a new cluster gets the first, and a cluster
+that is older than the setting keeps the second."""
 _COMMANDS_INTRO = """\
 Every command takes `--help`, which also shows examples. `--kubeconfig`, `--context` and `-n` may come before the name
 of a command that takes them. `kybern` manages a cluster; systemd runs the daemons
@@ -165,7 +167,7 @@ def _settings(heading: str, struct: types.StructType, prefix: str, nested: list[
         (
             f"`{field.encode_name}`",
             _type_name(field.type, prefix + field.encode_name, nested),
-            _default(field),
+            _default(struct.cls, field),
             comments[field.name],
         )
         for field in struct.fields
@@ -207,11 +209,14 @@ def _number(info: types.IntType | types.FloatType) -> str:
     return f"{'integer' if isinstance(info, types.IntType) else 'number'} {', '.join(bounds)}".strip()
 
 
-def _default(field: types.Field) -> str:
+def _default(model: type, field: types.Field) -> str:
     if field.required:
         return "required"
     value = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-    return f"`{json.dumps(_plain(value))}`"
+    text = f"`{json.dumps(_plain(value))}`"
+    if model is Cluster and field.name in NEW_SETTINGS:
+        return f"`{json.dumps(_plain(NEW_SETTINGS[field.name]))}`; if the file lacks it, {text}"
+    return text
 
 
 def _plain(value: object) -> object:

@@ -19,8 +19,6 @@ from kybern.api.syntax import ip
 from kybern.config import changes, paths, settings, validation, yaml_file
 from kybern.config.loading import to_builtins
 from kybern.config.models import (
-    NEW_IMAGE_KEEP_LAST,
-    NEW_LEFTOVER_DAYS,
     OMIT_DEFAULT,
     Cluster,
     CriRuntime,
@@ -32,6 +30,7 @@ from kybern.config.models import (
     StoreConfig,
     Tls,
 )
+from kybern.config.new_cluster import NEW_SETTINGS
 from kybern.config.validation import MAX_MASTER_NAME_LENGTH
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
@@ -280,18 +279,7 @@ def parse_settings(pairs: Sequence[str], base: Cluster | None = None, **override
     Raises:
         UserError: for an unknown field or a value that breaks its rule.
     """
-    # A file without these fields is an older cluster's, which keeps the laxer defaults.
-    new = {
-        "trusted_networks": [],
-        "volume_backup_pause": "auto",
-        "tenant_placement": "strict",
-        "pod_confinement": "docker",
-        "max_token_ttl": 365 * 86_400.0,
-        "image_keep_last": NEW_IMAGE_KEEP_LAST,
-        "leftover_days": NEW_LEFTOVER_DAYS,
-        "public_addresses": "auto",
-    }
-    values: dict[str, Any] = new if base is None else to_builtins(base)
+    values: dict[str, Any] = dict(NEW_SETTINGS) if base is None else to_builtins(base)
     values |= {k: v for k, v in overrides.items() if v is not None}
     for pair in pairs:
         field, sign, value = pair.partition("=")

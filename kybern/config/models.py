@@ -232,7 +232,7 @@ class Cluster(_Config):
     # addresses. Empty: another program assigns them.
     load_balancer_addresses: list[str] = msgspec.field(default_factory=lambda: [NODES_OWN])
     # With `auto`, a public IPv4 address on a node's interface is its ExternalIP, and load balancers answer there. With
-    # `never` they do not. `undecided` is `never` with a warning. `kybern init` gives a new cluster `auto`.
+    # `never` they do not. `undecided` is `never` with a warning.
     public_addresses: Annotated[Literal["auto", "never", "undecided"], OMIT_DEFAULT] = "undecided"
     # Public IPv4 addresses by node, instead of those on its interfaces: `{n1: 203.0.113.7}`. `none` gives a node none.
     # They apply whatever `public_addresses` says. An empty value withdraws an entry of the masters' files.
@@ -280,26 +280,23 @@ class Cluster(_Config):
     # Where and when volumes are backed up.
     volume_backup: Annotated[VolumeBackup, OMIT_DEFAULT] = msgspec.field(default_factory=VolumeBackup)
     # With `auto`, a pod that writes during a backup is paused for at most 10 s, so that the backup is consistent.
-    # `kybern init` gives a new cluster `auto`.
     volume_backup_pause: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "never"
     # With `strict`, a tenant's restore or import uses only nodes that are known to be open to the namespace's pods.
-    # With `lenient`, it uses all that are not known to be closed. `kybern init` gives a new cluster `strict`.
+    # With `lenient`, it uses all that are not known to be closed.
     tenant_placement: Annotated[Literal["strict", "lenient"], OMIT_DEFAULT] = "lenient"
     # With `docker`, a pod that names no seccomp profile gets the runtime's default one, as with the kubelet's
     # `seccompDefault`, and on containerd needs no root for ports below 1024. Its limit on open files is at most
-    # 1,048,576. With `runtime`, each runtime decides. `undecided` is `runtime` with a warning. `kybern init` gives a
-    # new cluster `docker`.
+    # 1,048,576. With `runtime`, each runtime decides. `undecided` is `runtime` with a warning.
     pod_confinement: Annotated[Literal["docker", "runtime", "undecided"], OMIT_DEFAULT] = "undecided"
     # The longest life of a requested token, at least an hour; longer requests are shortened. 0 sets no maximum.
-    # `kybern init` gives a new cluster a year. Token Secrets and a pod's default token last as long as their object.
+    # Token Secrets and a pod's default token last as long as their object.
     max_token_ttl: Annotated[float, msgspec.Meta(ge=0, le=1 << 32), OMIT_DEFAULT] = 0.0
-    # How many of each repository's newest pushed images stay although nothing names them. 5000 keeps all, and
-    # `kybern init` gives a new cluster 10.
+    # How many of each repository's newest pushed images stay although nothing names them. 5000 keeps all.
     image_keep_last: Annotated[int, msgspec.Meta(ge=1, le=MAX_IMAGES), OMIT_DEFAULT] = MAX_IMAGES
     # How long an older pushed image stays after the last workload has stopped using it.
     image_ttl: Annotated[float, msgspec.Meta(ge=0, le=1e9), OMIT_DEFAULT] = 259_200.0
     # For how many days the backups of a deleted namespace or claim stay, and a user whose kubeconfig has expired.
-    # 36500 keeps them, and `kybern init` gives a new cluster 90.
+    # 36500 keeps them.
     leftover_days: Annotated[int, msgspec.Meta(ge=1, le=KEEP_LEFTOVERS), OMIT_DEFAULT] = KEEP_LEFTOVERS
     # Who is told when something is wrong.
     alerts: Annotated[Alerts, OMIT_DEFAULT] = msgspec.field(default_factory=Alerts)
@@ -308,8 +305,7 @@ class Cluster(_Config):
     # An unused IPv4 address of the masters' network, at which one working master serves the API. Empty for none.
     virtual_address: Annotated[str, OMIT_DEFAULT] = ""
     # The networks whose machines may reach pods and cluster IPs by routing to a node, and use a node as a router:
-    # `[192.168.1.0/24]`. `kybern init` and `kybern up` write an empty list. The default, every network, is for
-    # clusters whose files lack this setting.
+    # `[192.168.1.0/24]`.
     trusted_networks: Annotated[list[str], OMIT_DEFAULT] = msgspec.field(default_factory=lambda: ["0.0.0.0/0", "::/0"])
     # Whether this cluster was restored from a backup and does not replace the original yet. `kybern backup restore`
     # sets it, and `kybern backup take-over` ends it.

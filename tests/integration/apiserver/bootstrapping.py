@@ -9,6 +9,7 @@ from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BIN
 from kybern.client.memory_store import MemoryStore
 from kybern.client.store import Compare, Put, Target
 from kybern.clock import LoopClock
+from kybern.config.new_cluster import new_cluster
 from master.apiserver.bootstrap.controller import BootstrapController
 from master.apiserver.local_client import LocalClient
 from master.apiserver.server import ApiServer
@@ -45,7 +46,9 @@ async def _default_roles() -> list[Put]:
     if not _stored_roles:
         store = MemoryStore()
         # No test has this seed, so none makes the same UIDs again.
-        async with ApiServer(store, clock=_StoppedClock(), rng=Random("default roles")) as server:
+        async with ApiServer(
+            store, cluster=new_cluster(), clock=_StoppedClock(), rng=Random("default roles")
+        ) as server:
             await _make(server)
         prefixes = tuple(map(resource_prefix, (CLUSTER_ROLES, CLUSTER_ROLE_BINDINGS, ROLES, ROLE_BINDINGS)))
         stored = (await store.range(b"", b"\0")).items

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,9 @@ from kybern.client.objects import ObjectsClient
 from kybern.document import Document
 from tests.integration.control.served import ServedWorld, serving
 from tests.integration.rest.serving import serve
+
+# The options of `kybern compose up`. A test of `kybern apply --compose` asks for it with `like_up=False`.
+up_options = partial(ApplyOptions, like_up=True)
 
 
 @dataclass
@@ -52,14 +56,17 @@ class Shop:
         file, self.said = self.folder / "compose.yaml", ""
         file.write_text(f"services:\n  {name}: {{image: a, stop_grace_period: 1s, {service}}}\n{rest}")
         with user_errors():
-            applier = Applier(self.client, options or ApplyOptions(), self)
+            applier = Applier(self.client, options or up_options(), self)
             await applier.apply(load(LoadOptions([file], name="shop")), ConvertOptions(**settings))
 
     async def roll_back(self) -> None:
-        await Applier(self.client, ApplyOptions(), self).roll_back()
+        await Applier(self.client, up_options(), self).roll_back()
 
-    async def delete(self, *, volumes: bool = True) -> None:
-        await delete_project(self.client, volumes=volumes, report=self.line)
+    async def delete(self, *, volumes: bool = True, like_down: bool = True) -> None:
+        """`kybern compose down` beside the last file, or else `kybern delete --compose`."""
+        file = self.folder / "compose.yaml"
+        project = load(LoadOptions([file], name="shop")) if like_down and file.exists() else None
+        await delete_project(self.client, volumes=volumes, report=self.line, project=project, like_down=like_down)
 
     def read(self, resource: Resource, name: str) -> Document:
         return self.world.client.read(resource, name, "shop" if resource.namespaced else "") or {}

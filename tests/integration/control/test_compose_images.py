@@ -8,13 +8,12 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying.objects import RESOURCES
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.service import anonymous
 from kybern.api import resources
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, open_shop, up_options
 
 OLDER_NODE = {"metadata": {"name": "old"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
@@ -32,11 +31,11 @@ async def test_an_images_volume_gets_a_claim_unless_a_container_has_its_data(sho
     assert "deployment/db unchanged" in shop.said
     as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
     await shop.client.api.patch(resources.DEPLOYMENTS, "db", as_released, "shop")
-    await shop.apply("", options=ApplyOptions(force=True))
+    await shop.apply("", options=up_options(force=True))
     assert "deployment/db unchanged" in shop.said
     with pytest.raises(UserError, match="only the running container has the data in /db"):
         await shop.apply("command: new")
-    await shop.apply("command: new", options=ApplyOptions(force=True))
+    await shop.apply("command: new", options=up_options(force=True))
     assert shop.claims() == {"/db": anonymous.claim_name("db", "/db")}
 
 
@@ -98,7 +97,7 @@ async def test_a_rollback_does_not_replace_a_container_that_an_older_node_kept_u
     await shop.apply(service)
     await shop.apply(service, "  extra: {image: b, stop_grace_period: 1s}")
     await shop.roll_back()
-    await shop.apply(f"{service}, command: new", options=ApplyOptions(force=True))
+    await shop.apply(f"{service}, command: new", options=up_options(force=True))
     with pytest.raises(BlockedError) as blocked:
         await shop.roll_back()
     assert any("may have a VOLUME" in note.text for note in blocked.value.notes)

@@ -9,14 +9,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying import pinning
 from kybern.admin.compose.applying.objects import CLAIM, RESOURCES
 from kybern.admin.compose.applying.status import project_status
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, open_shop, up_options
 from tests.waiting import eventually_async
 
 
@@ -34,7 +33,7 @@ async def test_a_checkout_without_the_file_of_a_secret_or_config_changes_nothing
     await shop.apply(*project)
     for name in files:
         (shop.folder / name).unlink()
-    await shop.apply(*project, ApplyOptions(dry_run=True))
+    await shop.apply(*project, up_options(dry_run=True))
     assert "Nothing would change." in shop.said
     assert shop.said.count("keeps the contents") == 3
 
@@ -89,7 +88,7 @@ async def test_status_shows_every_way_in_and_the_services_that_an_apply_did_not_
     ports = "ports: ['127.0.0.1:81:80', {target: 80, published: 82, mode: host}], x-kybern: {https: a.example.org}"
     waiting = "  web: {image: a, depends_on: {db: {condition: service_completed_successfully}}}"
     with pytest.raises(UserError, match="stops before web"):
-        await shop.apply(ports, waiting, ApplyOptions(timeout=0))
+        await shop.apply(ports, waiting, up_options(timeout=0))
     db, web = await project_status(shop.client, [])
     assert (db.ports, db.hosts) == (["127.0.0.1:81:80", "82:80"], ["a.example.org"])
     assert (web.service, web.state) == ("web", State.WAITING)

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Applier, ApplyOptions
+from kybern.admin.compose.apply import Applier
 from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.applying.status import find_services
@@ -23,7 +23,7 @@ from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.errors import forbidden
 from kybern.cli.util.compose_logs import ServicePrinter, stay
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, open_shop, up_options
 
 WEB = "  web: {image: b, stop_grace_period: 1s, depends_on: [db], deploy: {replicas: %d}}\n"
 
@@ -98,10 +98,10 @@ async def test_rm_takes_only_what_is_stopped_and_no_volume(shop: Shop) -> None:
 
 async def test_what_was_prepared_for_a_run_is_no_orphan(shop: Shop) -> None:
     web = "  web: {image: b, environment: {PASSWORD: secret}}"
-    await shop.apply("", web, ApplyOptions(services=["web"], idle=["web"], like_up=True))
-    await shop.apply("", web.replace("{image", "{profiles: [x], image"), ApplyOptions(prune=True, like_up=True))
+    await shop.apply("", web, up_options(services=["web"], idle=["web"]))
+    await shop.apply("", web.replace("{image", "{profiles: [x], image"), up_options(prune=True))
     assert "removed" not in shop.said
-    await shop.apply("", "", ApplyOptions(prune=True, like_up=True))
+    await shop.apply("", "", up_options(prune=True))
     assert "secret/web-environment removed" in shop.said
 
 
@@ -113,11 +113,11 @@ async def test_the_job_of_a_scheduled_task_is_not_taken_for_its_service(shop: Sh
 
 
 async def test_an_attached_up_of_a_task_runs_it_each_time_and_leaves_its_dependency_running(shop: Shop) -> None:
-    await shop.apply("", "  init: {image: b, restart: 'no', depends_on: [db]}", ApplyOptions(services=["db"]))
+    await shop.apply("", "  init: {image: b, restart: 'no', depends_on: [db]}", up_options(services=["db"]))
     project, runs = load(LoadOptions([shop.folder], name="shop")), set()
     printer = ServicePrinter(timestamps=False, coloured=False, prefix=False)
     for named in (["init"], ["init"], []):
-        await Applier(shop.client, ApplyOptions(services=named, like_up=True), shop).apply(project, ConvertOptions())
+        await Applier(shop.client, up_options(services=named), shop).apply(project, ConvertOptions())
         while not has_ended(job := shop.read(RESOURCES["Job"], "init")):
             for pod in await shop.client.all("Pod", f"{naming.SERVICE}=init"):
                 ended = {"name": "init", "image": "b", "imageID": "", "ready": False, "restartCount": 0}
@@ -137,7 +137,7 @@ async def test_tasks_are_suspended_until_their_own_service_starts(shop: Shop) ->
     db, web = "x-kybern: {schedule: {dump: {at: '0 3 * * *', command: dump}}}", "  web: {image: b}"
     await shop.apply(db, web)
     await Lifecycle(shop.client, shop).stop(Scope(["db"]))
-    await shop.apply(db, web, ApplyOptions(services=["web"]))
+    await shop.apply(db, web, up_options(services=["web"]))
     assert spec(shop, "CronJob", "db-dump")["suspend"]
     await shop.apply(db, web)
     assert not spec(shop, "CronJob", "db-dump")["suspend"]
@@ -151,7 +151,7 @@ async def test_down_with_volumes_spares_what_docker_spares(
     rest = "  tool: {image: c, volumes: ['dumps:/a', /b]%s}\n"
     rest += "volumes: {own: , dumps: , bound: {driver_opts: {type: none, o: bind, device: ./bound}}}"
     monkeypatch.setattr("kybern.admin.compose.applying.copying.fill", AsyncMock(return_value=[]))
-    options = ApplyOptions(services=["tool"], idle=["tool"], like_up=True)
+    options = up_options(services=["tool"], idle=["tool"])
     await shop.apply(db, rest % "", options)
     await shop.apply(db, rest % ", profiles: [tools]", https=HttpsChoices((Site("db", "shop.example"),)))
     lifecycle = Lifecycle(shop.client, shop)
@@ -174,7 +174,9 @@ async def test_down_with_volumes_spares_what_docker_spares(
 async def test_the_earlier_delete_removes_the_namespace_and_needs_no_right_to_pods(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await shop.apply("expose: [80]", WEB % 1, https=HttpsChoices((Site("db", "shop.example"),)))
+    await shop.apply(
+        "expose: [80]", WEB % 1, up_options(like_up=False), https=HttpsChoices((Site("db", "shop.example"),))
+    )
     listed = ProjectClient.all
 
     async def without_pods(client: ProjectClient, kind: str, labels: str = "") -> Any:
@@ -184,7 +186,7 @@ async def test_the_earlier_delete_removes_the_namespace_and_needs_no_right_to_po
 
     with monkeypatch.context() as patched:
         patched.setattr(ProjectClient, "all", without_pods)
-        await shop.delete(volumes=False)
+        await shop.delete(volumes=False, like_down=False)
     assert ("are forgotten" in shop.said, shop.has(RESOURCES["Namespace"], "shop")) == (True, False)
 
 
@@ -210,5 +212,5 @@ async def test_stop_ends_a_running_task_and_down_the_commands_of_a_service(shop:
 async def test_up_of_one_service_leaves_the_password_of_anothers_share(shop: Shop) -> None:
     rest = "  web: {image: b}\nvolumes: {v: {driver_opts: {type: cifs, device: //nas/v, o: 'user=u,password=%s'}}}"
     await shop.apply("volumes: ['v:/v']", rest % "old")
-    await shop.apply("volumes: ['v:/v']", rest % "new", ApplyOptions(services=["web"], like_up=True))
+    await shop.apply("volumes: ['v:/v']", rest % "new", up_options(services=["web"]))
     assert shop.read(RESOURCES["Secret"], "smb-v-shop")["data"]["password"] == "b2xk"

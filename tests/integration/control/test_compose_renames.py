@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying import copying
 from kybern.admin.compose.applying.objects import ProjectClient
 from kybern.admin.compose.https_choices import HttpsChoices, Site
@@ -17,7 +16,7 @@ from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.document import Document
 from kybern.errors import UserError
-from tests.integration.control.compose_shop import Shop, open_shop
+from tests.integration.control.compose_shop import Shop, open_shop, up_options
 from tests.waiting import eventually_async
 
 PROJECT = ("volumes: ['data:/data'], expose: [80]", "volumes: {data: }")
@@ -41,7 +40,7 @@ async def test_a_renamed_service_starts_when_the_old_one_is_gone(shop: Shop, mon
     monkeypatch.setattr(ProjectClient, "apply", watched)
     with pytest.raises(UserError, match=r"(?s)nothing was changed.*--rename db=database"):
         await shop.apply(*PROJECT, name="database")
-    await shop.apply(*PROJECT, ApplyOptions(renames={"db": "database"}), name="database")
+    await shop.apply(*PROJECT, up_options(renames={"db": "database"}), name="database")
     assert "No longer in the file" not in shop.said
     (ingress,) = shop.world.client.all(resources.INGRESSES)
     assert ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"].startswith("database")
@@ -64,6 +63,6 @@ async def test_what_was_copied_is_remembered_without_the_namespace(shop: Shop, m
     await eventually_async(lambda: not shop.read(resources.NAMESPACES, "shop"), "the namespace is gone")
     with pytest.raises(UserError, match="shop_data, which was copied before"):
         await shop.apply(*service)
-    await shop.apply(*service, ApplyOptions(with_data=False))
+    await shop.apply(*service, up_options(with_data=False))
     records = [each for each in shop.world.client.all(resources.CONFIG_MAPS) if "mounts.json" in each.get("data", ())]
     assert [each["metadata"]["namespace"] for each in records] == ["shop"]

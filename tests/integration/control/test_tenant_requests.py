@@ -23,7 +23,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, SELECTED_NOD
 from kybern.client.controller import ControllerContext
 from kybern.client.informer import Informers
 from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster
+from kybern.config.new_cluster import new_cluster
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.problems import PROBLEMS, Problems
 from master.apiserver.local_client import LocalClient
@@ -98,7 +98,7 @@ async def team(placement: Any = "strict") -> AsyncIterator[Team]:
         own, client = Team(world), LocalClient(world.server.handlers, users.CONTROLLERS)
         role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}
         await own.create("RoleBinding", "default", roleRef=role, subjects=[{"kind": "User", "name": TENANT.name}])
-        settings = LiveSettings(Cluster(tenant_placement=placement))
+        settings = LiveSettings(new_cluster(tenant_placement=placement))
         context = ControllerContext(client, Informers(client), clock=world.clock, live=settings)
         token = PROBLEMS.set(own.problems)
         parts = [

@@ -31,7 +31,7 @@ from tests.virtual_time import virtual
 @contextlib.asynccontextmanager
 async def serving(stored: Stored) -> AsyncIterator[LocalClient]:
     store = EncryptedStore(await stored.memory_store(), stored.keyring)
-    async with ApiServer(store, signing_key=SIGNING_KEY, clock=LoopClock()) as server:
+    async with ApiServer(store, cluster=Cluster(), signing_key=SIGNING_KEY, clock=LoopClock()) as server:
         yield LocalClient(server.handlers, users.APISERVER)
     await store.close()
 

@@ -20,7 +20,8 @@ from kybern.client.fake import FakeClient
 from kybern.client.informer import Informer, Informers
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
-from kybern.config.models import Cluster, DockerRuntime, IngressProxy, NodeConfig, Tls
+from kybern.config.models import DockerRuntime, IngressProxy, NodeConfig, Tls
+from kybern.config.new_cluster import new_cluster
 from kybern.key import Key
 from kybern.process import logs
 from kybern.struct import replace
@@ -160,7 +161,7 @@ def main() -> None:
     packets.TIMEOUT = 0.2
     pathfinder.ROUND = 0.25
     tls = Tls(Path("none"), Path("none"), Path("none"))
-    settings = {"load_balancer_addresses": ["192.168.77.240/28"], "trusted_networks": [], **json.loads(cluster)}
+    settings = {"load_balancer_addresses": ["192.168.77.240/28"], **json.loads(cluster)}
     config = NodeConfig(
         name=name,
         address=address,
@@ -172,7 +173,7 @@ def main() -> None:
         upstream_dns=[upstream],
         service_routing=backend,  # type: ignore[arg-type]
         ingress=IngressProxy() if options else None,
-        cluster=Cluster(**settings),
+        cluster=new_cluster(**settings),
     )
 
     # None for an agent that reaches no master.

@@ -36,7 +36,7 @@ from tests.property.master.volumes.trash_promises import deleted_in
 
 CLOSED = "n2"
 _RULES = ("taint", "refusing policy", "mutating policy")
-_SETTINGS = replace(SETTINGS, volume_trash_ttl=3600, tenant_placement="strict")
+_SETTINGS = replace(SETTINGS, volume_trash_ttl=3600)
 _TRAITS = Traits(
     settings=_SETTINGS, has_replicas=False, nodes_leave=False, has_commands=True, disks_fill=True, disk_size=SMALL
 )

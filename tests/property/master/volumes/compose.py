@@ -51,10 +51,23 @@ class File:
 
 
 class Shop(Tenants):
+    """An owner who types `kybern compose up` and `down`."""
+
+    like_up = True
+
     def __init__(self, rig, rng, folder):
         super().__init__(rig, rng, folder)
         self.namespace = PROJECT
         self._file = File()
+
+    @property
+    def _verb(self):
+        return "compose up" if self.like_up else "apply --compose"
+
+    async def switch_command(self):
+        """A script and a person may use different commands on one project."""
+        self.like_up = not self.like_up
+        await self.apply_again()
 
     def _claims(self):
         return {c["metadata"]["name"]: c["metadata"] for c in self._client.stored(PERSISTENT_VOLUME_CLAIMS, PROJECT)}
@@ -73,11 +86,14 @@ class Shop(Tenants):
 
         async def command(api):
             applier = Applier(
-                ProjectClient(api, PROJECT, PROJECT), ApplyOptions(**options), TerminalOutput(all_notes=True)
+                ProjectClient(api, PROJECT, PROJECT),
+                ApplyOptions(like_up=self.like_up, **options),
+                TerminalOutput(all_notes=True),
             )
             await applier.apply(file.project(), ConvertOptions())
 
-        outcome = await self.terminal.run(f"apply --compose {file} {options}", command)
+        outcome = await self.terminal.run(f"{self._verb} {file} {options}", command)
+        self._history.effects[f"compose: typed {self._verb}"] += 1
         self._history.effects["compose: applied" if outcome.has_succeeded else "compose: stopped"] += 1
         self._file = file if outcome.has_succeeded else self._file
         is_refill = outcome.says("copying Docker") and any(c["uid"] not in before for c in self._claims().values())
@@ -141,11 +157,12 @@ class Shop(Tenants):
         async def command(api):
             await Applier(ProjectClient(api, PROJECT, PROJECT), options, TerminalOutput(all_notes=True)).roll_back()
 
-        options = ApplyOptions(restore=with_data)
-        outcome = await self.terminal.run(f"compose up --rollback {with_data=}", command)
+        options = ApplyOptions(like_up=self.like_up, restore=with_data)
+        outcome = await self.terminal.run(f"{self._verb} --rollback {with_data=}", command)
         self._history.effects[f"compose: rolled back{' with data' if with_data else ''}"] += outcome.has_succeeded
 
     async def take_down(self, *, like_down=False):
+        like_down = like_down or self.like_up
         if volumes := self._rng.random() < 0.5:
             for claim in self._claims().values():
                 self._rig.ledger.delete(claim["uid"])
@@ -156,7 +173,8 @@ class Shop(Tenants):
                 client, volumes=volumes, report=tell, project=self._file.project(), like_down=like_down
             )
 
-        outcome = await self.terminal.run(f"delete --compose {volumes=} {like_down=}", command)
+        verb = "compose down" if like_down else "delete --compose"
+        outcome = await self.terminal.run(f"{verb} {volumes=}", command)
         self._history.effects["compose: deleted with volumes" if volumes else "compose: deleted"] += (
             outcome.has_succeeded
         )
@@ -168,3 +186,9 @@ class Shop(Tenants):
                 self._file,
                 **self._rng.choice([{"with_data": False}, {"consent": Consent(copy_again=[self._file.volume])}]),
             )
+
+
+class OlderShop(Shop):
+    """An owner who types `kybern apply --compose` and `kybern delete --compose`."""
+
+    like_up = False

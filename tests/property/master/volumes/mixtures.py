@@ -9,7 +9,7 @@ from typing import Any
 from kybern.struct import replace
 from tests.property.master.volumes.actions import Actions
 from tests.property.master.volumes.cluster import SETTINGS, Traits
-from tests.property.master.volumes.compose import Shop
+from tests.property.master.volumes.compose import OlderShop, Shop
 from tests.property.master.volumes.disks import LARGE, SMALL
 from tests.property.master.volumes.tenants import LONG_TTL, Tenants
 
@@ -130,12 +130,13 @@ TRANSFERS = Mixture("transfers", Actions, lambda _: Traits(disks_fill=True), _on
 REPLICAS = Mixture("replicas", Actions, lambda _: Traits(disks_fill=True), _one_database(0.9), 10, _REPLICAS)
 TRASH = Mixture("trash", Tenants, _for_trash, _two_tenants, 5, _TRASH)
 RETENTION = Mixture("retention", Tenants, _for_retention, _busy_database, 7, _RETENTION)
-COMPOSE = Mixture("compose", Shop, _for_compose, _moved_project, 5, _COMPOSE)
+COMPOSE = Mixture("compose", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.switch_command: 1})
+APPLY = Mixture("apply", OlderShop, _for_compose, _moved_project, 5, _COMPOSE)
 # It has no turn, because that would give the seeds that have found faults other stories.
 UPDATES = Mixture("updates", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.undo_update: 12, Shop.down: 3})
 
 # The seeds take turns at these.
-TURNS = (TRASH, RETENTION, COMPOSE, EVERYTHING, TRASH, RETENTION, COMPOSE, TRANSFERS, TRASH, RETENTION, TRASH, REPLICAS)
+TURNS = (TRASH, RETENTION, COMPOSE, EVERYTHING, TRASH, RETENTION, APPLY, TRANSFERS, TRASH, RETENTION, TRASH, REPLICAS)
 
 
 def of_seed(seed):

@@ -36,3 +36,8 @@ def test_a_fault_that_no_longer_fits_the_code_is_an_error(function, right):
 @pytest.mark.parametrize("seed", [1369, 2988, 4736, 5370, 5874, 6516, 6840, 9769])
 def test_a_run_that_has_found_a_fault_passes(seed):
     assert scenario.play(seed).effects["row committed"]
+
+
+@pytest.mark.parametrize(("mixture", "verb"), [(mixtures.COMPOSE, "compose up"), (mixtures.APPLY, "apply --compose")])
+def test_both_commands_of_compose_have_a_turn(mixture, verb):
+    assert scenario.play(mixtures.TURNS.index(mixture)).effects[f"compose: typed {verb}"]

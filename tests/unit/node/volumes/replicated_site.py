@@ -13,7 +13,7 @@ from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
 from kybern.api.kinds.storage import STORAGE_CLASSES
-from kybern.config.models import Cluster
+from kybern.config.new_cluster import new_cluster
 from kybern.explain.kinds.replication import findings
 from kybern.findings import Ref
 from master.apiserver.bootstrap.default_classes import classes
@@ -47,7 +47,7 @@ class Site(World):
     def __init__(self, nodes=3, zones="", without="", keeper=None, **parameters):
         super().__init__()
         self._keeper = keeper
-        self.cluster, self._replicators = Cluster(), {}
+        self.cluster, self._replicators = new_cluster(), {}
         self.machines: dict[str, FakeMachine] = {}
         self.replicators: dict[str, Replicator] = {}
         kind = next(document for _, document in classes() if document["metadata"]["name"] == "replicated")

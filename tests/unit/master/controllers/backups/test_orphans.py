@@ -16,6 +16,7 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.backups import marks
 from kybern.backups.keys import SYSTEM
+from kybern.config.models import KEEP_LEFTOVERS
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.kinds.backups import findings
 from master.controllers.backups import leftovers
@@ -35,9 +36,16 @@ def jumping_clock(monkeypatch):
     monkeypatch.setattr(cluster, "LoopClock", JumpingClock)
 
 
+def upgraded_rig():
+    """A cluster that keeps leftovers until a test sets `leftover_days`."""
+    rig = Rig()
+    keep_for(rig, KEEP_LEFTOVERS)
+    return rig
+
+
 @contextlib.asynccontextmanager
 async def deleted_namespace(*, of_another_cluster=False):
-    async with Rig().database() as rig:
+    async with upgraded_rig().database() as rig:
         await rig.run("backup")
         if of_another_cluster:
             await rig.client.delete(resources.CONFIG_MAPS, backup_state.NAME, SYSTEM)
@@ -175,7 +183,7 @@ async def test_the_backups_of_another_cluster_never_go():
 @contextlib.asynccontextmanager
 async def deleted_claim():
     """The namespace keeps another claim, with a backup of its own."""
-    async with Rig().database(volumes=("data", "log")) as rig:
+    async with upgraded_rig().database(volumes=("data", "log")) as rig:
         await rig.run("backup")
         await rig.run("backup", "log-db-0")
         await rig.client.delete(STATEFUL_SETS, "db", NAMESPACE)

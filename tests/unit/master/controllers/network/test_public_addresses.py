@@ -80,6 +80,7 @@ def test_a_stated_address_must_be_usable(stated: dict[str, str]) -> None:
 async def upgraded() -> AsyncIterator[tuple[World, LiveSettings]]:
     """A node with two networks and one with a private address, and a load balancer that asks for sshd's port too."""
     world = World()
+    world.cluster = Cluster()
     PROBLEMS.set(Problems(world.clock.monotonic))
     for number, endpoints in ((1, [A]), (2, [])):
         labels = {SERVING: "true", PORT_LABELS["HTTP"]: "80", PORT_LABELS["HTTPS"]: "443"}

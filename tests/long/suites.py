@@ -274,6 +274,14 @@ SUITES = (
         programs=("micromamba",),
     ),
     Suite(
+        "applications",
+        "acknowledged writes of WordPress, PostgreSQL, Redis, RabbitMQ and Patroni, on both runtimes",
+        full=_on_both_runtimes("python -m tests.applications"),
+        smallest="python -m tests.applications postgres",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+        programs=("micromamba",),
+    ),
+    Suite(
         "compare-compose",
         "generated Compose projects against Docker Compose, on both runtimes",
         full=_on_both_runtimes("python -m tests.compare.compose"),

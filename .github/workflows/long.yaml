@@ -54,6 +54,7 @@ jobs:
           - providers
           - compare-control-plane
           - compare-node
+          - applications
           - compare-compose
           - moving
           - reboots

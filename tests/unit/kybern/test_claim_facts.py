@@ -51,7 +51,7 @@ async def test_the_facts_are_those_of_one_namespace():
     assert [each.name for each in (*facts.claims, *facts.volumes)] == ["shop", "shop"]
     assert [(each["kind"], each["metadata"]["name"]) for each in facts.workloads] == [("Pod", "shop")]
     assert ([each.name for each in facts.trash], [each.id for each in facts.backups]) == (["entry"], ["shop"])
-    assert (facts.namespace, facts.uids, facts.unseen) == ("shop", {"uid"}, {})
+    assert (facts.namespace, facts.uids, facts.unseen) == ("shop", frozenset({"uid"}), {})
     given = await gather(Api({TRASH_PATH: FORBIDDEN, LIST_PATH: FORBIDDEN}), "shop", trash=[], backups=[])
     assert (given.trash, given.backups, given.unseen) == ([], [], {})
 

@@ -60,7 +60,7 @@ def test_claims_are_filled_once_and_their_newer_files_in_the_trash_are_named(tmp
         }
         assert on_disk == {claim: {row} for claim, row in ROWS.items()}
         claims = {c["metadata"]["name"]: c["metadata"] for c in rig.client.stored(PERSISTENT_VOLUME_CLAIMS, "blog")}
-        assert (claims.keys(), claims["data"]["annotations"][SAME_NODE_AS]) == ({*ROWS, "unused"}, "assets")
+        assert (set(claims), claims["data"]["annotations"][SAME_NODE_AS]) == ({*ROWS, "unused"}, "assets")
 
         rig.ledger.delete(claims["data"]["uid"])
         await rig.client.delete(PERSISTENT_VOLUME_CLAIMS, "data", "blog")

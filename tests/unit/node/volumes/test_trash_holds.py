@@ -49,7 +49,7 @@ def test_a_restore_holds_what_may_be_newer_than_its_backup_under_both_names():
     entries += [entry("origin", "blog/posts", 90), entry("earlier", "shop/assets", 90, uid="deleted", replaced=True)]
     holds = holds_for(TARGET, entries, Path("/volumes/pvc-2_blog_posts"), NOW, ["present", "inherited"])
     assert (names(holds.held), names(holds.released)) == ({"own-1", "own-5", "origin"}, {"own-6"})
-    assert (holds.namespace, holds.shared) == ("shop", {"shop/present", "shop/inherited"})
+    assert (holds.namespace, set(holds.shared)) == ("shop", {"shop/present", "shop/inherited"})
 
 
 @pytest.mark.parametrize(("spare", "held"), [(9, {"long"}), (10, set())])

@@ -6,10 +6,10 @@ from kybern.admin.compose.applying import protections
 from kybern.admin.compose.applying.objects import name_of
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.https.routes import Route, documents
+from kybern.admin.compose.https.routes import Access, Login, Route, documents, is_restricted
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import field_manager
-from kybern.api.helpers.ingress_annotations import NGINX
+from kybern.api.helpers.ingress_annotations import NGINX, auth_host, auth_secret, options_of
 
 ALLOWED = f"{NGINX}allowlist-source-range"
 
@@ -76,3 +76,21 @@ def test_a_certificate_follows_to_its_hosts_or_is_named(hosts, follows):
     inherited, (note,) = planned([old], [ingress("web@b.x")])
     assert [each.tls for each in inherited.values()] == ([tls] if follows else [])
     assert (note.weight, "the certificate bought" in note.text) == (Weight.DATA, True)
+
+
+@pytest.mark.parametrize(
+    "access",
+    [
+        Access(),
+        Access(users=("ada:x",)),
+        Access(ranges=("192.0.2.0/24",)),
+        Access(login=Login("http", "id.test", 80, "/", ())),
+    ],
+)
+def test_the_proxy_reads_each_restriction_of_the_file(access):
+    *secrets, document = documents(Route("web", "", "a", 80, access=access), "shop")
+    annotations = document["metadata"]["annotations"]
+    assert is_restricted(document) == access.restricted
+    assert auth_secret(annotations, "shop") == (secrets[0]["metadata"]["name"] if access.users else "")
+    assert options_of(annotations).allowed == ((access.ranges,) if access.ranges else ())
+    assert auth_host(annotations) == ("id.test" if access.login else "")

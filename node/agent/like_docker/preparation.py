@@ -92,10 +92,10 @@ class Preparer:
         Raises:
             ConfigError: when the request is not valid.
         """
-        asks = self._extras().init and self._request().containers
-        if asks and self._reader() is not None and await self._node.blocking(init.find_program):
-            return replace(config, share_process_namespace=False)
-        return config
+        if not self._extras().init or not self._request().containers or self._reader() is None:
+            return config
+        program = await self._node.blocking(init.find_program)
+        return config if program is None else replace(config, share_process_namespace=False)
 
     async def wait_for_others(self, spec: ContainerSpec) -> None:
         """Return once the containers that this container comes after have started, or are ready.

@@ -60,7 +60,8 @@ def as_applied(pod: PodBuilder, target: str) -> dict[str, FileAttributes]:
     """The attributes that a mount has in the cluster, for a file that this checkout lacks."""
     extras, volumes = _applied(pod)
     attributes = extras.files.get(volumes.get(target, ""), {})
-    if (owner := extras.checkout_owners.get(pod.label)) in (each.owner for each in attributes.values()):
+    owner = extras.checkout_owners.get(pod.label)
+    if any(each.owner == owner for each in attributes.values()):
         pod.checkout_owner = owner
     return attributes
 

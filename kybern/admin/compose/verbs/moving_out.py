@@ -73,7 +73,7 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     for note in plan.notes:
         output.line(f"warning: {note}")
     for service, name in homes.hostnames(state).items():
-        output.line(f"If {service} files its data under its host name, as RabbitMQ does, give it `hostname: {name}`.")
+        output.line(f"If {service} files its data under its host name, as RabbitMQ does, add `hostname: '{name}'`.")
     if plan.left:
         hint = f"copy each with `kybern volume export CLAIM PATH -n {client.namespace}`"
         raise UserError(f"the rest is copied, but the Compose file has no place for {', '.join(plan.left)}", hint)

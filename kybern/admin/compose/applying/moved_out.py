@@ -8,11 +8,9 @@ from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClien
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
+from kybern.api.helpers.imports import MOVED_OUT
 from kybern.claims.users import users_in
 from kybern.formatting import kubectl, several
-
-# On a claim, the project that has moved out. Other projects that share the claim go on using it.
-MOVED_OUT = "compose.kybern.io/moved-out"
 
 
 def stale_claims(state: State, workloads: Sequence[Document]) -> list[str]:

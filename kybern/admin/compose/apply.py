@@ -16,35 +16,26 @@ import msgspec
 from kybern.admin.compose import building, naming
 from kybern.admin.compose.applying import (
     claim_changes,
-    container_data,
     copying,
     data_backups,
-    docker_hostnames,
-    docker_images,
     exposure,
     following,
-    keeping,
     moved_out,
-    older_versions,
     orphans,
-    pinning,
     protections,
-    registry_images,
-    renames,
     renewal,
-    saved_records,
     sharing,
-    stopping,
     way_back,
 )
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.deleting import delete_unused_copies
-from kybern.admin.compose.applying.docker_images import LocalImage
-from kybern.admin.compose.applying.draft import Draft, Scope
-from kybern.admin.compose.applying.history import History, Revision
-from kybern.admin.compose.applying.inspection import Inspector
-from kybern.admin.compose.applying.objects import (
+from kybern.admin.compose.applying.planning import Action, Plan, make_plan
+from kybern.admin.compose.applying.way_back import Backup, WayBack
+from kybern.admin.compose.building import Uploads
+from kybern.admin.compose.cluster import saved_records, stopping
+from kybern.admin.compose.cluster.history import History, Revision
+from kybern.admin.compose.cluster.objects import (
     CLAIM,
     CRON_JOB,
     POLICY,
@@ -57,16 +48,18 @@ from kybern.admin.compose.applying.objects import (
     name_of,
     references,
 )
-from kybern.admin.compose.applying.planning import Action, Plan, make_plan
-from kybern.admin.compose.applying.registry_images import Pins
-from kybern.admin.compose.applying.renames import Renames
-from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
-from kybern.admin.compose.applying.state import State, being_deleted, read_state, record_object
-from kybern.admin.compose.applying.way_back import Backup, WayBack
-from kybern.admin.compose.building import Uploads
+from kybern.admin.compose.cluster.rollout import Rollout, RolloutError, pending
+from kybern.admin.compose.cluster.state import State, being_deleted, read_state, record_object
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
 from kybern.admin.compose.definitions import fields_of
+from kybern.admin.compose.drafting import container_data, docker_hostnames, keeping, older_versions, renames
+from kybern.admin.compose.drafting.draft import Draft, Scope
+from kybern.admin.compose.drafting.renames import Renames
 from kybern.admin.compose.https.routes import is_restricted
+from kybern.admin.compose.images import docker_images, pinning, registry_images
+from kybern.admin.compose.images.docker_images import LocalImage
+from kybern.admin.compose.images.inspection import Inspector
+from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Mounted, Record
 from kybern.admin.compose.notes import BlockedError, Note, Weight, require_no_blockers
 from kybern.admin.compose.ownership import COPY, ROLE, Document

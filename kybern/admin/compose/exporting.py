@@ -6,7 +6,7 @@ import shlex
 from dataclasses import replace
 from pathlib import Path
 
-from kybern.admin.compose.applying.objects import CLAIM, name_of
+from kybern.admin.compose.cluster.objects import CLAIM, name_of
 from kybern.admin.compose.converting import ConvertedProject, convert
 from kybern.admin.compose.notes import Note, Weight, require_no_blockers
 from kybern.admin.compose.project import Project

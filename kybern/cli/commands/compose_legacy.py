@@ -97,8 +97,8 @@ def apply(
     import_aiohttp()
     # Imported here because it takes half a second.
     from kybern.admin.compose.apply import ApplyOptions  # noqa: PLC0415
-    from kybern.admin.compose.applying import renames  # noqa: PLC0415
     from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
+    from kybern.admin.compose.drafting import renames  # noqa: PLC0415
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
     if diff and output != "table":

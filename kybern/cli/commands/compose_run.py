@@ -31,7 +31,7 @@ from kybern.cli.util.compose_selection import IndexOption, selection_of
 from kybern.errors import UserError
 
 if TYPE_CHECKING:
-    from kybern.admin.compose.applying.objects import ProjectClient
+    from kybern.admin.compose.cluster.objects import ProjectClient
     from kybern.admin.compose.ownership import Document
     from kybern.cli.util.compose_project import TerminalOutput
 

@@ -52,7 +52,7 @@ from kybern.cli.util.quick_import import import_aiohttp
 from kybern.errors import UserError
 
 if TYPE_CHECKING:
-    from kybern.admin.compose.applying.objects import ProjectClient
+    from kybern.admin.compose.cluster.objects import ProjectClient
     from kybern.cli.util.compose_project import TerminalOutput
 
 
@@ -135,8 +135,8 @@ def up(
     import_aiohttp()
     # Imported here because it takes half a second.
     from kybern.admin.compose.apply import ApplyOptions, Recreate  # noqa: PLC0415
-    from kybern.admin.compose.applying import renames  # noqa: PLC0415
     from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
+    from kybern.admin.compose.drafting import renames  # noqa: PLC0415
     from kybern.admin.compose.verbs import attached, selecting  # noqa: PLC0415
     from kybern.cli.util import compose_logs, compose_project  # noqa: PLC0415
 
@@ -270,8 +270,8 @@ def build(
     selection = selection_of(ctx, changes=True)
     project = selection.project(services or ())
     from kybern.admin.compose import building  # noqa: PLC0415 - slow
-    from kybern.admin.compose.applying.registry_images import forget_pulled  # noqa: PLC0415
     from kybern.admin.compose.converting import convert  # noqa: PLC0415
+    from kybern.admin.compose.images.registry_images import forget_pulled  # noqa: PLC0415
     from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.admin.compose.verbs import selecting  # noqa: PLC0415

@@ -12,9 +12,9 @@ from typing_extensions import override
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Output
-from kybern.admin.compose.applying import stopping
-from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of, name_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.verbs import containers
 from kybern.admin.compose.verbs.attached import Ending

@@ -13,8 +13,8 @@ from typing import Literal, TypeVar
 
 import typer
 
-from kybern.admin.compose.applying.objects import ProjectClient
-from kybern.admin.compose.applying.rollout import RolloutError
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.cluster.rollout import RolloutError
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.loader.short_syntax import absolute_path

@@ -21,7 +21,7 @@ from kybern.client.kubeconfig import Access, default_files
 from kybern.errors import UserError
 
 if TYPE_CHECKING:
-    from kybern.admin.compose.applying.objects import ProjectClient
+    from kybern.admin.compose.cluster.objects import ProjectClient
     from kybern.admin.compose.project import Project
     from kybern.admin.compose.verbs.lifecycle import Scope
     from kybern.cli.util.compose_project import TerminalOutput

@@ -38,7 +38,7 @@ def chosen_project(compose: Sequence[Path] | None, name: str) -> str:
 
 def workloads_of(access: Access, project: str, namespace: str, services: Sequence[str]) -> dict[str, tuple[str, str]]:
     """By container, the kind and name of the workloads of these services, or of all. Raises UserError."""
-    from kybern.admin.compose.applying import objects, status  # noqa: PLC0415 - as above
+    from kybern.admin.compose.cluster import objects, status  # noqa: PLC0415 - as above
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
     find = partial(status.find_services, names=services)
@@ -49,7 +49,7 @@ def workloads_of(access: Access, project: str, namespace: str, services: Sequenc
 
 def print_status(access: Access, project: str, namespace: str, services: Sequence[str], output: Output) -> bool:
     """Print the state of a project's services. Returns whether all are healthy. Raises UserError."""
-    from kybern.admin.compose.applying.status import project_status  # noqa: PLC0415 - as above
+    from kybern.admin.compose.cluster.status import project_status  # noqa: PLC0415 - as above
     from kybern.cli.util import compose_project, findings  # noqa: PLC0415
 
     with compose_project.user_errors():

@@ -13,7 +13,7 @@ import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.deleting import delete_project
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note
 from kybern.admin.compose.project import LoadOptions, load

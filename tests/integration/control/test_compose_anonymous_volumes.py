@@ -10,7 +10,7 @@ import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
 from kybern.admin.compose.applying.deleting import delete_project
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.project import LoadOptions, load

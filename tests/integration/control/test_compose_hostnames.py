@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from kybern.admin.compose.apply import ApplyOptions
-from kybern.admin.compose.applying import docker_hostnames
 from kybern.admin.compose.applying.deleting import delete_project
+from kybern.admin.compose.drafting import docker_hostnames
 from kybern.admin.compose.storage import local_docker
 from kybern.api.kinds.apps import STATEFUL_SETS
 from tests.integration.control.compose_shop import open_shop

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.applying.objects import RESOURCES
+from kybern.admin.compose.cluster.objects import RESOURCES
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.service import anonymous
 from kybern.api import resources

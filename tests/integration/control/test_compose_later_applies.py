@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from kybern.admin.compose.applying import pinning
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES
-from kybern.admin.compose.applying.status import project_status
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
+from kybern.admin.compose.cluster.status import project_status
+from kybern.admin.compose.images import pinning
 from kybern.api import resources
 from kybern.errors import UserError
 from kybern.explain.model import State

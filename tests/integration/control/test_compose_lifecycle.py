@@ -11,10 +11,10 @@ import pytest
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Applier
-from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
-from kybern.admin.compose.applying.state import read_state
-from kybern.admin.compose.applying.status import find_services
-from kybern.admin.compose.applying.stopping import has_ended
+from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.cluster.status import find_services
+from kybern.admin.compose.cluster.stopping import has_ended
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service import one_off

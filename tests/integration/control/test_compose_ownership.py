@@ -10,7 +10,7 @@ import pytest
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Applier
-from kybern.admin.compose.applying.rollout import Rollout
+from kybern.admin.compose.cluster.rollout import Rollout
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS

@@ -3,7 +3,7 @@
 import pytest
 
 from kybern.admin.compose.apply import ApplyOptions
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.helpers.ingress_annotations import NGINX, RATE_LIMIT
 from kybern.api.kinds.networking import INGRESSES

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose.applying import copying
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.storage import local_docker
 from kybern.api import resources

@@ -10,7 +10,7 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.claim_changes import Consent
-from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions

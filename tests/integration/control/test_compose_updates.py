@@ -13,8 +13,8 @@ import pytest
 
 from kybern.admin.compose import building, inspected
 from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
-from kybern.admin.compose.applying import rollout
-from kybern.admin.compose.applying.state import read_state, record_object
+from kybern.admin.compose.cluster import rollout
+from kybern.admin.compose.cluster.state import read_state, record_object
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import local_docker
@@ -128,12 +128,12 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
     await shop.apply(service, web % "one")
     monkeypatch.setitem(sysctls.DOCKER_SYSCTLS, "net.ipv4.tcp_syncookies", "1")
     for rules in ("1", "2"):
-        monkeypatch.setattr("kybern.admin.compose.applying.unchanged.RULES", int(rules))
+        monkeypatch.setattr("kybern.admin.compose.drafting.unchanged.RULES", int(rules))
         await shop.apply(service, web % "one")
         await shop.apply(service, web % f"new{rules}")
         assert ("deployment/db unchanged" in shop.said, "deployment/web changed" in shop.said) == (True, True)
     for file in ("conf", "db.env"):
-        monkeypatch.setattr("kybern.admin.compose.applying.unchanged.RULES", len(file))
+        monkeypatch.setattr("kybern.admin.compose.drafting.unchanged.RULES", len(file))
         (shop.folder / file).write_text("PASSWORD=two")
         await shop.apply(service, web % "new2")
         assert "deployment/db changed" in shop.said

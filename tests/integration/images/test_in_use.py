@@ -4,11 +4,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from kybern.admin.compose.applying.history import History, Revision
-from kybern.admin.compose.applying.pinning import keeping_images
-from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import Uploads
+from kybern.admin.compose.cluster.history import History, Revision
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import Workload
+from kybern.admin.compose.images.pinning import keeping_images
 from kybern.admin.compose.mounted import Record
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from kybern.images import push as client

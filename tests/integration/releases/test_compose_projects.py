@@ -12,7 +12,7 @@ import pytest
 
 import kybern
 from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.applying.rollout import pending
+from kybern.admin.compose.cluster.rollout import pending
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.cli.util.compose_project import user_errors

@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import msgspec
 
-from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, name_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.ownership import is_applied
 from kybern.api.helpers import accounts, credentials
 from kybern.api.types import Object

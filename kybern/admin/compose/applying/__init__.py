@@ -1,1 +1,1 @@
-"""Applying a converted project: the plan, the changes, the rollout, and the way back."""
+"""What applying manifests would do to objects, data and neighbours, and what stands in its way."""

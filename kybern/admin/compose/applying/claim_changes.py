@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.copying import Copy, new_claims
-from kybern.admin.compose.applying.objects import CRON_JOB, WORKLOADS, ObjectName, containers_of, name_of
+from kybern.admin.compose.cluster.objects import CRON_JOB, WORKLOADS, ObjectName, containers_of, name_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Location, Mounted, locations_of
 from kybern.admin.compose.notes import Note, Weight

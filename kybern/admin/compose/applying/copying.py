@@ -13,9 +13,9 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, ProjectClient, containers_of, name_of
-from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
+from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, containers_of, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import Record, locations_of
 from kybern.admin.compose.notes import Note, Weight

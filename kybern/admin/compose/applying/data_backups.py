@@ -9,17 +9,18 @@ from datetime import UTC, datetime
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import keeping, stopping
-from kybern.admin.compose.applying.objects import (
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import (
     CLAIM,
     RESOURCES,
     ProjectClient,
     containers_of,
     name_of,
 )
-from kybern.admin.compose.applying.rollout import POLL_INTERVAL
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.rollout import POLL_INTERVAL
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.drafting import keeping
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.storage.grouping import claims_of

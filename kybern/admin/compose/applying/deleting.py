@@ -9,9 +9,10 @@ from datetime import UTC, datetime
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import following, keeping, protections, saved_records, stopping
-from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import (
+from kybern.admin.compose.applying import following, protections
+from kybern.admin.compose.cluster import saved_records, stopping
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import (
     CLAIM,
     CRON_JOB,
     WORKLOADS,
@@ -20,7 +21,8 @@ from kybern.admin.compose.applying.objects import (
     format_name,
     references,
 )
-from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.cluster.state import State, record_name, record_object
+from kybern.admin.compose.drafting import keeping
 from kybern.admin.compose.https_choices import choices_name
 from kybern.admin.compose.mounted import FOLDER_PREFIX, Mounted, Record
 from kybern.admin.compose.ownership import COPY, RECORD, Document, foreign_content, is_applied, role_of

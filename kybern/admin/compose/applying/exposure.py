@@ -12,8 +12,8 @@ from typing import TypeVar
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import RESOURCES, ObjectName, ProjectClient, name_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import RESOURCES, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import Reason, StatusError

@@ -19,9 +19,9 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, ObjectName, ProjectClient, name_of
-from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
+from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import FOLLOW, Kind
 from kybern.admin.compose.notes import Note, Weight

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClient
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api.helpers.imports import MOVED_OUT

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import ObjectName, containers_of, references, service_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import ObjectName, containers_of, references, service_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 
 

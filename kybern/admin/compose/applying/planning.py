@@ -12,9 +12,11 @@ from enum import StrEnum
 
 import msgspec
 
-from kybern.admin.compose.applying import pinning, rollout
 from kybern.admin.compose.applying.difference import differences
-from kybern.admin.compose.applying.objects import (
+from kybern.admin.compose.applying.protections import Protection
+from kybern.admin.compose.applying.renewal import Renewal
+from kybern.admin.compose.cluster import rollout
+from kybern.admin.compose.cluster.objects import (
     CLAIM,
     CRON_JOB,
     RESOURCES,
@@ -27,10 +29,9 @@ from kybern.admin.compose.applying.objects import (
     references,
     service_of,
 )
-from kybern.admin.compose.applying.protections import Protection
-from kybern.admin.compose.applying.renewal import Renewal
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.images import pinning
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_labelled, role_of

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kybern.admin.compose.applying import keeping
-from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, format_name, name_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.drafting import keeping
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api.helpers.ingress_annotations import AUTH_REDIRECTS, NGINX, RATE_LIMIT, options_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from kybern.admin.compose.applying.objects import CLAIM, CRON_JOB, ObjectName, name_of
+from kybern.admin.compose.cluster.objects import CLAIM, CRON_JOB, ObjectName, name_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.service import anonymous

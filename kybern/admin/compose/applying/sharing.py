@@ -15,9 +15,9 @@ import msgspec
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy, docker_is_silent, new_claims
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClient
-from kybern.admin.compose.applying.state import State, records_of
 from kybern.admin.compose.building import has_docker
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
+from kybern.admin.compose.cluster.state import State, records_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import RECORD, ROLE, Document

@@ -8,15 +8,18 @@ from enum import StrEnum
 import msgspec
 
 from kybern.admin.compose import inspected
-from kybern.admin.compose.applying import data_backups, keeping, pinning, registry_images, stopping
+from kybern.admin.compose.applying import data_backups
 from kybern.admin.compose.applying.data_backups import BackupFailedError, Report
-from kybern.admin.compose.applying.draft import Draft
-from kybern.admin.compose.applying.history import Backups, History, Revision
-from kybern.admin.compose.applying.objects import ProjectClient, name_of
-from kybern.admin.compose.applying.registry_images import Pins
-from kybern.admin.compose.applying.rollout import Rollout, RolloutError
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.history import Backups, History, Revision
+from kybern.admin.compose.cluster.objects import ProjectClient, name_of
+from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.drafting import keeping
+from kybern.admin.compose.drafting.draft import Draft
+from kybern.admin.compose.images import pinning, registry_images
+from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_backups import NO_DESTINATION

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import stopping
-from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of
-from kybern.admin.compose.applying.status import ServiceStatus, project_status
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
+from kybern.admin.compose.cluster.status import ServiceStatus, project_status
 from kybern.admin.compose.ownership import Document
 from kybern.client import remote_command
 from kybern.client.remote_command import Streams

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from kybern.admin.compose.applying.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.verbs import running

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, containers_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.mounted import Entry, Kind, spellings
 from kybern.admin.compose.ownership import COPY, role_of

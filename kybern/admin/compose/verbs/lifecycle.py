@@ -7,13 +7,14 @@ from dataclasses import dataclass
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Output
-from kybern.admin.compose.applying import deleting, moved_out, stopping, way_back
-from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, containers_of, format_name, name_of
-from kybern.admin.compose.applying.rollout import Rollout
-from kybern.admin.compose.applying.same_service import is_legacy
-from kybern.admin.compose.applying.state import State, read_state
+from kybern.admin.compose.applying import deleting, moved_out, way_back
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, containers_of, format_name, name_of
+from kybern.admin.compose.cluster.rollout import Rollout
+from kybern.admin.compose.cluster.state import State, read_state
 from kybern.admin.compose.converting import COMPLETED, HEALTHY
+from kybern.admin.compose.drafting.same_service import is_legacy
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import Project, did_you_mean

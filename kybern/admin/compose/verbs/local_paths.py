@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.verbs import archives
 from kybern.admin.compose.verbs.containers import run_tar
 from kybern.api.helpers.pods import like_docker

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from kybern.admin.compose.apply import Output
 from kybern.admin.compose.applying import moved_out
-from kybern.admin.compose.applying.objects import ProjectClient
-from kybern.admin.compose.applying.state import read_state
 from kybern.admin.compose.building import has_docker
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.storage import blockers, claim_names, docker_volumes, local_docker
 from kybern.admin.compose.storage.local_docker import Container

@@ -17,10 +17,11 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from kybern.admin.compose import apply, naming
-from kybern.admin.compose.applying import inspection, rollout, stopping
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClient, containers_of
 from kybern.admin.compose.applying.planning import Action
+from kybern.admin.compose.cluster import rollout, stopping
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.images import inspection
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous, one_off

@@ -14,8 +14,8 @@ from typing import IO
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Output
-from kybern.admin.compose.applying import stopping
-from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.verbs import archives, running

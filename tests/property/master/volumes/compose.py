@@ -11,7 +11,7 @@ import msgspec
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.deleting import delete_project
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import msgspec.inspect
 import pytest
 
-from kybern.admin.compose.applying.objects import containers_of
+from kybern.admin.compose.cluster.objects import containers_of
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.cli.util import trash
@@ -129,8 +129,8 @@ def in_place(seed, on_removal):
         "kybern.cli.commands.volume.in_background": _in_executor,
         "kybern.admin.requests._MIN_POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
-        "kybern.admin.compose.applying.rollout.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
-        "kybern.admin.compose.applying.inspection.Inspector.inspect": _inspect,
+        "kybern.admin.compose.cluster.rollout.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
+        "kybern.admin.compose.images.inspection.Inspector.inspect": _inspect,
         "kybern.admin.compose.applying.copying.has_docker": lambda: True,
         "kybern.admin.compose.storage.local_docker.containers": list,
         "kybern.admin.compose.storage.local_docker.volume_names": lambda: {compose.DOCKER_VOLUME},

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.applying.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope

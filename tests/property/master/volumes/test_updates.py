@@ -8,8 +8,8 @@ import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.claim_changes import Consent
-from kybern.admin.compose.applying.objects import ProjectClient
-from kybern.admin.compose.applying.rollout import Rollout, RolloutError
+from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs import moving_out, running
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope

@@ -15,14 +15,14 @@ import pytest
 import yaml
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import renames
 from kybern.admin.compose.applying.claim_changes import Consent, Verdict, judge
 from kybern.admin.compose.applying.copying import Copy, record_after
 from kybern.admin.compose.applying.deleting import Deletion, plan_deletion
-from kybern.admin.compose.applying.objects import CLAIM, ObjectName, name_of
 from kybern.admin.compose.applying.planning import removals
-from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, name_of
+from kybern.admin.compose.cluster.state import State, record_name, record_object
 from kybern.admin.compose.converting import convert
+from kybern.admin.compose.drafting import renames
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.mounted import Entry, Kind, Location, Record
 from kybern.admin.compose.notes import Weight

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose import inspected
-from kybern.admin.compose.applying import older_versions
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.drafting import older_versions
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.service import anonymous

@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.compose.applying import older_versions, unchanged
-from kybern.admin.compose.applying.objects import name_of
+from kybern.admin.compose.cluster.objects import name_of
+from kybern.admin.compose.drafting import older_versions, unchanged
 from kybern.admin.compose.mounted import Mounted, locations_of
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.project import LoadOptions, load

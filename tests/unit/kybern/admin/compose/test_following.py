@@ -12,8 +12,8 @@ import msgspec
 import pytest
 
 from kybern.admin.compose.applying import following
-from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, name_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.storage import local_files
 from kybern.api.errors import Reason, StatusError
 from kybern.formats.small_folders import opened

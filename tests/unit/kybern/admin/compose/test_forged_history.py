@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from kybern.admin.compose.applying.history import History, Revision
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.history import History, Revision
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.mounted import Record
 
 

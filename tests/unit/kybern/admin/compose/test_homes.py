@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kybern.admin.compose.applying.objects import CLAIM, name_of
-from kybern.admin.compose.applying.state import State, record_object
+from kybern.admin.compose.cluster.objects import CLAIM, name_of
+from kybern.admin.compose.cluster.state import State, record_object
 from kybern.admin.compose.converting import convert
 from kybern.admin.compose.mounted import Entry, Kind, Location
 from kybern.admin.compose.project import LoadOptions, Project, load

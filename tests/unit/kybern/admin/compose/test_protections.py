@@ -3,8 +3,8 @@
 import pytest
 
 from kybern.admin.compose.applying import protections
-from kybern.admin.compose.applying.objects import name_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.https.routes import Access, Login, Route, documents, is_restricted
 from kybern.admin.compose.notes import Weight

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose.applying.copying import plan_copies
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
 from tests.unit.kybern.admin.compose.projects import fake_docker, project, write
 

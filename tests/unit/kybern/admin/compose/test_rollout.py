@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from kybern import reasons
-from kybern.admin.compose.applying.rollout import Rollout, RolloutError, pending
+from kybern.admin.compose.cluster.rollout import Rollout, RolloutError, pending
 from kybern.clock import run_virtual
 from kybern.explain.model import Explanation, State
 from kybern.findings import Finding, Next, Ref

@@ -14,10 +14,10 @@ import msgspec
 import pytest
 
 from kybern.admin.compose.applying.claim_changes import Consent, judge
-from kybern.admin.compose.applying.container_data import protect
 from kybern.admin.compose.applying.copying import plan_copies, volumes_left_behind
-from kybern.admin.compose.applying.state import State, record_name, record_object
+from kybern.admin.compose.cluster.state import State, record_name, record_object
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.drafting.container_data import protect
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.mounted import Kind, Location, Mounted, Record, locations_of
 from kybern.admin.compose.notes import Note, Weight

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kybern.admin.compose.applying import unchanged
 from kybern.admin.compose.converting import convert
+from kybern.admin.compose.drafting import unchanged
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 

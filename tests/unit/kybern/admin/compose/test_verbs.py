@@ -9,7 +9,7 @@ import tarfile
 
 import pytest
 
-from kybern.admin.compose.applying.stopping import in_stop_order
+from kybern.admin.compose.cluster.stopping import in_stop_order
 from kybern.admin.compose.converting import convert
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.verbs import archives, executing, local_paths, running

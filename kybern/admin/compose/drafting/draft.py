@@ -7,12 +7,13 @@ from dataclasses import dataclass, field, replace
 
 from msgspec import structs
 
-from kybern.admin.compose.applying import container_data, keeping, older_versions, pinning, registry_images, unchanged
-from kybern.admin.compose.applying.objects import ObjectName, name_of
-from kybern.admin.compose.applying.registry_images import Pins
-from kybern.admin.compose.applying.state import State
-from kybern.admin.compose.applying.unchanged import Stamp
+from kybern.admin.compose.cluster.objects import ObjectName, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, convert
+from kybern.admin.compose.drafting import container_data, keeping, older_versions, unchanged
+from kybern.admin.compose.drafting.unchanged import Stamp
+from kybern.admin.compose.images import pinning, registry_images
+from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document

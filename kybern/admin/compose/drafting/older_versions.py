@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kybern.admin.compose import inspected
-from kybern.admin.compose.applying.objects import CLAIM, containers_of
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document

@@ -11,11 +11,11 @@ from typing import Literal, TypeVar
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import pinning
-from kybern.admin.compose.applying.objects import CLAIM, KINDS, ObjectName, ProjectClient, containers_of, name_of
-from kybern.admin.compose.applying.state import State
-from kybern.admin.compose.applying.unchanged import Stamp
+from kybern.admin.compose.cluster.objects import CLAIM, KINDS, ObjectName, ProjectClient, containers_of, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
+from kybern.admin.compose.drafting.unchanged import Stamp
+from kybern.admin.compose.images import pinning
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.ownership import COPY, RECORD, ROLE, role_of
 from kybern.admin.compose.service.config_objects import content_object

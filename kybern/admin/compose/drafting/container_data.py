@@ -9,11 +9,11 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.applying.keeping import as_applied, keeping
-from kybern.admin.compose.applying.objects import containers_of, format_name, name_of
-from kybern.admin.compose.applying.same_service import is_legacy, is_same
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import containers_of, format_name, name_of
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
+from kybern.admin.compose.drafting.keeping import as_applied, keeping
+from kybern.admin.compose.drafting.same_service import is_legacy, is_same
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document

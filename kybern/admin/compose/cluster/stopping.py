@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Any
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import (
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import (
     CRON_JOB,
     RESOURCES,
     ObjectName,
@@ -18,8 +18,8 @@ from kybern.admin.compose.applying.objects import (
     format_name,
     name_of,
 )
-from kybern.admin.compose.applying.rollout import POLL_INTERVAL
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.rollout import POLL_INTERVAL
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.ownership import STOPPER, Document
 from kybern.api.errors import Reason, StatusError
 from kybern.claims.users import pods_of

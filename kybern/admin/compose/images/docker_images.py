@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import registry_images
-from kybern.admin.compose.applying.objects import containers_of, name_of
+from kybern.admin.compose.cluster.objects import containers_of, name_of
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.images import registry_images
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.storage import local_docker
 from kybern.admin.compose.storage.local_docker import DockerError

@@ -13,9 +13,9 @@ from pathlib import Path
 from msgspec import structs
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.applying.objects import containers_of
-from kybern.admin.compose.applying.same_service import is_legacy
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import containers_of
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.drafting.same_service import is_legacy
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.loader.short_syntax import absolute_path
 from kybern.admin.compose.mounted import Entry, Kind, Location, Mounted, spellings

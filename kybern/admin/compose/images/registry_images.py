@@ -13,10 +13,10 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.applying import pinning
-from kybern.admin.compose.applying.objects import ProjectClient, containers_of
-from kybern.admin.compose.applying.state import read_state, record_object
+from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
+from kybern.admin.compose.cluster.state import read_state, record_object
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.images import pinning
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import Reason, StatusError

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name
+from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name
 from kybern.admin.compose.mounted import RULES, Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object

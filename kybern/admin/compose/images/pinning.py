@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from kybern.admin.compose.applying.objects import ProjectClient, containers_of
+from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note
 from kybern.admin.compose.ownership import Document

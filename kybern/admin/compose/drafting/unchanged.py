@@ -13,10 +13,11 @@ from typing import Any
 import msgspec
 
 from kybern.admin.compose import definitions, naming
-from kybern.admin.compose.applying import keeping, older_versions, pinning, registry_images, same_service
-from kybern.admin.compose.applying.objects import CLAIM, ObjectName, containers_of, name_of, references
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, containers_of, name_of, references
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
+from kybern.admin.compose.drafting import keeping, older_versions, same_service
+from kybern.admin.compose.images import pinning, registry_images
 from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import Project

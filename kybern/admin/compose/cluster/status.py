@@ -8,10 +8,10 @@ from collections.abc import Sequence
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import rollout
-from kybern.admin.compose.applying.history import History
-from kybern.admin.compose.applying.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
-from kybern.admin.compose.applying.state import read_state
+from kybern.admin.compose.cluster import rollout
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
+from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import did_you_mean

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kybern.admin.compose.applying.objects import ObjectName, ProjectClient
-from kybern.admin.compose.applying.state import State, record_in, record_name, record_object
+from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient
+from kybern.admin.compose.cluster.state import State, record_in, record_name, record_object
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.ownership import ROLE
 from kybern.api.errors import Reason, StatusError

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import ProjectClient, containers_of
+from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.notes import Weight

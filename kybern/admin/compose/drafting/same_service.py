@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
+from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ObjectName, containers_of, references
 from kybern.admin.compose.converting import Workload
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying.objects import (
+from kybern.admin.compose.cluster.objects import (
     CLAIM,
     RESOURCES,
     ObjectName,
@@ -18,7 +18,7 @@ from kybern.admin.compose.applying.objects import (
     references,
     service_of,
 )
-from kybern.admin.compose.applying.state import State
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.ownership import Document, field_manager
 from kybern.admin.compose.project import Project, did_you_mean

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.copying import new_claims
-from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
+from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.storage import local_docker
 from kybern.admin.compose.storage.local_docker import Container, DockerError

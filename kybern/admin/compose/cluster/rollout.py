@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from kybern import reasons
-from kybern.admin.compose.applying.objects import ObjectName, ProjectClient, format_name, name_of
+from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import StatusError
 from kybern.api.types import Pod

@@ -1,0 +1,1 @@
+"""The operations that plans consist of. Each one both describes and performs its step."""

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
 import msgspec
 
+from kybern.admin.retrying import API_TIMEOUT, is_transient, retried
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import ConfigMap, decode
@@ -24,8 +24,6 @@ POLL_INTERVAL = 0.5
 # A new request is polled often, and an older request at this share of its age, so a short request ends promptly.
 _MIN_POLL_INTERVAL = 0.05
 _POLL_SHARE = 0.02
-# Seconds for which the API may be away.
-API_TIMEOUT = 120.0
 # A machine that goes down may leave a read without an answer.
 _READ_TIMEOUT = 10.0
 _SYSTEM = "kube-system"
@@ -67,19 +65,12 @@ class Requests:
 
     async def with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call while the API or a node is unavailable, and say why."""
-        now, since, failures = asyncio.get_running_loop().time, math.inf, 0
-        while True:
-            try:
-                return await call()
-            except StatusError as error:
-                if error.code < 500 and error.code != 429:
-                    raise
-                since, failures = min(since, now()), failures + 1
-                if now() - since > self.patience:
-                    raise ApiUnavailableError(error.message, "the work may go on; see `kybern requests`") from error
-                if failures == 5:
-                    self.tell(f"waiting: {error.message}")
-            await asyncio.sleep(POLL_INTERVAL)
+        try:
+            return await retried(call, self.tell, self.patience)
+        except StatusError as error:
+            if not is_transient(error):
+                raise
+            raise ApiUnavailableError(error.message, "the work may go on; see `kybern requests`") from error
 
 
 async def read_record(api: ObjectsClient, name: str) -> Mapping[str, str]:

@@ -35,6 +35,7 @@ SUBCOMMANDS = {
         "up": ("compose_up", "up"),
         "down": ("compose", "down"),
         "ps": ("compose_view", "ps"),
+        "history": ("compose_view", "history"),
         "logs": ("compose_view", "logs"),
         "exec": ("compose_run", "exec_in_service"),
         "run": ("compose_run", "run_service"),

@@ -11,7 +11,9 @@
 | `service/networks.py` | service names and published ports |
 | `storage/`, `mounted.py` | what folders and volumes become; the record of that |
 | `converting.py` | the whole conversion |
-| `apply.py`, `applying/` | the plan, copying data, the changes, waiting, going back |
+| `cluster/`, `images/`, `drafting/`, `applying/` | what the cluster has, and what an apply would do to it |
+| `plans/`, `operations/`, `session.py` | deciding on a sequence of operations, and executing it |
+| `apply.py`, `going_back.py`, `verbs/` | the commands |
 
 Kubernetes has no counterpart of its own; the nearest is Kompose.
 """

@@ -96,15 +96,21 @@ class Uploads:
                 await saved.push(self._api, self._temporary[-1])
         return digest
 
-    async def name_all(self) -> None:
-        """Give the images their names."""
+    @property
+    def names(self) -> list[str]:
+        """Those that the images are to get."""
+        return list(self._images)
+
+    async def name_all(self) -> list[str]:
+        """Give the images their names. Returns the cluster's warnings."""
+        warnings: list[str] = []
         for name, (source, variants) in self._images.items():
             named = await push.give_name(self._api, variants, name)
             pushed = await push.push_from_docker(self._api, source, name=name) if named.missing else named
             self._report(f"image/{name} pushed")
-            for warning in pushed.warnings:
-                self._report(warning)
+            warnings += pushed.warnings
         await self.close()
+        return list(dict.fromkeys(warnings))
 
     async def close(self) -> None:
         """Remove the temporary names. One that stays expires like any image that nothing runs."""

@@ -103,6 +103,10 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     last_images: dict[str, str] = {}
     # By service, the host name that its container had in Docker when its data moved in.
     hostnames: dict[str, str] = {}
+    # By service and path, the claims that it wrote to when it was removed. Its next apply forgets them.
+    last_mounts: dict[str, dict[str, str]] = {}
+    # By service, the image that `run` has last given one that was never started.
+    run_images: dict[str, str] = {}
 
     @property
     def claims(self) -> set[str]:
@@ -129,6 +133,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
             images=self.images,
             last_images=self.last_images,
             hostnames=self.hostnames | newer.hostnames,
+            last_mounts=self.last_mounts,
+            run_images=self.run_images,
         )
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
+from typing import Protocol
 
 import msgspec
 
+from kybern.admin import reporting
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.project import did_you_mean
@@ -41,6 +43,13 @@ class Note(msgspec.Struct, frozen=True):
     def harmless(self) -> bool:
         """Whether the note passes --strict."""
         return self.inherited or self.weight in (Weight.DATA, Weight.REMARK)
+
+
+class Output(reporting.Output, Protocol):
+    """Where a Compose command tells the user what it does."""
+
+    def notes(self, notes: Sequence[Note]) -> None:
+        """Show how the project differs from its file."""
 
 
 class Remark(str):

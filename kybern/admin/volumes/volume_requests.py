@@ -16,6 +16,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from kybern.admin import reporting
+from kybern.admin.reporting import Notice
 from kybern.admin.requests import POLL_INTERVAL, Requests
 from kybern.admin.volumes.archives import Rereadable
 from kybern.api import resources, wellknown
@@ -257,7 +259,11 @@ class VolumeRequests:
                 if document is not None and await self.find(name) is None:
                     await self._create(document, request, notes)
                 else:
-                    self._check_idle(claim := await self.claim(name))
+                    claim = await self.claim(name)
+                    # An earlier try may have arrived although its answer has not.
+                    if _is_pending(claim, request) or _result_for(claim, request) is not None:
+                        return
+                    self._check_idle(claim)
                     own = msgspec.structs.replace(request, claim_uid=claim.uid)
                     await self._annotate(claim, {REQUEST: volume_backups.encode(own), **notes})
             except StatusError as error:
@@ -342,7 +348,7 @@ class VolumeRequests:
                     continue
                 for warning in fresh:
                     warned.add((name, warning))
-                    self._tell(f"{name}: warning: {warning}")
+                    self._tell(reporting.warning(warning, name))
                 message = result.message if result else await self._why_queued(request, now() - began)
                 if message != told.get(name, ""):
                     told[name] = message
@@ -448,11 +454,11 @@ class VolumeRequests:
             # After any other answer than these two, nobody knows which bytes the node would keep.
             continues = (await ask(offset=str(checksum.size), checksum=checksum.digest().hex())).continues
             if continues:
-                self._tell(f"{name}: continuing the interrupted import after {format_size(checksum.size)}")
+                self._tell(Notice(f"{name}: continuing the interrupted import after {format_size(checksum.size)}"))
                 return checksum.size
             if continues is None:
                 raise UserError(f"the node does not say whether the import of claim {name} continues", "try again")
-        self._tell(f"{name}: beginning again, because the files are not those of the interrupted import")
+        self._tell(Notice(f"{name}: beginning again, because the files are not those of the interrupted import"))
         await wait_for(in_background(archive.rewind))
         return 0
 

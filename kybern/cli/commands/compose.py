@@ -50,14 +50,15 @@ def select(
         Path | None,
         typer.Option(metavar="FOLDER", help="Where relative paths start. Default: the first file's folder."),
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what `up` would change; change nothing.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would change; change nothing.")] = False,
+    verbose: Annotated[bool, typer.Option("--verbose", help="Report every object, not only the services.")] = False,
     namespace: NamespaceOption = "",
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,
     folder: ReadOnlyFolderOption = CONFIG_DIR,
     # Docker's options for its own display and pace.
     _values: Annotated[list[str] | None, typer.Option("--ansi", "--progress", "--parallel", hidden=True)] = None,
-    _flags: Annotated[bool, typer.Option("--no-ansi", "--verbose", "--compatibility", hidden=True)] = False,
+    _flags: Annotated[bool, typer.Option("--no-ansi", "--compatibility", hidden=True)] = False,
 ) -> None:
     """Run a Compose project, with the verbs and options of `docker compose`.
 
@@ -83,6 +84,7 @@ def select(
         kubeconfig,
         folder,
         dry_run,
+        verbose,
     )
 
 
@@ -113,13 +115,13 @@ def down(
     """
     if all_data and not volumes:
         raise UserError("--all-data is an option of --volumes")
-    selection = selection_of(ctx, changes=True)
+    selection = selection_of(ctx)
     name, scope = selection.scope(services)
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
     selection.act(
         name,
-        lambda *on: Lifecycle(*on).down(
+        lambda *on: Lifecycle(*on, dry_run=selection.dry_run).down(
             scope, volumes=volumes, orphans=remove_orphans, grace=timeout, all_data=all_data
         ),
     )
@@ -136,11 +138,11 @@ def rm(
     _force: Annotated[bool, typer.Option("--force", "-f", hidden=True)] = False,
 ) -> None:
     """Remove services that are stopped or have ended, and keep their volumes."""
-    selection = selection_of(ctx, changes=True)
+    selection = selection_of(ctx)
     name, scope = selection.scope(services)
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    selection.act(name, lambda *on: Lifecycle(*on).remove(scope, stop=stops))
+    selection.act(name, lambda *on: Lifecycle(*on, dry_run=selection.dry_run).remove(scope, stop=stops))
     if volumes:
         typer.echo("warning: anonymous volumes stay too; `kybern compose down -v SERVICE` deletes volumes", err=True)
 
@@ -150,11 +152,11 @@ def stop(ctx: typer.Context, services: ServicesArgument = None, timeout: GraceOp
 
     Each service ends before those that it depends on. Files outside of volumes do not survive a stop.
     """
-    selection = selection_of(ctx, changes=True)
+    selection = selection_of(ctx)
     name, scope = selection.scope(services)
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    selection.act(name, lambda *on: Lifecycle(*on).stop(scope, timeout))
+    selection.act(name, lambda *on: Lifecycle(*on, dry_run=selection.dry_run).stop(scope, timeout))
 
 
 def start(
@@ -164,11 +166,16 @@ def start(
 
     A task that has ended runs again if you name it.
     """
-    selection = selection_of(ctx, changes=True)
+    selection = selection_of(ctx)
     name, scope = selection.scope(services)
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    selection.act(name, lambda client, output: Lifecycle(client, output, timeout or 300.0).start(scope, wait=wait))
+    selection.act(
+        name,
+        lambda client, output: Lifecycle(client, output, timeout or 300.0, dry_run=selection.dry_run).start(
+            scope, wait=wait
+        ),
+    )
 
 
 def restart(
@@ -183,11 +190,13 @@ def restart(
 
     Edits of the Compose file and of mounted files take effect with `up`, not with a restart.
     """
-    selection = selection_of(ctx, changes=True)
+    selection = selection_of(ctx)
     name, scope = selection.scope(services)
     from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - slow
 
-    selection.act(name, lambda *on: Lifecycle(*on).restart(scope, timeout, dependents=not no_deps))
+    selection.act(
+        name, lambda *on: Lifecycle(*on, dry_run=selection.dry_run).restart(scope, timeout, dependents=not no_deps)
+    )
 
 
 def move_out(

@@ -137,13 +137,11 @@ def delete(
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
     """An earlier spelling of `kybern compose --profile '*' down --remove-orphans`."""
-    from kybern.admin.compose.applying.deleting import delete_project  # noqa: PLC0415 - as above
+    from kybern.admin.compose.verbs.lifecycle import Lifecycle  # noqa: PLC0415 - as above
     from kybern.cli.util import compose_project  # noqa: PLC0415
 
     if not compose and not project_name:
         raise compose_project.no_file()
     selection = Selection(compose or (), project_name, ["*"], (), None, namespace, context, kubeconfig, folder)
     name, scope = selection.scope(())
-    selection.act(
-        name, lambda client, output: delete_project(client, volumes=volumes, report=output.line, project=scope.project)
-    )
+    selection.act(name, lambda *on: Lifecycle(*on).delete(scope.project, volumes=volumes))

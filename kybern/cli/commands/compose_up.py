@@ -85,6 +85,9 @@ def up(
         list[str] | None, typer.Option(metavar="SERVICE=NUMBER", help="Takes the place of the file's replicas.")
     ] = None,
     rollback: RollbackOption = False,
+    to: Annotated[
+        int | None, typer.Option(min=1, metavar="NUMBER", help="With --rollback: the deploy in `history` to return to.")
+    ] = None,
     with_data: WithDataOption = False,
     atomic: AtomicOption = False,
     no_backup: NoBackupOption = False,
@@ -169,6 +172,8 @@ def up(
         renews_volumes=renew,
         pull="" if pull == "policy" else pull,
         like_up=True,
+        to=to or 0,
+        choices=[f"--scale={word}" for word in scale or ()],
     )
     options = with_way_back(options, rollback=rollback, with_data=with_data, atomic=atomic, no_backup=no_backup)
     choices = Choices(
@@ -270,8 +275,8 @@ def build(
     selection = selection_of(ctx, changes=True)
     project = selection.project(services or ())
     from kybern.admin.compose import building  # noqa: PLC0415 - slow
+    from kybern.admin.compose.apply import forget_pulled  # noqa: PLC0415
     from kybern.admin.compose.converting import convert  # noqa: PLC0415
-    from kybern.admin.compose.images.registry_images import forget_pulled  # noqa: PLC0415
     from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.admin.compose.verbs import selecting  # noqa: PLC0415
@@ -289,7 +294,7 @@ def build(
     if (
         tags := [str(each["image"]).strip() for each in definitions if may_be_published(each)]
     ) and selection.has_cluster:
-        selection.act(project.name, lambda client, _: forget_pulled(client, tags))
+        selection.act(project.name, lambda client, output: forget_pulled(client, tags, output))
 
 
 def _exclusive(option: str, is_given: bool, other: str, is_other_given: bool) -> None:

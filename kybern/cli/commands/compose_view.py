@@ -1,9 +1,10 @@
-"""`kybern compose ps`, `logs` and `config`: the verbs that change nothing."""
+"""`kybern compose ps`, `logs`, `history` and `config`: the verbs that change nothing."""
 
 from __future__ import annotations
 
 import json
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -13,7 +14,7 @@ import typer
 from kybern.cli.util.compose_selection import IndexOption, ServicesArgument, selection_of
 from kybern.cli.util.tables import render
 from kybern.errors import UserError
-from kybern.formatting import printable, several
+from kybern.formatting import printable, sentence, several
 
 
 def ps(
@@ -155,3 +156,35 @@ def config(
         output.write_text(text, encoding="utf-8")
     elif not quiet:
         typer.echo(text, nl=False)
+
+
+def history(
+    ctx: typer.Context,
+    number: Annotated[int | None, typer.Argument(help="Show all changes of this deploy.")] = None,
+    form: Annotated[
+        Literal["table", "json"], typer.Option("--format", help="json prints one object on each line.")
+    ] = "table",
+) -> None:
+    """List the last deploys: when, who, which commit, what changed, and the result.
+
+    `up --rollback --to NUMBER` returns to one of them.
+    """
+    selection = selection_of(ctx)
+    name, _ = selection.scope(())
+    from kybern.admin.compose.cluster.lock import read_journal  # noqa: PLC0415 - slow
+
+    journal, _ = selection.act(name, lambda client, _: read_journal(client))
+    deploys = [each for each in journal.at(datetime.now(UTC)).deploys if number in (None, each.number)]
+    if number is not None and not deploys:
+        raise UserError(f"the history of {name} has no deploy {number}")
+    if form == "json":
+        typer.echo(msgspec.json.Encoder().encode_lines(deploys).decode(), nl=False)
+        return
+    rows = [["NUMBER", "WHEN", "WHO", "COMMIT", "COMMAND", "RESULT", "CHANGES"]]
+    for each in deploys:
+        when = f"{each.started:%Y-%m-%d %H:%M %Z}"
+        command, changes = sentence(str(each.command), 40), several(each.changes, 1)
+        rows.append([str(each.number), when, each.user, each.commit, command, each.result, changes])
+    typer.echo(render([list(map(printable, row)) for row in rows]) if deploys else f"No deploy of {name} is recorded.")
+    if number is not None:
+        typer.echo("\n".join(["", *map(printable, deploys[0].changes)]))

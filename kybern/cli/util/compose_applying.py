@@ -68,12 +68,14 @@ WithDataOption = Annotated[
 ]
 AtomicOption = Annotated[
     bool,
-    typer.Option("--atomic", help="Wait, and go back if the update fails, unless a new image has run on a volume."),
+    typer.Option("--atomic", help="Wait, and go back if the update fails, unless a new image may have changed data."),
 ]
 NoBackupOption = Annotated[
     bool, typer.Option("--no-backup", help="Do not back volumes up before their services get other images.")
 ]
-AllNotesOption = Annotated[bool, typer.Option("--all-notes", help="Show the notes that exceed one screen too.")]
+AllNotesOption = Annotated[
+    bool, typer.Option("--all-notes", help="Also show earlier notes, and those beyond one screen.")
+]
 MountOption = Annotated[
     list[str] | None,
     typer.Option(
@@ -137,6 +139,20 @@ class Choices:
     no_build: bool = False
     build: bool = False
 
+    def words(self) -> list[str]:
+        """The options as they are typed."""
+        values = {"--mount": self.mount, "--skip-mount": self.skip_mount, "--https": self.https}
+        flags = {
+            f"--host-folders-on={self.folders_on}": bool(self.folders_on),
+            f"--volume-size={self.volume_size}": self.volume_size != Choices.volume_size,
+            "--route-labels": self.route_labels is True,
+            "--no-route-labels": self.route_labels is False,
+            "--no-build": self.no_build,
+            "--build": self.build and not self.no_build,
+        }
+        words = [f"{option}={value}" for option, given in values.items() for value in given]
+        return words + [flag for flag, is_given in flags.items() if is_given]
+
     def settings(self, project: Project, *, builds: bool = True) -> ConvertOptions:
         """The converter's options. Raises UserError."""
         from kybern.admin.compose import building  # noqa: PLC0415 - slow
@@ -167,6 +183,7 @@ def apply_project(
     from kybern.admin.compose.apply import Applier  # noqa: PLC0415 - slow
 
     settings = choices.settings(project)
+    options = replace(options, all_notes=all_notes, choices=[*options.choices, *choices.words()])
     selection.act(
         project.name,
         lambda client, output: Applier(client, options, output).apply(project, settings, selection.namespace),
@@ -180,8 +197,12 @@ def with_way_back(
     """The options, with those for updates and their undoing. Raises UserError."""
     if with_data and not rollback:
         raise UserError("--with-data is an option of --rollback")
-    if rollback and (atomic or no_backup):
-        raise UserError("--rollback cannot be combined with --atomic or --no-backup")
+    if options.to and not rollback:
+        raise UserError("--to is an option of --rollback")
+    if options.to and with_data:
+        raise UserError("--to cannot be combined with --with-data, which returns to before the last new image")
+    if rollback and atomic:
+        raise UserError("--rollback cannot be combined with --atomic")
     return replace(options, restore=with_data, atomic=atomic, backup=not no_backup)
 
 

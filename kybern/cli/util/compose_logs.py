@@ -11,10 +11,10 @@ from datetime import UTC, datetime, timedelta
 from typing_extensions import override
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Output
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, name_of
 from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.notes import Output
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.verbs import containers
 from kybern.admin.compose.verbs.attached import Ending

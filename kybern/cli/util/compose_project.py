@@ -21,6 +21,7 @@ from kybern.admin.compose.loader.short_syntax import absolute_path
 from kybern.admin.compose.mounted import EVERY_NODE, FOLLOW, Kind
 from kybern.admin.compose.notes import BlockedError, Note, Weight
 from kybern.admin.compose.project import LoadOptions, Project, load, normal_name
+from kybern.admin.reporting import Detail
 from kybern.api.errors import StatusError
 from kybern.api.syntax import names
 from kybern.cli.util.progress import ProgressLine
@@ -126,14 +127,17 @@ def run_with_client(access: Access, project: str, namespace: str, work: Callable
 class TerminalOutput(ProgressLine):
     """Prints the steps of an apply to standard output, and its notes to standard error."""
 
-    def __init__(self, *, all_notes: bool, to_stderr: bool = False) -> None:
+    def __init__(self, *, all_notes: bool, to_stderr: bool = False, verbose: bool = False) -> None:
         """`to_stderr` leaves standard output to a container."""
         super().__init__()
         self._to_stderr = to_stderr
         self._all_notes = all_notes
+        self._verbose = verbose
 
     def line(self, text: str) -> None:
         """Print a step."""
+        if isinstance(text, Detail) and not self._verbose:
+            return
         self.close()
         typer.echo(printable(text), err=self._to_stderr)
 

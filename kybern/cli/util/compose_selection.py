@@ -70,6 +70,7 @@ class Selection:
     kubeconfig: Path | None = None
     config_folder: Path = CONFIG_DIR
     dry_run: bool = False
+    verbose: bool = False
 
     def project(self, services: Sequence[str] = ()) -> Project:
         """The project, with the profiles of these services."""
@@ -130,7 +131,8 @@ class Selection:
         """Do something with a project in the cluster."""
         from kybern.cli.util import compose_project  # noqa: PLC0415
 
-        access, output = self.access(), compose_project.TerminalOutput(all_notes=all_notes, to_stderr=to_stderr)
+        access = self.access()
+        output = compose_project.TerminalOutput(all_notes=all_notes, to_stderr=to_stderr, verbose=self.verbose)
         with compose_project.user_errors(all_notes=all_notes), closing(output):
             return compose_project.run_with_client(access, project, self.namespace, lambda c: work(c, output))
 
@@ -143,5 +145,5 @@ def selection_of(context: typer.Context, *, changes: bool = False) -> Selection:
     """
     selection: Selection = context.obj
     if changes and selection.dry_run:
-        raise UserError(f"--dry-run works only with `up`, and `{context.info_name}` would change the project")
+        raise UserError(f"`{context.info_name}` has no --dry-run, and would change the project")
     return selection

@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
-from kybern.admin.compose.applying.deleting import delete_project
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note
+from kybern.admin.compose.policy import COMPOSE, OLDER
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.verbs.lifecycle import Lifecycle
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.resources import Resource
 from kybern.cli.util.compose_project import MAX_PARALLEL_REQUESTS, format_notes, user_errors
@@ -66,7 +67,7 @@ class Shop:
         """`kybern compose down` beside the last file, or else `kybern delete --compose`."""
         file = self.folder / "compose.yaml"
         project = load(LoadOptions([file], name="shop")) if like_down and file.exists() else None
-        await delete_project(self.client, volumes=volumes, report=self.line, project=project, like_down=like_down)
+        await Lifecycle(self.client, self).delete(project, volumes=volumes, policy=COMPOSE if like_down else OLDER)
 
     def read(self, resource: Resource, name: str) -> Document:
         return self.world.client.read(resource, name, "shop" if resource.namespaced else "") or {}

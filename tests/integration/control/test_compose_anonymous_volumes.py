@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
-from kybern.admin.compose.applying.deleting import delete_project
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import BlockedError
@@ -92,6 +91,6 @@ async def test_renew_stops_for_another_user_of_the_volume(shop):
 async def test_up_after_down_says_that_the_old_files_are_back(shop):
     await shop.apply(MOUNTS, TOP, UP)
     assert "has kept" not in shop.said
-    await delete_project(shop.client, volumes=False, report=shop.line, like_down=True)
+    await shop.delete(volumes=False)
     await shop.apply(MOUNTS, TOP, UP)
     assert "`down` has kept the files in /code" in shop.said

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 from kybern.admin.compose.apply import ApplyOptions
-from kybern.admin.compose.applying.deleting import delete_project
 from kybern.admin.compose.drafting import docker_hostnames
 from kybern.admin.compose.storage import local_docker
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -31,7 +30,7 @@ async def test_the_name_outlives_docker_down_and_a_rename_until_the_file_gives_o
         await shop.apply(DATA, "", UP)
         assert hostname(shop) == HOSTNAME
         monkeypatch.setattr(local_docker, "containers", list)
-        await delete_project(shop.client, volumes=False, report=shop.line, like_down=True)
+        await shop.delete(volumes=False)
         await shop.apply(DATA, "", replace(UP, renames={"db": "queue"}), name="queue")
         assert hostname(shop, "queue") == HOSTNAME
         await shop.apply(f"{DATA}, hostname: mine", "", UP, name="queue")
@@ -41,7 +40,7 @@ async def test_the_name_outlives_docker_down_and_a_rename_until_the_file_gives_o
 async def test_a_service_that_has_run_in_the_cluster_keeps_the_name_of_its_pod(tmp_path, monkeypatch):
     async with open_shop(tmp_path, monkeypatch) as shop:
         await shop.apply(DATA, "", UP)
-        await delete_project(shop.client, volumes=False, report=shop.line, like_down=True)
+        await shop.delete(volumes=False)
         docker_has_the_service(monkeypatch)
         await shop.apply("volumes: [/data, /more]", "", UP)
         assert hostname(shop) is None

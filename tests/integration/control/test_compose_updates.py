@@ -32,7 +32,7 @@ UP, OLDER = up_options(), up_options(like_up=False)
 
 @pytest.fixture
 async def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
-    monkeypatch.setattr("kybern.admin.compose.apply._STEADY_SECONDS", 0)
+    monkeypatch.setattr("kybern.admin.compose.operations.pods._STEADY_SECONDS", 0)
     async with open_shop(tmp_path, monkeypatch) as opened:
         opened.world.agents.start = opened.world.agents.stop = 0
         yield opened
@@ -200,8 +200,9 @@ async def test_an_apply_that_the_inspection_refuses_names_no_image(shop: Shop, m
     async def add(*_arguments: object) -> str:
         return ONE
 
-    async def name_all(_self: object) -> None:
+    async def name_all(_self: object) -> list[str]:
         named.append(True)
+        return []
 
     await shop.apply("")
     as_released = {"metadata": {"annotations": {inspected.ANNOTATION: None}}}
@@ -209,6 +210,7 @@ async def test_an_apply_that_the_inspection_refuses_names_no_image(shop: Shop, m
     shop.world.agents.inspection["message"] = '{"volumes": ["/uploads"]}'
     monkeypatch.setattr(building, "build_images", lambda builds, _: {each.image: "id" for each in builds})
     monkeypatch.setattr(building.Uploads, "add", add)
+    monkeypatch.setattr(building.Uploads, "names", ["db"])
     monkeypatch.setattr(building.Uploads, "name_all", name_all)
     with pytest.raises(UserError, match="only the running container has the data in /uploads"):
         await shop.apply("build: .", build=True)

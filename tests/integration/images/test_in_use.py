@@ -1,12 +1,10 @@
 """Images that workloads name: they outlive their tag, and removing them warns."""
 
-from unittest.mock import Mock
-
 import pytest
 
 from kybern.admin.compose.building import Uploads
-from kybern.admin.compose.cluster.history import History, Revision
-from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.cluster.history import Entry, History
+from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.converting import Workload
 from kybern.admin.compose.images.pinning import keeping_images
 from kybern.admin.compose.mounted import Record
@@ -56,8 +54,8 @@ async def test_an_image_stays_for_the_rollback_of_a_compose_project_that_is_down
     digest = (await world.push(saved("localhost/default/app:1", ONE))).digest
     pod = {"containers": [{"name": "app", "image": f"localhost/default/app:1@{digest}"}]}
     workload = Workload({"kind": "Job", "metadata": {"name": "app"}, "spec": {"template": {"spec": pod}}}, {})
-    history = History(Mock(project="shop", namespace="default", apply=create), State("shop", {}, {}))
-    await history.begin(Revision([], [workload], Record(), []), {})
+    history = History(Entry(Revision([], [workload], Record(), []).pack()))
+    await create(history.secret("shop", "current"), force=True)
     await world.push(saved("localhost/default/app:1", TWO))
     assert f"localhost/default/app@{digest}" in await world.copies()
 

@@ -6,8 +6,7 @@ from datetime import timedelta
 
 import msgspec
 
-from kybern.admin.compose.cluster.history import History
-from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, name_of
+from kybern.admin.compose.cluster.objects import CLAIM, name_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.ownership import is_applied
 from kybern.api.helpers import accounts, credentials
@@ -54,6 +53,6 @@ def test_a_compose_project_has_its_mounts_and_a_revision_to_roll_back_to(stored)
     claims = {document["metadata"]["name"]: document for document in documents if document["kind"] == CLAIM}
     state = State("notes", owned, claims)
     assert {location.claim for location in state.mounted().services["db"].values()} == {"folder-data", "index"}
-    history = History(ProjectClient(None, "notes", "notes"), state)  # type: ignore[arg-type]
-    assert b'"second"' in msgspec.json.encode(history.current)
-    assert b'"first"' in msgspec.json.encode(history.previous)
+    history = state.history
+    assert b'"second"' in msgspec.json.encode(history.current.revision)
+    assert b'"first"' in msgspec.json.encode(history.previous.revision)

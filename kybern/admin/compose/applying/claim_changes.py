@@ -179,6 +179,7 @@ def _left_behind(change: _Change, reported: Collection[str]) -> Iterator[Note]:
             recorded = change.converted.project if claim in change.mounted.record.claims else ""
             owner = found.claim.metadata.labels.get(naming.PROJECT, recorded)
             successor = _successor_after_delete(change, claim, owner)
+        successor = successor or _successor_on_record(change, claim)
         if successor is not None:
             user, rename = successor
             text = f"{user.path} would get the claim {user.claim}, and the data in {claim} would be left behind"
@@ -217,6 +218,18 @@ def _successor(change: _Change, old: User, remaining: Sequence[User]) -> tuple[U
         if is_new and user.path == old.path and _program(user) == _program(old):
             volume = _volume_rename(change, old.claim, user)
             return user, f"{old.container}={user.container}" + (f" --rename {volume}" if volume else "")
+    return None
+
+
+def _successor_on_record(change: _Change, claim: str) -> tuple[User, str] | None:
+    """The mount that takes the place of a claim in a service that `down` or `rm` has removed."""
+    for old, mounts in change.mounted.record.last_mounts.items():
+        service = change.mounted.renamed.get(old, old)
+        if service in change.mounted.services:
+            continue
+        for user in change.after:
+            if user.container == service and user.writes and mounts.get(user.path) == claim != user.claim:
+                return user, _volume_rename(change, claim, user)
     return None
 
 
@@ -308,22 +321,23 @@ def _second_writers_on_nodes(change: _Change) -> Iterator[Note]:
     own = [
         each for each in change.facts.workloads if each["kind"] in WORKLOADS and is_labelled(each, converted.project)
     ]
-    had = {mount for workload in own for mount in _written_folders(workload)}
+    had = {mount for workload in own for mount in written_folders(workload)}
     orphans = {
         folder: service
         for workload in own
         if name_of(workload) not in change.removed and pods_of(workload)
-        for service, folder in _written_folders(workload)
+        for service, folder in written_folders(workload)
         if service not in converted.services
     }
-    for service, folder in (mount for each in converted.workloads for mount in _written_folders(each.document)):
+    for service, folder in (mount for each in converted.workloads for mount in written_folders(each.document)):
         if folder in orphans and (service, folder) not in had:
             text = f"it would write to {folder} while {orphans[folder]} does, which is no longer in the file"
             way_out = f"{_as_rename(orphans[folder], service)}; --share {folder} lets both write"
             yield _note(service, text, way_out, allowed=folder in change.consent.share)
 
 
-def _written_folders(workload: Document) -> Iterator[tuple[str, str]]:
+def written_folders(workload: Document) -> Iterator[tuple[str, str]]:
+    """Each service of a workload, with each folder of a node that it can write to."""
     locations = locations_of(workload)
     for container in containers_of(workload):
         for mount in (mount for mount in container.get("volumeMounts", ()) if not mount.get("readOnly")):

@@ -27,6 +27,7 @@ from kybern.admin.compose.storage.grouping import claims_of
 from kybern.admin.compose.storage.local_docker import DockerError
 from kybern.admin.compose.storage.local_files import Tree
 from kybern.admin.compose.storage.model import DockerVolume, Origin
+from kybern.admin.reporting import only_notices
 from kybern.admin.volumes import archives
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api.errors import Reason, StatusError
@@ -289,16 +290,11 @@ async def fill(
     Raises:
         UserError, StatusError: when the copy fails.
     """
-
-    def tell(line: str) -> None:
-        if line.startswith(f"{copy.claim}: warning: ") or " the interrupted import" in line:
-            warn(line)
-
     own = next((document for document in converted.shared if name_of(document) == (CLAIM, copy.claim)), None)
     # The claim of an external volume does not become the project's.
     document = claims.with_room_for(own or new_claim(copy.claim, ConvertOptions.volume_size), copy.size)
     manager = field_manager(client.project) if own else ""
-    requests = VolumeRequests(client.api, client.namespace, tell, manager=manager)
+    requests = VolumeRequests(client.api, client.namespace, only_notices(warn), manager=manager)
     request = {"action": "import", "node": await _node_for(client, converted, document)}
     warnings: list[str] = []
     archive = archives.Rereadable(lambda: _archive(copy, warnings.append))

@@ -1,8 +1,8 @@
-"""Removes a project, and the copies of files that nothing needs any more."""
+"""Decides what goes with a project or with some of its services, and what has to stay. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -10,34 +10,33 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import following, protections
-from kybern.admin.compose.cluster import saved_records, stopping
-from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import (
     CLAIM,
     CRON_JOB,
-    WORKLOADS,
     ObjectName,
-    ProjectClient,
     format_name,
+    images_of,
     references,
+    service_of,
 )
-from kybern.admin.compose.cluster.state import State, record_name, record_object
-from kybern.admin.compose.drafting import keeping
+from kybern.admin.compose.cluster.state import State, record_name
 from kybern.admin.compose.https_choices import choices_name
 from kybern.admin.compose.mounted import FOLDER_PREFIX, Mounted, Record
-from kybern.admin.compose.ownership import COPY, RECORD, Document, foreign_content, is_applied, role_of
+from kybern.admin.compose.ownership import COPY, Document, role_of
+from kybern.admin.compose.policy import OLDER, Policy
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.storage import claim_names, every_node
 from kybern.admin.compose.storage.volumes import external_objects
-from kybern.api.errors import Reason, StatusError
+from kybern.admin.reporting import warning
 from kybern.api.helpers.claims_at_stake import describe_claim
-from kybern.claims import gathering
+from kybern.claims.users import users_in
 from kybern.claims.whereabouts import Facts, locate
 from kybern.errors import UserError
 from kybern.formatting import several
 
-_LASTING = ("Deployment", "StatefulSet", "DaemonSet")
+_LASTING = ("Deployment", "StatefulSet", "DaemonSet", CRON_JOB)
 _ALL_DATA = "--volumes --all-data"
 
 
@@ -65,17 +64,17 @@ def plan_deletion(
     volumes: bool,
     project: Project | None = None,
     facts: Facts | None = None,
-    like_down: bool = False,
+    policy: Policy = OLDER,
     all_data: bool = False,
 ) -> Deletion:
     """What goes with a project: its data only with `volumes`, and nothing that is external or that others use.
 
-    With `like_down`, only that data goes which Docker would delete, unless the user asks for `all_data`.
+    Under `kybern compose`, only that data goes which Docker would delete, unless the user asks for `all_data`.
 
     Raises:
         UserError: when the record is damaged, and is to stay.
     """
-    facts, everything = facts or Facts(""), volumes and (all_data or not like_down)
+    facts, everything = facts or Facts(""), volumes and (all_data or not policy.deletes_like_compose)
     state = State(name, owned, {claim: document for (kind, claim), document in owned.items() if kind == CLAIM})
     try:
         mounted = state.mounted()
@@ -104,10 +103,10 @@ def plan_deletion(
     # The next apply finds the data through the record.
     keeps_data = bool(staying or folders or borrowed) and not everything
     kept = [*spared, *staying, *(following.record_name(name, claim) for _, claim in staying)]
-    record = _after_down(mounted, mounted.services, deleted) if keeps_data else _remainder(record, deleted, spared)
+    record = _after_down(state, state.workloads, deleted) if keeps_data else _remainder(record, deleted, spared)
     if keeps_data or record != Record():
         kept.append(record_name(name))
-    option = _ALL_DATA if like_down else "--volumes"
+    option = _ALL_DATA if policy.deletes_like_compose else "--volumes"
     if staying and volumes:
         remarks.append(_as_in_docker(staying))
     elif staying:
@@ -123,7 +122,7 @@ def plan_deletion(
     # Without them, the next apply would take a site down, or publish a host that was kept private.
     if (choices := choices_name(name)) in owned and not everything:
         # Legacy (0.3.0): scripts count on it that `kybern delete` removes the namespace of a project without data.
-        if keeps_data := keeps_data or like_down:
+        if keeps_data := keeps_data or policy.deletes_like_compose:
             kept.append(choices)
             remarks.append(f"Kept: the choices of --https and --no-route-labels. {option} removes them.")
         else:
@@ -137,12 +136,12 @@ def _protected(
     project: str, owned: Mapping[ObjectName, Document], option: str, *, removes: bool
 ) -> tuple[list[ObjectName], list[str]]:
     """The Ingresses that stay because the next apply would create them unprotected, and what to say."""
-    kept, remarks = [], []
+    kept, remarks = [], list[str]()
     for name, document in owned.items():
         if not (added := protections.added_to(document, project)):
             continue
         if removes:
-            remarks.append(f"warning: the next apply creates {format_name(name)} without {added}")
+            remarks.append(warning(f"the next apply creates {format_name(name)} without {added}"))
         else:
             kept.append(name)
             remarks.append(f"Kept: {format_name(name)}, with what was added by hand: {added}. {option} removes it.")
@@ -194,12 +193,22 @@ def _on_each_node(mounted: Mounted, services: Iterable[str]) -> list[str]:
     return [f"Kept on each node, with their data: {', '.join(own)}. The next apply uses them again."] if own else []
 
 
-def _after_down(mounted: Mounted, services: Iterable[str], deleted: Collection[str]) -> Record:
-    """The record of a project that stays, once these services and claims are gone."""
+def _after_down(state: State, workloads: Sequence[Document], deleted: Collection[str]) -> Record:
+    """The record of a project that stays, once these workloads and claims are gone."""
+    mounted, services = state.mounted(), images_of(workloads)
+    last_mounts = {**mounted.record.last_mounts, **{service: {} for service in services}}
+    for user in users_in(workloads, ()):
+        if user.writes and user.claim not in deleted:
+            last_mounts[user.container][user.path] = user.claim
     record = mounted.record.updated(Record(copied=mounted.copied, deleted=tuple(mounted.copied.keys() & deleted)))
     used = {place.claim for service in services for place in mounted.services.get(service, {}).values() if place.claim}
     filled = tuple(claim for claim in record.filled if claim not in deleted)
-    return msgspec.structs.replace(record, filled=filled, last_used=tuple(sorted(used.union(mounted.record.last_used))))
+    return msgspec.structs.replace(
+        record,
+        filled=filled,
+        last_mounts={service: mounts for service, mounts in last_mounts.items() if mounts},
+        last_used=tuple(sorted(used.union(mounted.record.last_used))),
+    )
 
 
 def _borrowed(project: str, owned: Collection[ObjectName], record: Record, facts: Facts) -> list[str]:
@@ -225,166 +234,35 @@ def _remainder(record: Record, deleted: Collection[str], spared: Collection[Obje
     return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed)
 
 
-async def delete_project(
-    client: ProjectClient,
-    *,
-    volumes: bool,
-    report: Callable[[str], object],
-    project: Project | None = None,
-    like_down: bool = False,
-    all_data: bool = False,
-    grace: int | None = None,
-) -> None:
-    """Remove a project as `plan_deletion` says, and its namespace if that held nothing else. `project` is its file.
-
-    A service ends before those that it depends on. The last ones are waited for only with `like_down`.
-
-    Raises:
-        StatusError: the API refuses, or cannot be reached.
-    """
-    owned = await client.owned()
-    facts = await gathering.gather_live(client.api, client.namespace) if owned else None
-    deletion = plan_deletion(
-        client.project, owned, volumes=volumes, project=project, facts=facts, like_down=like_down, all_data=all_data
-    )
-    for line in deletion.warnings:
-        report(line)
-    if deletion.record is not None:
-        await client.apply(record_object(client.project, deletion.record), force=True)
-    state = State(client.project, owned, {})
-    workloads = [name for name in deletion.doomed if name[0] in (CRON_JOB, *WORKLOADS)]
-    if owned:
-        await _delete_in_order(client, state, workloads, None, report, wait=like_down, grace=grace)
-    way_back: list[ObjectName] = []
-    if like_down and deletion.keeps_data and not volumes:
-        # Many projects are updated with `down` and `up`, and many people type `down` when an update has failed.
-        history = History(client, state)
-        await history.take_down()
-        way_back = history.objects
-    for name in (name for name in deletion.doomed if name not in (*workloads, *way_back)):
-        await client.delete(name)
-        if role_of(owned[name]) != RECORD:
-            report(f"{format_name(name)} removed")
-    for line in deletion.remarks:
-        report(line)
-    if not deletion.keeps_data:
-        await _delete_namespace(client, deletion, report)
-
-
-async def delete_services(
-    client: ProjectClient,
-    state: State,
-    names: Sequence[ObjectName],
-    *,
-    volumes: bool,
-    report: Callable[[str], object],
-    all_data: bool = False,
-    grace: int | None = None,
-) -> None:
-    """Remove some workloads and their ports. With `volumes`, also the claims that nothing else uses.
+def plan_part(state: State, names: Sequence[ObjectName], facts: Facts, *, volumes: bool, all_data: bool) -> Deletion:
+    """What goes with some workloads: their tasks and ports, and with `volumes` the claims that nothing else uses.
 
     The claims of folders go only with `all_data`.
 
     Raises:
-        StatusError: the API refuses, or cannot be reached.
         UserError: when the record is damaged.
     """
-    mounted, services = state.mounted(), {each for name in names for each in keeping.services_of(state.owned[name])}
-    names = [*stopping.tasks_of(state, names), *names]
-    used = {claim for kind, claim in references([state.owned[name] for name in names]) if kind == CLAIM}
+    mounted, workloads = state.mounted(), [state.owned[name] for name in names]
+    services = images_of(workloads).keys()
+    doomed = [*stopping.tasks_of(state, names), *names]
+    used = {claim for kind, claim in references([state.owned[name] for name in doomed]) if kind == CLAIM}
     own = {claim for claim in used if (CLAIM, claim) in state.owned and role_of(state.owned[CLAIM, claim]) != COPY}
     claims = sorted(own.difference(mounted.record.external)) if volumes else []
     chosen = claims if all_data else _removed_by_docker(claims, mounted, None)
-    facts = await gathering.gather_live(client.api, client.namespace)
-    facts = stopping.without(facts, await stopping.one_offs(client, services))
-    doomed = []
+    warnings, deleted = [], []
     for found in (locate(facts, claim) for claim in chosen):
-        if others := sorted({str(u) for u in found.users if (u.kind, u.name) not in names and not u.leaving}):
-            report(f"Kept: the volume {found.name}, which is used by {several(others)}.")
+        if others := sorted({str(u) for u in found.users if (u.kind, u.name) not in doomed and not u.leaving}):
+            warnings.append(f"Kept: the volume {found.name}, which is used by {several(others)}.")
         elif found.claim is not None:
-            doomed.append(found.name)
-            report(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.")
-    if (record := _after_down(mounted, services, doomed)) != mounted.record:
-        await client.apply(record_object(client.project, record), force=True)
-    await _delete_in_order(client, state, names, services, report, wait=True, grace=grace)
-    for name, document in state.owned.items():
-        spec = document.get("spec", {})
-        has_address = name[0] == "Service" and spec.get("clusterIP") != "None"
-        if has_address and spec.get("selector", {}).get(naming.SERVICE) in services:
-            await client.delete(name)
-            report(f"{format_name(name)} removed")
-    for claim in doomed:
-        await client.delete((CLAIM, claim))
-        await client.delete(following.record_name(client.project, claim))
-        report(f"{format_name((CLAIM, claim))} removed")
-    if staying := [(CLAIM, claim) for claim in claims if claim not in chosen]:
-        report(_as_in_docker(staying))
-    for line in _on_each_node(mounted, services) if volumes else ():
-        report(line)
-
-
-async def _delete_in_order(
-    client: ProjectClient,
-    state: State,
-    names: Sequence[ObjectName],
-    services: Collection[str] | None,
-    report: Callable[[str], object],
-    *,
-    wait: bool,
-    grace: int | None,
-) -> None:
-    """`services` are those whose one-off pods go; None stands for all."""
-    # No task may start while its services end.
-    tasks = [name for name in names if name[0] == CRON_JOB]
-    workloads = [name for name in names if name not in tasks]
-    groups = stopping.in_stop_order(workloads, stopping.dependencies(client, state))
-    for name in tasks:
-        await client.delete(name)
-        report(f"{format_name(name)} removed")
-    await stopping.end_one_offs(client, await stopping.one_offs(client, services), grace, report)
-    for group in groups:
-        for name in group:
-            await client.delete(name)
-            report(f"{format_name(name)} removed")
-        if wait or group is not groups[-1]:
-            await stopping.wait_for_pods(client, group, grace, report)
-
-
-async def _delete_namespace(client: ProjectClient, deletion: Deletion, report: Callable[[str], object]) -> None:
-    name = ("Namespace", client.namespace)
-    namespace = await client.find(name)
-    if namespace is None or not is_applied(namespace, client.project):
-        if not deletion.doomed:
-            report(f"There is nothing of {client.project} in the namespace {client.namespace}.")
-        return
-    declared = f"it holds {format_name(deletion.spared[0])}" if deletion.spared else ""
-    if reason := declared or await foreign_content(client.api, client.project, client.namespace):
-        report(f"Kept: {format_name(name)}, because {reason}.")
-        return
-    if deletion.record is not None:
-        try:
-            await saved_records.save(client, deletion.record)
-        except StatusError as error:
-            if error.reason != Reason.FORBIDDEN:
-                raise
-            report("warning: the next apply will not know that this computer's data is out of date; give it --no-data")
-    await client.delete(name)
-    report(f"{format_name(name)} removed")
-
-
-async def delete_unused_copies(client: ProjectClient, state: State, needed: Collection[ObjectName]) -> None:
-    """Remove the copies of files that are not `needed`, and that no pod or workload names. Raises StatusError."""
-    unused = {name for name, document in state.owned.items() if role_of(document) == COPY and name not in needed}
-    if not unused:
-        return
-    try:
-        unused -= set(references(await client.labelled("Pod", *WORKLOADS)))
-        revisions = await client.labelled("ReplicaSet", "ControllerRevision")
-    except StatusError as error:
-        if error.reason != Reason.FORBIDDEN:
-            raise
-        return
-    # `kubectl rollout undo` needs the files of earlier revisions. Claims are too large to keep for all of those.
-    unused -= {name for name in references(revisions) if name[0] != CLAIM}
-    for name in sorted(unused):
-        await client.delete(name)
+            deleted.append(found.name)
+            warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.")
+    doomed += [name for name, each in state.owned.items() if name[0] == "Service" and service_of(each) in services]
+    for claim in deleted:
+        doomed += [
+            name for name in ((CLAIM, claim), following.record_name(state.project, claim)) if name in state.owned
+        ]
+    staying = [(CLAIM, claim) for claim in claims if claim not in chosen]
+    remarks = [_as_in_docker(staying)] if staying else []
+    remarks += _on_each_node(mounted, services) if volumes else ()
+    record = _after_down(state, workloads, deleted)
+    return Deletion(doomed, record if record != mounted.record else None, warnings, remarks, keeps_data=True, spared=())

@@ -17,10 +17,20 @@ _MAX_VALUE_LENGTH = 100
 _IDENTIFIERS = ("mountPath", "name")
 
 
+class Difference(str):
+    """A line that begins with the path of a field."""
+
+    __slots__ = ()
+
+    @property
+    def field(self) -> str:
+        """The path alone."""
+        return self.partition(":")[0]
+
+
 def differences(old: Document, new: Document) -> list[str]:
     """A line for each field that differs. What the cluster writes by itself does not count."""
-    lines = _compare(_content(old), _content(new), "", hidden=new["kind"] == "Secret")
-    return [line.removeprefix(".").removeprefix("spec.template.spec.") for line in lines]
+    return list(_compare(_content(old), _content(new), "", hidden=new["kind"] == "Secret"))
 
 
 def _content(document: Document) -> dict[str, Any]:
@@ -35,18 +45,19 @@ def _content(document: Document) -> dict[str, Any]:
 def _compare(old: Any, new: Any, path: str, *, hidden: bool) -> Iterator[str]:
     if old == new:
         return
+    field = path.removeprefix(".").removeprefix("spec.template.spec.")
     before, after = _parts(old), _parts(new)
     if before is not None and after is not None and before != after:
         for key in {**before, **after}:
             yield from _compare(before.get(key), after.get(key), path + key, hidden=hidden)
     elif hidden:
-        yield f"{path}: {'added' if old is None else 'removed' if new is None else 'changed'}"
+        yield Difference(f"{field}: {'added' if old is None else 'removed' if new is None else 'changed'}")
     elif isinstance(old, str) and isinstance(new, str) and "\n" in old + new:
-        yield f"{path}:"
+        yield Difference(f"{field}:")
         changed = list(difflib.unified_diff(old.splitlines(), new.splitlines(), n=0))[2:]
         yield from (f"  {line}" for line in changed if not line.startswith("@@"))
     else:
-        yield f"{path}: {_shown(old)} -> {_shown(new)}"
+        yield Difference(f"{field}: {_shown(old)} -> {_shown(new)}")
 
 
 def _parts(value: Any) -> dict[str, Any] | None:

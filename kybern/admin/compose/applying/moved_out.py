@@ -1,10 +1,9 @@
-"""Marks the claims that `move-out` has handed to Docker, so that no service starts on their stale files unasked."""
+"""Finds the claims that `move-out` has handed to Docker, so that no service starts on their stale files unasked."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
-from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
@@ -41,10 +40,3 @@ def notes(claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Not
         f"Docker's data: `kybern compose down; {delete}; kybern compose up {again}`"
     )
     return [Note("", "volumes", text, Weight.BLOCKS)]
-
-
-async def mark(client: ProjectClient, claims: Iterable[str], *, is_stale: bool) -> None:
-    """Set or remove the mark. Raises StatusError."""
-    patch = {"metadata": {"annotations": {MOVED_OUT: client.project if is_stale else None}}}
-    for claim in claims:
-        await client.api.patch(RESOURCES[CLAIM], claim, patch, client.namespace)

@@ -21,6 +21,7 @@ from kybern.admin.compose.cluster.state import State, records_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import RECORD, ROLE, Document
+from kybern.admin.compose.policy import Policy
 from kybern.admin.compose.service import anonymous, networks
 from kybern.admin.compose.storage import local_docker
 from kybern.api.errors import Reason, StatusError
@@ -48,24 +49,25 @@ async def obstacles(
     consent: Consent,
     *,
     with_data: bool,
-    insists: bool,
+    policy: Policy,
 ) -> list[Note]:
-    """Notes about what cannot be shared. Raises StatusError.
-
-    With `insists`, a new project must get its external networks and volumes, and share those that have a `name`.
-    """
+    """Notes about what cannot be shared. Raises StatusError."""
     # Legacy (0.3.0): scripts apply one file under several names, and count on a separate volume for each project.
-    own = () if insists else [claim for claim in converted.names if (CLAIM, claim) not in converted.external]
+    own = (
+        ()
+        if policy.shares_by_name
+        else [claim for claim in converted.names if (CLAIM, claim) not in converted.external]
+    )
     about_volumes, about_networks = await asyncio.gather(
         _about_volumes(client, converted, state, {*consent.copy_again, *own}),
-        _about_networks(client, converted, blocks=insists and not state.workloads),
+        _about_networks(client, converted, blocks=policy.shares_by_name and not state.workloads),
     )
     uncopied = (
         await asyncio.to_thread(_data_of_nodes, converted, state) if with_data and converted.on_every_node else ()
     )
     missing = new_claims(converted, state.claims) - {copy.claim for copy in copies}
     if not any(note.weight is Weight.BLOCKS for note in about_volumes):
-        weight = Weight.BLOCKS if insists and not state.workloads else Weight.DIFFERENCE
+        weight = Weight.BLOCKS if policy.shares_by_name and not state.workloads else Weight.DIFFERENCE
         about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
     return [*about_volumes, *about_networks, *uncopied]
 
@@ -233,10 +235,9 @@ def network_notes(
             )
 
 
-async def join(client: ProjectClient, converted: ConvertedProject) -> None:
-    """Put the project's namespace on its networks, where this apply may do that. Raises StatusError."""
-    if converted.network_labels:
-        namespace, may_join = await _namespace(client)
-        if may_join and (missing := _missing_labels(converted, namespace)):
-            labels = {"metadata": {"labels": dict.fromkeys(missing, "true")}}
-            await client.api.patch(RESOURCES["Namespace"], client.namespace, labels)
+async def networks_to_join(client: ProjectClient, converted: ConvertedProject) -> list[str]:
+    """The labels of networks that the namespace lacks, and that this apply may give it. Raises StatusError."""
+    if not converted.network_labels:
+        return []
+    namespace, may_join = await _namespace(client)
+    return _missing_labels(converted, namespace) if may_join else []

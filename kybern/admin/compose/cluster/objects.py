@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.ownership import Document, field_manager, is_applied
+from kybern.admin.compose.ownership import Document, field_manager, is_applied, role_of
+from kybern.admin.waiting import Watched
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import deploys
 from kybern.api.resources import Resource
 from kybern.client.interface import PatchType, Propagation
 from kybern.client.objects import ObjectsClient, path
@@ -44,6 +46,14 @@ class ProjectClient:
     api: ObjectsClient
     project: str
     namespace: str
+
+    def watching(self, name: ObjectName) -> Watched:
+        """What to watch in a wait for one object."""
+        return Watched(self.api, RESOURCES[name[0]], self.namespace, name[1])
+
+    def watching_all(self, kind: str) -> Watched:
+        """What to watch in a wait for the project's objects of a kind."""
+        return Watched(self.api, RESOURCES[kind], self.namespace, labels=f"{naming.PROJECT}={self.project}")
 
     async def find(self, name: ObjectName) -> Document | None:
         """An object, whoever owns it."""
@@ -78,11 +88,13 @@ class ProjectClient:
             return []
 
     async def owned(self) -> dict[ObjectName, Document]:
-        """The objects that were applied for the project."""
+        """The objects that were applied for the project. The journal belongs to the lock."""
         return {
             name_of(document): document
             for document in await self.labelled(*KINDS)
-            if is_applied(document, self.project) and not document["metadata"].get("ownerReferences")
+            if is_applied(document, self.project)
+            and not document["metadata"].get("ownerReferences")
+            and role_of(document) != deploys.ROLE
         }
 
     async def apply(self, document: Document, *, force: bool, dry_run: bool = False, manager: str = "") -> Document:
@@ -145,3 +157,24 @@ def service_of(document: Document) -> str | None:
     elif document["kind"] == POLICY:
         labels = spec.get("podSelector", {}).get("matchLabels", {})
     return labels.get(naming.SERVICE) or labels.get(naming.ONE_OFF)
+
+
+def services_of(workload: Document) -> set[str]:
+    """The DNS labels of the services that a workload runs."""
+    return {container["name"] for container in containers_of(workload)}
+
+
+def images_of(workloads: Iterable[Document]) -> dict[str, str]:
+    """By service, the image as its workload names it. Pure."""
+    return {each["name"]: each["image"] for workload in workloads for each in containers_of(workload)}
+
+
+def selected_by(document: Document) -> str | None:
+    """The service that a Service leads to. None for other kinds."""
+    return document["spec"].get("selector", {}).get(naming.SERVICE) if document["kind"] == "Service" else None
+
+
+def replicas_of(workload: Document) -> int | None:
+    """The number of pods that a workload asks for. None for the kinds that have no such number."""
+    replicas: int | None = workload["spec"].get("replicas")
+    return replicas

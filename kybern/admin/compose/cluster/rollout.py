@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 import msgspec
 
 from kybern import reasons
+from kybern.admin import waiting
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import StatusError
@@ -16,7 +18,6 @@ from kybern.errors import UserError
 from kybern.explain.model import Explanation, State
 from kybern.findings import Finding
 
-POLL_INTERVAL = 0.25
 _EXPLAIN_INTERVAL = 3.0
 # By a finding's reason, the seconds after which waiting longer is of no use. Many services crash a few times while
 # their database starts.
@@ -92,25 +93,35 @@ class Rollout:
     async def wait(self, names: Sequence[ObjectName], *, to_complete: bool = False, steady_for: float = 0) -> None:
         """Return when nothing has been pending in these workloads for `steady_for` seconds."""
         now = asyncio.get_running_loop().time
-        began = explained = unsteady = now()
+        began = explained = now()
         first_seen: dict[tuple[ObjectName, str], float] = {}
-        while True:
-            problems = await self._problems(names, to_complete=to_complete)
-            if not problems and now() - unsteady >= steady_for:
-                return
-            if problems:
-                unsteady = now()
-                self._show(f"waiting for {', '.join(name for _, name in problems)}")
-            if problems and now() - began >= self._timeout:
-                name, problem = next(iter(problems.items()))
-                raise await self._error(name, f"{problem} after {self._timeout:g} s")
+        watched = [self._client.watching_all(kind) for kind in sorted({kind for kind, _ in names})]
+
+        async def is_healthy() -> bool:
+            nonlocal explained
+            if not (problems := await self._problems(names, to_complete=to_complete)):
+                return True
+            self._show(f"waiting for {', '.join(name for _, name in problems)}")
+            await require_time(problems)
             if now() - explained >= _EXPLAIN_INTERVAL:
                 explained = now()
                 for name, problem in problems.items():
                     reason = await self._reason(name)
                     if reason in _PATIENCE and now() - first_seen.setdefault((name, reason), now()) > _PATIENCE[reason]:
                         raise await self._error(name, problem)
-            await asyncio.sleep(POLL_INTERVAL)
+            return False
+
+        async def require_time(problems: Mapping[ObjectName, str]) -> None:
+            if now() - began >= self._timeout:
+                name, problem = next(iter(problems.items()))
+                raise await self._error(name, f"{problem} after {self._timeout:g} s")
+
+        look = partial(self._problems, names, to_complete=to_complete)
+        while True:
+            await waiting.until(is_healthy, *watched, every=1)
+            if not steady_for or not (relapse := await waiting.until(look, *watched, timeout=steady_for)):
+                return
+            await require_time(relapse)
 
     async def _problems(self, names: Sequence[ObjectName], *, to_complete: bool) -> dict[ObjectName, str]:
         workloads = {name_of(each): each for each in await self._client.labelled(*{kind for kind, _ in names})}
@@ -146,11 +157,14 @@ class Rollout:
                 await self._client.delete(("Pod", pod.name))
 
     async def _until(self, name: ObjectName, holds: Callable[[Document | None], bool], problem: str) -> Document | None:
-        now = asyncio.get_running_loop().time
-        deadline = now() + self._timeout
-        while not holds(document := await self._client.find(name)):
-            if now() > deadline:
-                raise await self._error(name, f"{problem} after {self._timeout:g} s")
+        document: Document | None = None
+
+        async def look() -> bool:
+            nonlocal document
+            document = await self._client.find(name)
             self._show(f"waiting for {format_name(name)}")
-            await asyncio.sleep(POLL_INTERVAL)
+            return holds(document)
+
+        if not await waiting.until(look, self._client.watching(name), timeout=self._timeout):
+            raise await self._error(name, f"{problem} after {self._timeout:g} s")
         return document

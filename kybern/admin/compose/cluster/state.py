@@ -6,11 +6,14 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name
+from kybern.admin.compose.cluster.history import History
+from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, name_of
+from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.mounted import RULES, Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object
@@ -40,8 +43,32 @@ class State:
     saved: Record | None = None
     # As `Mounted.of_neighbours`.
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
-    # The manifests of the last apply, if that has succeeded.
-    applied: Mapping[ObjectName, Document] = field(default_factory=dict)
+    namespace: str = ""
+
+    @cached_property
+    def history(self) -> History:
+        """The applies that the project's Secrets hold."""
+        return History.of(self.project, self.owned)
+
+    @cached_property
+    def last_manifests(self) -> dict[ObjectName, Document]:
+        """The manifests of the last apply, which may have failed."""
+        if (revision := self.history.current.revision) is None:
+            return {}
+        return {name_of(each): each for each in revision.as_project(self.project, self.namespace).manifests()}
+
+    @property
+    def applied(self) -> Mapping[ObjectName, Document]:
+        """The same, if it has succeeded and was not taken down."""
+        current = self.history.current
+        return self.last_manifests if current.has_succeeded and not current.is_down else {}
+
+    @property
+    def stamped(self) -> dict[str, tuple[Stamp, Document]]:
+        """By name, the stamps and manifests of the last apply's workloads."""
+        documents = {name: each for (kind, name), each in self.last_manifests.items() if kind in WORKLOADS}
+        stamps = self.history.current.stamps
+        return {name: (stamp, documents[name]) for name, stamp in stamps.items() if name in documents}
 
     @property
     def workloads(self) -> list[Document]:
@@ -106,7 +133,7 @@ async def read_state(client: ProjectClient) -> State:
         for claim, name in record.volumes.items()
         if project != client.project and claim in by_name
     }
-    return State(client.project, owned, by_name, of_neighbours=of_neighbours)
+    return State(client.project, owned, by_name, of_neighbours=of_neighbours, namespace=client.namespace)
 
 
 def records_of(config_maps: Iterable[Document]) -> Iterator[tuple[str, str, Record]]:

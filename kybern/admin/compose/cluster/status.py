@@ -9,7 +9,6 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster import rollout
-from kybern.admin.compose.cluster.history import History
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, format_name, name_of
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.mounted import Kind, locations_of
@@ -89,7 +88,7 @@ async def project_status(client: ProjectClient, names: Sequence[str]) -> list[Se
 async def _awaited(client: ProjectClient) -> list[ServiceStatus]:
     """The services of an apply that has not finished, each with the state that it has without a workload."""
     try:
-        revision = History(client, await read_state(client)).unfinished
+        revision = (await read_state(client)).history.unfinished
     except StatusError as error:
         # The history is in Secrets, which the role `view` may not read.
         if error.reason != Reason.FORBIDDEN:

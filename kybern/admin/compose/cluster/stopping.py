@@ -7,8 +7,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
+from kybern.admin import waiting
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.history import History
 from kybern.admin.compose.cluster.objects import (
     CRON_JOB,
     RESOURCES,
@@ -18,10 +20,11 @@ from kybern.admin.compose.cluster.objects import (
     format_name,
     name_of,
 )
-from kybern.admin.compose.cluster.rollout import POLL_INTERVAL
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.ownership import STOPPER, Document
+from kybern.admin.reporting import Report, warning
 from kybern.api.errors import Reason, StatusError
+from kybern.api.types import Pod
 from kybern.claims.users import pods_of
 from kybern.claims.whereabouts import Facts
 from kybern.client.objects import path
@@ -94,10 +97,9 @@ def tasks_of(state: State, names: Collection[ObjectName]) -> list[ObjectName]:
     return [name_of(each) for each in tasks if each["metadata"]["labels"].get(naming.SERVICE) in services]
 
 
-def dependencies(client: ProjectClient, state: State) -> dict[str, dict[str, str]]:
+def dependencies(state: State) -> dict[str, dict[str, str]]:
     """By the name of a workload, those that it waits for, each with its condition, as they were last applied. Pure."""
-    history = History(client, state)
-    revisions = filter(None, (history.previous, history.current))
+    revisions = filter(None, (state.history.previous.revision, state.history.current.revision))
     applied = {name_of(each.document)[1]: each.after for revision in revisions for each in revision.workloads}
     # A service that shares the network of another is a container in that one's workload.
     hosts = {each["name"]: name_of(workload)[1] for workload in state.workloads for each in containers_of(workload)}
@@ -116,7 +118,7 @@ def in_stop_order(names: Collection[ObjectName], after: Mapping[str, Collection[
 
 
 async def wait_for_pods(
-    client: ProjectClient, names: Collection[ObjectName], grace: int | None, report: Callable[[str], object]
+    client: ProjectClient, names: Collection[ObjectName], grace: int | None, report: Report
 ) -> bool:
     """Wait until the pods of workloads that were stopped or deleted have ended; returns whether they have.
 
@@ -149,9 +151,7 @@ def without(facts: Facts, pods: Sequence[Document]) -> Facts:
     return replace(facts, workloads=[each for each in facts.workloads if name_of(each) not in ending])
 
 
-async def end_one_offs(
-    client: ProjectClient, pods: Sequence[Document], grace: int | None, report: Callable[[str], object]
-) -> bool:
+async def end_one_offs(client: ProjectClient, pods: Sequence[Document], grace: int | None, report: Report) -> bool:
     """Remove one-off pods, and wait as `wait_for_pods` does. Raises StatusError."""
     for pod in pods:
         # A Job would replace its pod, or send an alert about its failure.
@@ -165,49 +165,6 @@ async def end_one_offs(
     return not pods or await _wait_for(client, lambda pod: pod["metadata"]["uid"] in ended, None, report)
 
 
-async def stop_in_order(
-    client: ProjectClient,
-    state: State,
-    names: Collection[ObjectName],
-    grace: int | None,
-    report: Callable[[str], object],
-    progress: Callable[[str], object] = lambda _: None,
-) -> bool:
-    """Stop the workloads' scheduled tasks, and then the workloads, dependents first. The rest is as `wait_for_pods`."""
-    have_stopped = await _stop_tasks(client, state, names, grace, report)
-    for group in in_stop_order(
-        [name for name in names if not has_ended(state.owned[name])], dependencies(client, state)
-    ):
-        for name in group:
-            await stop(client, state.owned[name])
-        progress(f"stopping {several([name for _, name in group])}")
-        if await wait_for_pods(client, group, grace, report):
-            for name in group:
-                report(f"{format_name(name)} stopped")
-        else:
-            have_stopped = False
-    return have_stopped
-
-
-async def _stop_tasks(
-    client: ProjectClient,
-    state: State,
-    names: Collection[ObjectName],
-    grace: int | None,
-    report: Callable[[str], object],
-) -> bool:
-    if not (tasks := tasks_of(state, names)):
-        return True
-    for task in tasks:
-        await stop(client, state.owned[task])
-    # A Job that has just been made has no pod yet.
-    for task in tasks:
-        for job in (await client.find(task) or {}).get("status", {}).get("active", ()):
-            await client.delete(("Job", job["name"]))
-    pods = await one_offs(client, {state.owned[task]["metadata"]["labels"][naming.SERVICE] for task in tasks})
-    return await end_one_offs(client, [pod for pod in pods if pods_of(pod) and len(names_of(pod)) > 1], grace, report)
-
-
 async def _pods(client: ProjectClient) -> list[Document]:
     try:
         return await client.labelled("Pod")
@@ -219,20 +176,25 @@ async def _pods(client: ProjectClient) -> list[Document]:
 
 
 async def _wait_for(
-    client: ProjectClient, is_awaited: Callable[[Document], bool], grace: int | None, report: Callable[[str], object]
+    client: ProjectClient, is_awaited: Callable[[Document], bool], grace: int | None, report: Report
 ) -> bool:
     now, hurried = asyncio.get_running_loop().time, set[str]()
     began = now()
-    while pods := [pod for pod in await _pods(client) if is_awaited(pod) and pods_of(pod)]:
-        for name in {pod["metadata"]["name"] for pod in pods} - hurried if grace is not None else ():
-            hurried.add(name)
-            await delete_pod(client, name, grace)
-        if now() - began > max(pod["spec"].get("terminationGracePeriodSeconds", 0) for pod in pods) + _MARGIN:
-            late = several(sorted(f"{pod['metadata']['name']} on {pod['spec'].get('nodeName')}" for pod in pods))
-            report(f"warning: not known to have stopped: {late}; see `kybern status`")
-            return False
-        await asyncio.sleep(POLL_INTERVAL)
-    return True
+    pods: list[Pod] = []
+
+    async def is_over() -> bool:
+        pods[:] = [msgspec.convert(pod, Pod) for pod in await _pods(client) if is_awaited(pod) and pods_of(pod)]
+        for pod in pods:
+            if grace is not None and pod.name not in hurried:
+                hurried.add(pod.name)
+                await delete_pod(client, pod.name, grace)
+        return all(now() - began > (pod.spec.termination_grace_period_seconds or 0) + _MARGIN for pod in pods)
+
+    await waiting.until(is_over, client.watching_all("Pod"))
+    if pods:
+        late = several(sorted(f"{pod.name} on {pod.spec.node_name}" for pod in pods))
+        report(warning(f"not known to have stopped: {late}; see `kybern status`"))
+    return not pods
 
 
 async def delete_pod(client: ProjectClient, name: str, grace: int | None = None) -> None:

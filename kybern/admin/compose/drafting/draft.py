@@ -7,11 +7,11 @@ from dataclasses import dataclass, field, replace
 
 from msgspec import structs
 
-from kybern.admin.compose.cluster.objects import ObjectName, name_of
+from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
+from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, convert
 from kybern.admin.compose.drafting import container_data, keeping, older_versions, unchanged
-from kybern.admin.compose.drafting.unchanged import Stamp
 from kybern.admin.compose.images import pinning, registry_images
 from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.inspected import InspectedImage
@@ -37,11 +37,15 @@ class Scope:
 
     def covers(self, workload: Document) -> bool:
         """Whether the apply prepares what a workload needs."""
-        return self.chosen is None or not self.chosen.isdisjoint(keeping.services_of(workload))
+        return self.chosen is None or not self.chosen.isdisjoint(services_of(workload))
+
+    def covered(self, converted: ConvertedProject) -> list[Document]:
+        """The workloads that it covers."""
+        return [each.document for each in converted.workloads if self.covers(each.document)]
 
     def starts(self, workload: Document) -> bool:
         """Whether it also applies the workload."""
-        return self.covers(workload) and self.idle.isdisjoint(keeping.services_of(workload))
+        return self.covers(workload) and self.idle.isdisjoint(services_of(workload))
 
 
 @dataclass
@@ -55,8 +59,6 @@ class Draft:
     converted: ConvertedProject
     state: State
     scope: Scope
-    # As `History.stamped`.
-    earlier: Mapping[str, tuple[Stamp, Document]]
     pins: Pins
     # By name, those of the images that are built or pushed.
     digests: dict[str, str] = field(default_factory=dict)
@@ -123,7 +125,7 @@ class Draft:
         asked = {name_of(each.document)[1]: each.document for each in pinned.workloads}
         for document in (each.document for each in applied.workloads):
             name = name_of(document)[1]
-            old, wanted = self.earlier.get(name), asked.get(name)
+            old, wanted = self.state.stamped.get(name), asked.get(name)
             if wanted is not None and (name_of(wanted) in same or keeping.has_pods_of(document, wanted)):
                 stamps[name] = new[name]
             elif old is not None and keeping.has_pods_of(document, old[1]):
@@ -142,10 +144,10 @@ class Draft:
     def _pinned(self) -> tuple[ConvertedProject, dict[str, InspectedImage], dict[ObjectName, Document]]:
         """The project with exact images, the facts about those, and the last manifests of its unchanged workloads."""
         built = pinning.pinned(self.converted, self.digests)
-        same = unchanged.find(self.project, built, self.state, self._stamps(), self.earlier)
-        before = {**self.pins.named, **registry_images.images_of(same.values())}
+        same = unchanged.find(self.project, built, self.state, self._stamps(), self.state.stamped)
+        before = {**self.pins.named, **images_of(same.values())}
         renewed = self.pins.moved(built, before) | self.scope.recreated
-        same = {name: document for name, document in same.items() if renewed.isdisjoint(keeping.services_of(document))}
+        same = {name: document for name, document in same.items() if renewed.isdisjoint(services_of(document))}
         # A change beside the pods, such as of their number, is no occasion for a first pin either.
         present = {name_of(each): keeping.last_applied(self.state, each) for each in self.state.workloads}
         alike = {
@@ -160,4 +162,4 @@ class Draft:
 
 
 def _services(workloads: Mapping[ObjectName, Document]) -> set[str]:
-    return {service for workload in workloads.values() for service in keeping.services_of(workload)}
+    return {service for workload in workloads.values() for service in services_of(workload)}

@@ -17,6 +17,7 @@ from kybern.admin.compose.cluster.objects import (
     name_of,
     references,
     service_of,
+    services_of,
 )
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
@@ -25,11 +26,6 @@ from kybern.admin.compose.project import Project, did_you_mean
 from kybern.errors import UserError
 
 _OUTSIDE_OF_PODS = {"replicas", "minReadySeconds", "progressDeadlineSeconds", "backoffLimit"}
-
-
-def services_of(workload: Document) -> set[str]:
-    """The DNS labels of the services that a workload runs."""
-    return {container["name"] for container in containers_of(workload)}
 
 
 def chosen_services(

@@ -13,35 +13,26 @@ from typing import Any
 import msgspec
 
 from kybern.admin.compose import definitions, naming
-from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, containers_of, name_of, references
+from kybern.admin.compose.cluster.objects import (
+    CLAIM,
+    ObjectName,
+    containers_of,
+    images_of,
+    name_of,
+    references,
+    services_of,
+)
+from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, Workload
 from kybern.admin.compose.drafting import keeping, older_versions, same_service
-from kybern.admin.compose.images import pinning, registry_images
+from kybern.admin.compose.images import pinning
 from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage.copies import without_attributes
-
-
-class Stamp(msgspec.Struct, frozen=True):
-    """The digests of one workload."""
-
-    source: str
-    output: str
-    # That of all services and options. Other services have a say in a workload too.
-    project: str
-    rules: int
-    # That of the modes and owners of its files. Legacy (0.4.0): its stamps have none.
-    attributes: str = ""
-
-    def follows(self, earlier: Stamp) -> bool:
-        """Whether the user asks for the same workload as before."""
-        if self.source != earlier.source or earlier.attributes not in ("", self.attributes):
-            return False
-        return self.output == earlier.output or self.project == earlier.project or self.rules != earlier.rules
 
 
 def stamps_of(project: Project, settings: ConvertOptions, converted: ConvertedProject) -> dict[str, Stamp]:
@@ -68,13 +59,13 @@ def _attributes(workload: Document) -> str:
 
 def _source(project: Project, workload: Document, objects: Mapping[ObjectName, Document]) -> str:
     """Mounts count by their files and by where their data is, in whichever way the converter mounts them."""
-    services = keeping.services_of(workload)
+    services = services_of(workload)
     given = [definitions.as_given(project, name) for name in sorted(project.services) if naming.label(name) in services]
     names = set(references(workload["spec"]["template"]["spec"].get("volumes", [])))
     files = [same_service.contents(objects[name]) for name in names if name in objects and name[0] != CLAIM]
     copies = sorted(without_attributes(name) for kind, name in names if kind == CLAIM and name.startswith(COPY_PREFIX))
     places = (place for mounts in locations_of(workload).values() for place in mounts.values())
-    images = registry_images.images_of([workload]).values()
+    images = images_of([workload]).values()
     return _digest(
         [
             given,
@@ -133,7 +124,7 @@ def _runs_as_asked(
     if not same_service.is_same(present, state.owned, workload, {name_of(each): each for each in shared}):
         return False
     definition = next(each for name, each in project.services.items() if naming.label(name) == name_of(new)[1])
-    images, before = registry_images.images_of([new]), registry_images.images_of([old])
+    images, before = images_of([new]), images_of([old])
     has_strategy = "rollingUpdate" in old["spec"].get("strategy", ()) or "update_config" in (
         definition.get("deploy") or ()
     )

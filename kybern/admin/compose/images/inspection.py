@@ -21,6 +21,7 @@ from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import Document
+from kybern.admin.waiting import until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
@@ -33,7 +34,6 @@ from kybern.formatting import several
 LABEL = "compose.kybern.io/inspection"
 _CONTAINER = "image"
 _NOBODY = 65534
-_POLL_INTERVAL = 0.1
 # The least wait for a node to take up a pod, whatever the user's timeout is; and the further wait for its pull.
 _MIN_TIMEOUT = 60.0
 _PULL_TIMEOUT = 3600
@@ -133,17 +133,19 @@ async def start_of(client: ProjectClient, workload: Document, container: Documen
     # An apply removes all pods that have the project's name here.
     pod["metadata"]["labels"][LABEL] = ""
     deadline = asyncio.get_running_loop().time() + _MIN_TIMEOUT
+
+    async def answered() -> Pod | None:
+        stored = await client.find(("Pod", name))
+        found = msgspec.convert(stored, Pod) if stored is not None else None
+        return None if _answer(found, service, asyncio.get_running_loop().time() - deadline) is None else found
+
     try:
-        stored = await client.apply(pod, force=False)
-        while (overdue := asyncio.get_running_loop().time() - deadline) < _PULL_TIMEOUT:
-            found = msgspec.convert(stored, Pod)
-            if (answer := _answer(found, service, overdue)) is not None:
-                waiting = found.status.container_statuses[0].state.waiting
-                is_told = isinstance(answer, ImageFacts) and waiting is not None
-                start = msgspec.json.decode(waiting.message, type=ImageStart) if waiting and is_told else ImageStart()
-                return start if start != ImageStart() else None
-            await asyncio.sleep(_POLL_INTERVAL)
-            stored = await client.find(("Pod", name)) or stored
+        await client.apply(pod, force=False)
+        found = await until(answered, client.watching(("Pod", name)))
+        if found is not None and isinstance(_answer(found, service, 0), ImageFacts):
+            waiting = found.status.container_statuses[0].state.waiting
+            start = msgspec.json.decode(waiting.message, type=ImageStart) if waiting else ImageStart()
+            return start if start != ImageStart() else None
     except StatusError as error:
         if error.reason != Reason.FORBIDDEN:
             raise
@@ -160,16 +162,19 @@ async def _ask_nodes(
     waiting = {f"inspect-{service.label[:45]}-{secrets.token_hex(4)}": service for service in by_image.values()}
     answers: dict[str, ImageFacts | str] = {}
     deadline = asyncio.get_running_loop().time() + timeout
+
+    async def have_answered() -> bool:
+        pods = await _pods(client)
+        overdue = asyncio.get_running_loop().time() - deadline
+        for name, service in list(waiting.items()):
+            if (answer := _answer(pods.get(name), service, overdue)) is not None:
+                answers[waiting.pop(name).reference] = answer
+        return not waiting
+
     try:
         for name, service in waiting.items():
             await _create_pod(client, name, service)
-        while waiting:
-            await asyncio.sleep(_POLL_INTERVAL)
-            pods = await _pods(client)
-            overdue = asyncio.get_running_loop().time() - deadline
-            for name, service in list(waiting.items()):
-                if (answer := _answer(pods.get(name), service, overdue)) is not None:
-                    answers[waiting.pop(name).reference] = answer
+        await until(have_answered, client.watching_all("Pod"))
     finally:
         # This also removes the pods that a killed apply has left.
         for name in await _pods(client):

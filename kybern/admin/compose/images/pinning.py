@@ -13,7 +13,6 @@ from dataclasses import replace
 
 from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.notes import Note
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import StatusError
 from kybern.images import references
@@ -52,15 +51,19 @@ async def last_digests(client: ProjectClient, new: ConvertedProject, present: Se
     return kept | annotated_digests(present) | _digests_of(unbuilt, pushed or ())
 
 
-async def moved_tags(client: ProjectClient, earlier: ConvertedProject) -> list[Note]:
-    """A note for each image that the user has pushed again since an earlier apply. Raises StatusError."""
-    before = annotated_digests(workload.document for workload in earlier.workloads)
+async def moved_tags(client: ProjectClient, workloads: Iterable[Document]) -> list[str]:
+    """The images that the user has pushed again since these workloads were applied. Raises StatusError."""
+    before = annotated_digests(workloads)
     now = _digests_of(before, await pushed_images(client) or ()) if before else {}
-    return [
-        Note("", "image", f"{name} does not go back, because it was pushed again. Push the earlier image, and apply")
-        for name, digest in now.items()
-        if digest != before[name]
-    ]
+    return [name for name, digest in now.items() if digest != before[name]]
+
+
+async def lost_images(client: ProjectClient, workloads: Sequence[Document]) -> list[str]:
+    """The built images of these workloads that the cluster no longer has. Raises StatusError."""
+    built = {image for image in built_images(workloads, client.namespace).values() if "@" in image}
+    if not built or (pushed := await pushed_images(client)) is None:
+        return []
+    return sorted(image for image in built if not any(image.endswith(each.digest) for each in pushed))
 
 
 def _digests_of(images: Iterable[str], pushed: Iterable[ListedImage]) -> dict[str, str]:

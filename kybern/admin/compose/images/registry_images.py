@@ -13,20 +13,15 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
-from kybern.admin.compose.cluster.state import read_state, record_object
+from kybern.admin.compose.cluster.objects import ProjectClient, containers_of, images_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.policy import Policy
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Pod
 from kybern.images import references
-
-
-def images_of(workloads: Iterable[Document]) -> dict[str, str]:
-    """By service, the image as its workload names it. Pure."""
-    return {each["name"]: each["image"] for workload in workloads for each in containers_of(workload)}
 
 
 def tags_of(converted: ConvertedProject, policies: Collection[str] = ("IfNotPresent", "Always")) -> dict[str, str]:
@@ -69,16 +64,6 @@ async def running_pins(client: ProjectClient, workloads: Sequence[Document]) -> 
     return pins
 
 
-async def forget_pulled(client: ProjectClient, tags: Collection[str]) -> None:
-    """Let the next apply build these images, as a build replaces a pulled image in Docker. Raises StatusError."""
-    state = await read_state(client)
-    images = {tag: pin for tag, pin in state.record.images.items() if tag not in tags}
-    if images != state.record.images:
-        state.require_known_rules()
-        record = msgspec.structs.replace(state.record, images=images)
-        await client.apply(record_object(client.project, record), force=True)
-
-
 @dataclass
 class Pins:
     """What an apply knows about the images behind tags. Pure."""
@@ -88,8 +73,7 @@ class Pins:
     # By service, the image that its workload names, and the pin of what its pods run if that is only a tag.
     named: Mapping[str, str]
     running: Mapping[str, str]
-    # Whether each tag gets a pin. Legacy (0.3.0): `kybern apply` leaves a tag as it is, unless that has a pin already.
-    is_pinning: bool
+    policy: Policy
     # By tag, what the inspections of this apply have found.
     found: dict[str, str] = field(default_factory=dict)
 
@@ -101,7 +85,7 @@ class Pins:
             if named == tag and service in unchanged:
                 continue
             pin = self.recorded.get(tag) or (named if named.startswith(f"{tag}@") else "")
-            if not pin and self.is_pinning:
+            if not pin and self.policy.pins_images:
                 pin = (self.running.get(service) if named == tag else "") or self.found.get(tag, "")
             pins |= {service: pin} if pin else {}
         return pins

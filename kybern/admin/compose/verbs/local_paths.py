@@ -11,14 +11,16 @@ import io
 import os
 import tarfile
 import tempfile
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.mounted import Kind, Record
 from kybern.admin.compose.verbs import archives
 from kybern.admin.compose.verbs.containers import run_tar
+from kybern.admin.reporting import warning
 from kybern.api.helpers.pods import like_docker
 from kybern.client import remote_command
 from kybern.client.remote_command import Streams
@@ -66,6 +68,18 @@ def check(source: Path) -> None:
             f"--volume: {source} would be copied to a node, and has more than {size(MAX_BYTES)}",
             "name a smaller folder, or use standard input and output",
         )
+
+
+def stale_copies(paths: Sequence[LocalPath], record: Record) -> Iterator[str]:
+    """A warning for each path whose present files are in the cluster, and not on this computer."""
+    for entry in record.entries:
+        moved = Path(entry.paths[-1]).resolve()
+        is_mounted = any(moved.is_relative_to(each.source) or each.source.is_relative_to(moved) for each in paths)
+        if is_mounted and entry.location.kind in (Kind.DATA, Kind.NODE):
+            yield warning(
+                f"--volume copies {entry.paths[0]} from this computer, but the services write to {entry.location}. "
+                "To get their files, mount that path in the service's `volumes:`"
+            )
 
 
 def add_to(pod: dict[str, Any], paths: Sequence[LocalPath]) -> None:

@@ -5,24 +5,29 @@ from __future__ import annotations
 import contextlib
 import os
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from kybern.admin.compose.apply import Output
-from kybern.admin.compose.applying import moved_out
 from kybern.admin.compose.building import has_docker
-from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient
 from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.notes import Output
+from kybern.admin.compose.operations.base import Plan
+from kybern.admin.compose.operations.objects import Mark
 from kybern.admin.compose.project import Project
+from kybern.admin.compose.session import Session
 from kybern.admin.compose.storage import blockers, claim_names, docker_volumes, local_docker
 from kybern.admin.compose.storage.local_docker import Container
 from kybern.admin.compose.verbs import homes
 from kybern.admin.compose.verbs.homes import Homes, PathHome
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.reporting import warning
 from kybern.admin.volumes import exports, targets
 from kybern.api.errors import StatusError
+from kybern.api.helpers.deploys import Command
+from kybern.api.helpers.imports import MOVED_OUT
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -50,8 +55,8 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
 
     async def copy(claim: str, target: targets.Target) -> None:
         parts = exports.read(client.api, client.namespace, claim)
-        for warning in (await exports.receive(parts, target, partial(output.progress, claim))).warnings:
-            output.line(f"warning: {claim}: {warning}")
+        for text in (await exports.receive(parts, target, partial(output.progress, claim))).warnings:
+            output.line(warning(f"{claim}: {text}"))
 
     with _unfinished():
         _block(project, containers, unfinished, output)
@@ -68,16 +73,22 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
                 output.line(f"Docker's volume {volume.name} is set aside as {aside}")
             await copy(volume.claim, docker_volumes.NewVolume(volume.name, volume.labels))
             output.line(f"copied {volume.claim} to Docker's volume {volume.name}")
-        await moved_out.mark(client, claims, is_stale=True)
+        await _mark(client, claims, output)
         _hand_over(project, plan, output)
     for note in plan.notes:
-        output.line(f"warning: {note}")
+        output.line(warning(f"{note}"))
     for service, name in homes.hostnames(state).items():
         output.line(f"If {service} files its data under its host name, as RabbitMQ does, add `hostname: '{name}'`.")
     if plan.left:
         hint = f"copy each with `kybern volume export CLAIM PATH -n {client.namespace}`"
         raise UserError(f"the rest is copied, but the Compose file has no place for {', '.join(plan.left)}", hint)
     output.line(f"`docker compose up` runs {client.project} here. The cluster keeps it stopped, with its data.")
+
+
+async def _mark(client: ProjectClient, claims: Iterable[str], output: Output) -> None:
+    marks = [Mark("Docker has its data", (CLAIM, c), "annotations", {MOVED_OUT: client.project}) for c in claims]
+    async with Session(client, output, Command("move-out", ("--set-aside",), has_file=True)) as session:
+        await session.execute(Plan(marks), await read_state(session.client))
 
 
 def _block(project: Project, every: Sequence[Container], unfinished: Mapping[str, Container], output: Output) -> None:

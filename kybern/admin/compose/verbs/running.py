@@ -16,8 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
-from kybern.admin.compose import apply, naming
-from kybern.admin.compose.applying.planning import Action
+from kybern.admin.compose import naming, notes
 from kybern.admin.compose.cluster import rollout, stopping
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
@@ -28,6 +27,9 @@ from kybern.admin.compose.service import anonymous, one_off
 from kybern.admin.compose.verbs import local_paths
 from kybern.admin.compose.verbs.containers import containers, replicas
 from kybern.admin.compose.verbs.local_paths import LocalPath
+from kybern.admin.reporting import Notice, Unchanged, warning
+from kybern.admin.retrying import RetryingClient
+from kybern.admin.waiting import until
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pods.image_facts import ImageStart
 from kybern.api.syntax import names
@@ -44,13 +46,12 @@ _CANNOT_START = ("CreateContainerError", "RunContainerError", "StartError", "Con
 _START_TIMEOUT = 600.0
 _END_TIMEOUT = 60.0
 _LOG_SILENCE = 365 * 86400.0
-_POLL_INTERVAL = 0.1
 
 # Creates a pod, and gives it what it needs to start.
 Create = Callable[[Document], Awaitable[None]]
 
 
-class Output(apply.Output, Protocol):
+class Output(notes.Output, Protocol):
     """Where a command reports its own steps, until a container gets the terminal."""
 
     def close(self) -> None:
@@ -66,7 +67,7 @@ class Steps:
 
     def line(self, text: str) -> None:
         """Report a step that changes something."""
-        if text.startswith("warning") or not (self.quiet or text.endswith((Action.KEEP, Action.BORROW))):
+        if isinstance(text, Notice) or not (self.quiet or isinstance(text, Unchanged)):
             self.output.line(text)
 
     def notes(self, notes: Sequence[Note]) -> None:
@@ -240,7 +241,10 @@ async def run_once(
         UserError: when it cannot start.
         StatusError: the API refuses, or cannot be reached.
     """
+    client = replace(client, api=RetryingClient(client.api, output.line))
     workload = workload_of(converted, run.service)
+    for line in local_paths.stale_copies(run.paths, converted.record):
+        output.line(line)
     pod = pod_of(workload, run, converted.volumes)
     # The command may be a second database server, which would corrupt the files of the first.
     anonymous.replace_with_empty(pod, naming.label(run.service), converted.names)
@@ -313,7 +317,7 @@ async def _run_gated(
 
 async def _run_plainly(client: ProjectClient, pod: Document, create: Create, streams: Streams, output: Output) -> None:
     name, container = pod["metadata"]["name"], pod["spec"]["containers"][0]["name"]
-    output.line("warning: the output comes from the pod's log, so it includes standard error, and must be text")
+    output.line(warning("the output comes from the pod's log, so it includes standard error, and must be text"))
     await create(pod)
     state = await started(client, name, container, output.progress)
     output.close()
@@ -359,21 +363,22 @@ async def started(
         UserError: when it does not start.
         StatusError: the API refuses, or cannot be reached.
     """
-    now = asyncio.get_running_loop().time
-    began = now()
-    while True:
+
+    async def look() -> Document | None:
         state = await _state(client, pod, container)
         details: Document = next(iter(state.values()), {})
         if details.get("reason") in (_HOPELESS if may_fail else (*_HOPELESS, *_CANNOT_START)):
             raise UserError(f"{container} cannot start: {details.get('message') or details['reason']}")
         if state.keys() & {"running", "terminated"} or details.get("reason") in _CANNOT_START:
             return state
-        if now() - began > _START_TIMEOUT:
-            explanation = await rollout.explain(client, ("Pod", pod))
-            problem = f"{container} has not started after {_START_TIMEOUT:g} s"
-            raise rollout.RolloutError(problem, explanation.finding if explanation else None, "")
         show(f"starting {pod}")
-        await asyncio.sleep(min(_POLL_INTERVAL + (now() - began) / 20, 1.0))
+        return None
+
+    if state := await until(look, client.watching(("Pod", pod)), timeout=_START_TIMEOUT):
+        return state
+    explanation = await rollout.explain(client, ("Pod", pod))
+    problem = f"{container} has not started after {_START_TIMEOUT:g} s"
+    raise rollout.RolloutError(problem, explanation.finding if explanation else None, "")
 
 
 async def exit_code(client: ProjectClient, pod: str, container: str) -> int:
@@ -383,10 +388,10 @@ async def exit_code(client: ProjectClient, pod: str, container: str) -> int:
         UserError: when its node does not report one.
         StatusError: the API refuses, or cannot be reached.
     """
-    now = asyncio.get_running_loop().time
-    deadline = now() + _END_TIMEOUT
-    while "terminated" not in (state := await _state(client, pod, container)):
-        if now() > deadline:
-            raise UserError(f"the connection to {pod} has ended, and its node reports no exit code")
-        await asyncio.sleep(_POLL_INTERVAL)
-    return int(state["terminated"]["exitCode"])
+
+    async def look() -> Document | None:
+        return (await _state(client, pod, container)).get("terminated")
+
+    if ended := await until(look, client.watching(("Pod", pod)), timeout=_END_TIMEOUT):
+        return int(ended["exitCode"])
+    raise UserError(f"the connection to {pod} has ended, and its node reports no exit code")

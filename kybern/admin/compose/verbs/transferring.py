@@ -13,14 +13,15 @@ from pathlib import Path, PurePosixPath
 from typing import IO
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Output
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from kybern.admin.compose.mounted import Kind, locations_of
+from kybern.admin.compose.notes import Output
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.verbs import archives, running
 from kybern.admin.compose.verbs.containers import Container, containers, of_pod, replicas, run_tar
 from kybern.admin.compose.verbs.executing import captured
+from kybern.admin.reporting import warning
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -144,7 +145,7 @@ async def _fetch(
     await run_tar(client, source.name, source.service, command, spool.write)
     spool.seek(0)
     for skipped in await asyncio.to_thread(archives.unpack, spool, destination, owners=asked.owners):
-        output.line(f"warning: {skipped} is no file, folder or link, so it was left out")
+        output.line(warning(f"{skipped} is no file, folder or link, so it was left out"))
     output.line(f"copied {asked.service}:{asked.remote} to {asked.local}")
 
 

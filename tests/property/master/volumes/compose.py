@@ -10,12 +10,12 @@ import msgspec
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.claim_changes import Consent
-from kybern.admin.compose.applying.deleting import delete_project
 from kybern.admin.compose.cluster.objects import ProjectClient
+from kybern.admin.compose.policy import COMPOSE, OLDER
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.verbs.lifecycle import Lifecycle
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.cli.util.claims import tell
 from kybern.cli.util.compose_project import TerminalOutput
 from tests.property.master.volumes.ledger import listed, rows_in
 from tests.property.master.volumes.tenants import Tenants
@@ -169,9 +169,8 @@ class Shop(Tenants):
 
         async def command(api):
             client = ProjectClient(api, PROJECT, PROJECT)
-            await delete_project(
-                client, volumes=volumes, report=tell, project=self._file.project(), like_down=like_down
-            )
+            lifecycle = Lifecycle(client, TerminalOutput(all_notes=True))
+            await lifecycle.delete(self._file.project(), volumes=volumes, policy=COMPOSE if like_down else OLDER)
 
         verb = "compose down" if like_down else "delete --compose"
         outcome = await self.terminal.run(f"{verb} {volumes=}", command)

@@ -19,8 +19,9 @@ from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
 
 _RESOURCES = {path(resource): resource for resource in resources.BUILT_IN}
-# `kybern delete` looks through these for what is not its project's.
+# Commands ask who their user is, and `kybern delete` looks for what is not its project's.
 _DISCOVERY = {
+    "/apis/authentication.k8s.io/v1/selfsubjectreviews": {"status": {"userInfo": {"username": "admin"}}},
     "/apis": {"groups": []},
     "/api/v1": {"resources": [{"name": "persistentvolumeclaims", "namespaced": True, "verbs": ["list", "delete"]}]},
 }
@@ -90,6 +91,13 @@ class Rest(ObjectsClient):
         if method == "PATCH" and media_type != PatchType.APPLY.value:
             return await self._store.patch(resource, name, document, namespace)
         return await self._create_or_apply(resource, namespace, name, document, query)
+
+    async def stream(self, path, query, silence, body=b""):
+        resource, namespace, _ = _target(path)
+        labels, fields = query.get("labelSelector", ""), query.get("fieldSelector", "")
+        since = int(query["resourceVersion"])
+        async for _ in self._store.watch(resource, namespace, labels=labels, fields=fields, since=since):
+            yield b"{}\n"
 
     async def _list(self, resource, namespace, query):
         labels, fields = query.get("labelSelector", ""), query.get("fieldSelector", "")

@@ -18,7 +18,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.applying.claim_changes import Consent, Verdict, judge
 from kybern.admin.compose.applying.copying import Copy, record_after
 from kybern.admin.compose.applying.deleting import Deletion, plan_deletion
-from kybern.admin.compose.applying.planning import removals
+from kybern.admin.compose.applying.removing import removals
 from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, name_of
 from kybern.admin.compose.cluster.state import State, record_name, record_object
 from kybern.admin.compose.converting import convert

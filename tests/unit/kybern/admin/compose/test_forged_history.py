@@ -2,12 +2,11 @@
 
 import base64
 import zlib
-from unittest.mock import Mock
 
 import msgspec
 import pytest
 
-from kybern.admin.compose.cluster.history import History, Revision
+from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.mounted import Record
 
@@ -30,4 +29,4 @@ def test_a_revision_with_a_foreign_object_is_not_returned_to(kind, name, is_read
     revision = Revision([{"kind": kind, "metadata": {"name": name}}], [], Record(), [])
     secret = {"data": {"revision": base64.b64encode(zlib.compress(msgspec.json.encode(revision)))}}
     state = State("shop", {("Secret", "compose.shop.previous"): secret}, {})
-    assert (History(Mock(project="shop"), state).previous is not None) == is_read
+    assert (state.history.previous.revision is not None) == is_read

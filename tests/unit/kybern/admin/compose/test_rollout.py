@@ -9,7 +9,9 @@ import msgspec
 import pytest
 
 from kybern import reasons
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError, pending
+from kybern.api import errors
 from kybern.clock import run_virtual
 from kybern.explain.model import Explanation, State
 from kybern.findings import Finding, Next, Ref
@@ -37,10 +39,13 @@ def test_a_wait_fails_with_the_cause_and_early_if_that_is_final(reason: reasons.
     async def labelled(*_: str) -> list[dict[str, Any]]:
         return [next(states, deployment(1, 1, 0))]
 
-    async def why(*_: object) -> object:
+    async def why(path: str, _query: object) -> object:
+        if path.endswith("deployments"):
+            raise errors.unavailable("no watch")
         return msgspec.to_builtins(Explanation(Ref("Deployment", "api"), State.BROKEN, "", finding))
 
     client: Any = SimpleNamespace(namespace="shop", labelled=labelled, api=SimpleNamespace(get=why))
+    client.watching_all = ProjectClient(client.api, "shop", "shop").watching_all
     with pytest.raises(RolloutError) as raised:
         run_virtual(Rollout(client, 30, len).wait([("Deployment", "api")], steady_for=5))
     assert (str(raised.value), raised.value.finding) == (message, finding)

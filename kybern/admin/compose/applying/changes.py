@@ -6,15 +6,14 @@ import asyncio
 import copy
 import re
 import shlex
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 import msgspec
 
 from kybern.admin.compose.applying.difference import differences
-from kybern.admin.compose.applying.protections import Protection
-from kybern.admin.compose.applying.renewal import Renewal
+from kybern.admin.compose.applying.removing import mounted_at_binds
 from kybern.admin.compose.cluster import rollout
 from kybern.admin.compose.cluster.objects import (
     CLAIM,
@@ -23,18 +22,14 @@ from kybern.admin.compose.cluster.objects import (
     WORKLOADS,
     ObjectName,
     ProjectClient,
-    containers_of,
     format_name,
     name_of,
-    references,
-    service_of,
 )
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.images import pinning
-from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_labelled, role_of
+from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_labelled
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path
 
@@ -68,75 +63,28 @@ class Step:
     # Whether it starts a stopped workload, which takes the fields back from whoever has stopped it.
     starts: bool = False
 
-
-@dataclass
-class Plan:
-    """The changes of an apply."""
-
-    steps: dict[ObjectName, Step] = field(default_factory=dict)
-    # Objects that would run a present service twice, or keep its ports open. They are always removed.
-    outdated: list[ObjectName] = field(default_factory=list)
-    # Other objects that are no longer in the file.
-    orphans: list[ObjectName] = field(default_factory=list)
-    # Legacy (0.2.0): its copies of files lack the label of a copy, and old pods may still need them.
-    unlabelled: list[ObjectName] = field(default_factory=list)
-    # Workloads that hand a claim on to another. They are deleted first, and created again in their turn.
-    stop_first: Sequence[ObjectName] = ()
-    # Pods that are on their way out, and still write to a claim that another is to get.
-    awaited: Sequence[ObjectName] = ()
-    # Claims that are deleted once those workloads have stopped, and are created empty.
-    renewed: Sequence[ObjectName] = ()
-    # The claims that services go on with although their data has moved out.
-    stale_claims: Sequence[str] = ()
-    # What new Ingresses take over from the present ones.
-    inherited: dict[ObjectName, Protection] = field(default_factory=dict)
-    notes: list[Note] = field(default_factory=list)
-
     @property
-    def changed_workloads(self) -> set[str]:
-        """The names of the workloads that the apply creates or changes."""
-        return {
-            name for (kind, name), step in self.steps.items() if kind in WORKLOADS and step.action is not Action.KEEP
-        }
-
-    def changes_services(self, *, only_workloads: bool) -> bool:
-        """Whether the apply changes anything that a rollback would undo, or else any workload."""
-        others = self.outdated or any(step.action not in (Action.KEEP, Action.BORROW) for step in self.steps.values())
-        return bool(self.changed_workloads or (others and not only_workloads))
-
-    def renew(self, renewal: Renewal) -> None:
-        """Delete anonymous volumes and their users first, and create all of them again."""
-        self.stop_first = list(dict.fromkeys((*renewal.users, *self.stop_first)))
-        self.renewed = renewal.claims
-        self.steps |= dict.fromkeys((*renewal.users, *renewal.claims), Step(Action.CREATE))
-        self.notes += renewal.notes
-
-    def recreate(self, workload: Document, present: Document | None) -> None:
-        """Give a workload new pods, unless it gets them anyway."""
-        step = self.steps.get(name_of(workload))
-        if present is not None and step is not None and step.action in (Action.KEEP, Action.CHANGE):
-            action = Action.RUN_AGAIN if workload["kind"] == "Job" else Action.RECREATE
-            self.steps[name_of(workload)] = replace(step, action=action)
+    def changes(self) -> bool:
+        """Whether the object is written."""
+        return self.action not in (Action.KEEP, Action.BORROW)
 
 
-async def make_plan(
+async def try_out(
     client: ProjectClient,
     converted: ConvertedProject,
     state: State,
     *,
     force: bool,
-    renamed: Collection[str] = (),
-    spared: Collection[ObjectName] = (),
-) -> Plan:
-    """Plan an apply. `force` overwrites the changes of others, and `renamed` is as for `removals`.
+    frees_some: bool,
+    spared: Collection[ObjectName],
+) -> tuple[dict[ObjectName, Step], list[Note]]:
+    """What would happen to each manifest, and why some cannot be applied. Raises StatusError.
 
-    The `spared` workloads stay as they are, even if they are stopped or have failed.
-
-    Raises:
-        StatusError: the API cannot be reached.
+    `force` overwrites the changes of others. An apply `frees_some` ports or quota if it may remove objects. The
+    `spared` workloads stay as they are, even if they are stopped or have failed.
     """
-    plan = removals(converted, state, renamed)
-    plan.notes += await _unknown_classes(client, converted, state)
+    steps: dict[ObjectName, Step] = {}
+    notes = await _unknown_classes(client, converted, state)
 
     async def examine(document: Document) -> Step | str:
         if name_of(document) in spared:
@@ -148,19 +96,44 @@ async def make_plan(
                 raise
             if error.reason == Reason.CONFLICT:
                 return f"it was changed by others, and --force-conflicts overwrites that: {error.message}"
-            if _IN_USE.search(error.message) and (plan.outdated or plan.orphans):
+            if _IN_USE.search(error.message) and frees_some:
                 return Step(Action.CHANGE if name_of(document) in state.owned else Action.CREATE)
             if document["kind"] == CLAIM and _NO_EXPANSION in error.message:
                 return _cannot_grow(state.claims[document["metadata"]["name"]])
-            return error.message
+            return (
+                Step(Action.KEEP)
+                if error.reason == Reason.FORBIDDEN and _is_settled(document, state)
+                else error.message
+            )
 
     manifests, files = converted.manifests(), _changed_files(converted, state)
     for document, outcome in zip(manifests, await asyncio.gather(*map(examine, manifests)), strict=True):
         if isinstance(outcome, Step):
-            plan.steps[name_of(document)] = replace(outcome, details=files.get(name_of(document), outcome.details))
+            steps[name_of(document)] = replace(outcome, details=files.get(name_of(document), outcome.details))
         else:
-            plan.notes.append(Note("", format_name(name_of(document)), outcome, Weight.BLOCKS))
-    return plan
+            notes.append(Note("", format_name(name_of(document)), outcome, Weight.BLOCKS))
+    return steps, notes
+
+
+def _is_settled(document: Document, state: State) -> bool:
+    """Whether an object needs no change, as far as a user can tell who may not try one."""
+    name = name_of(document)
+    if name[0] == "Namespace":
+        return bool(state.owned)
+    if name not in state.owned or rollout.has_failed(state.owned[name]):
+        return False
+    # A field that has left the file shows only beside the last apply, which does not store claims and copies.
+    is_as_before = state.last_manifests.get(name) == document or name in state.history.needs
+    return is_as_before and is_part({**document, "apiVersion": None}, state.owned[name])
+
+
+def is_part(wanted: object, stored: object) -> bool:
+    """Whether a stored value has all that a manifest asks for. The API adds defaults, and drops empty values."""
+    if isinstance(wanted, dict) and isinstance(stored, dict):
+        return all(is_part(value, stored.get(key)) for key, value in wanted.items())
+    if isinstance(wanted, list) and isinstance(stored, list):
+        return len(wanted) == len(stored) and all(map(is_part, wanted, stored))
+    return wanted is None or wanted == stored or (not wanted and stored is None)
 
 
 async def _step(client: ProjectClient, document: Document, state: State, *, force: bool) -> Step | str:
@@ -176,6 +149,9 @@ async def _step(client: ProjectClient, document: Document, state: State, *, forc
         # Saved manifests that kubectl has applied are the project's.
         if not is_labelled(present, client.project):
             return f"it exists, and does not belong to {client.project}; rename it, declare it external, or delete it"
+    if kind == "Namespace" and present is not None:
+        # Its manifest has only the project's label, which it has.
+        return Step(Action.KEEP)
     if kind in WORKLOADS:
         document = pinning.keeping_images(document, present, {})
     step = await _try(client, document, present, force=force or kind == CLAIM)
@@ -280,54 +256,12 @@ def _needs_replacing(kind: str, error: StatusError) -> bool:
     return all(_IMMUTABLE.search(c.message) or c.field == "spec.strategy.rollingUpdate" for c in error.causes)
 
 
-def removals(converted: ConvertedProject, state: State, renamed: Collection[str] = ()) -> Plan:
-    """Sort the objects that the file no longer asks for. `renamed` has the old names of its services. Pure."""
-    workloads = [workload.document for workload in converted.workloads]
-    desired = {*map(name_of, converted.manifests()), *converted.external, *references(workloads)}
-    services = {service for workload in workloads for service in locations_of(workload)}
-    copies = set(_mounted_at_binds(converted, state.workloads).values())
-    replaced = [workload for workload in state.workloads if workload["metadata"]["name"] in renamed]
-    others = [workload for workload in state.workloads if workload not in replaced]
-    of_replaced = set(references(replaced)) - set(references(others))
-    plan = Plan()
-    for name, document in state.owned.items():
-        if name in desired or name[0] == CLAIM or role_of(document):
-            continue
-        if name in copies:
-            plan.unlabelled.append(name)
-        elif (
-            service_of(document) in services
-            or name[0] == "Ingress"
-            or name in of_replaced
-            or service_of(document) in renamed
-            or (name[0] == "Service" and name[1] in renamed)
-        ):
-            plan.outdated.append(name)
-        else:
-            plan.orphans.append(name)
-    return plan
-
-
-def _mounted_at_binds(converted: ConvertedProject, workloads: Iterable[Document]) -> dict[tuple[str, str], ObjectName]:
-    """By service and mount path, the objects that workloads have in the place of a file or folder of the host."""
-    binds = {workload.document["metadata"]["name"]: workload.binds for workload in converted.workloads}
-    objects = {}
-    for workload in workloads:
-        volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
-        for container in containers_of(workload):
-            for mount in container.get("volumeMounts", ()):
-                name = next(references(volumes.get(mount["name"])), None)
-                if name is not None and mount["mountPath"] in binds.get(workload["metadata"]["name"], ()):
-                    objects[container["name"], mount["mountPath"]] = name
-    return objects
-
-
 def _changed_files(converted: ConvertedProject, state: State) -> dict[ObjectName, list[str]]:
     """How each new copy of files differs from the copy that it replaces. Pure."""
     documents = {name_of(document): document for document in converted.shared}
-    before = _mounted_at_binds(converted, state.workloads)
+    before = mounted_at_binds(converted, state.workloads)
     changes = {}
-    for mount, name in _mounted_at_binds(converted, (each.document for each in converted.workloads)).items():
+    for mount, name in mounted_at_binds(converted, (each.document for each in converted.workloads)).items():
         old = before.get(mount, name)
         if old != name and old[0] == name[0] != CLAIM and old in state.owned and name in documents:
             lines = differences(state.owned[old], documents[name])

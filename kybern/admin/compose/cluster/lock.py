@@ -1,0 +1,187 @@
+"""Lets one command at a time change a project, and writes the project's journal, in which the lock is."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import msgspec
+
+from kybern.admin import waiting
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
+from kybern.admin.compose.ownership import ROLE, field_manager
+from kybern.admin.reporting import Notice, Report
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import deploys
+from kybern.api.helpers.deploys import Holder, Journal
+from kybern.api.types import ConfigMap
+from kybern.client.objects import path
+from kybern.errors import UserError
+from kybern.struct import replace
+
+_RENEW_INTERVAL = 4.0
+# By so many seconds the clocks of two computers may differ.
+_CLOCK_MARGIN = 280.0
+
+
+class LostLockError(UserError):
+    """Another command has taken the project."""
+
+
+async def read_journal(client: ProjectClient) -> tuple[Journal, str]:
+    """A project's journal and its resource version, which is empty if there is none. Raises StatusError."""
+    stored = await client.find(("ConfigMap", deploys.name_for(client.project)))
+    if stored is None:
+        return Journal(), ""
+    config_map = msgspec.convert(stored, ConfigMap)
+    return Journal.of(config_map.data), config_map.metadata.resource_version
+
+
+class Lock:
+    """One command's side of the lock. Methods raise StatusError."""
+
+    def __init__(self, client: ProjectClient, verb: str, report: Report) -> None:
+        self._client = client
+        self._report = report
+        self._name = deploys.name_for(client.project)
+        self.holder = Holder(secrets.token_hex(8), "", socket.gethostname(), verb, datetime.now(UTC))
+        self.journal = Journal()
+        # Why the API does not let this user have the lock.
+        self.refusal = ""
+        self._version = ""
+        self._writing = asyncio.Lock()
+        self._renewing: asyncio.Task[None] | None = None
+        self._confirmed = 0.0
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the journal named this command when it was last seen."""
+        return self.journal.holder is not None and self.journal.holder.id == self.holder.id
+
+    async def acquire(self) -> None:
+        """Wait for the lock, and take it. There is none without a namespace, or without the right to write it."""
+        self.holder, self.refusal = replace(self.holder, user=await _user_name(self._client)), ""
+        now = asyncio.get_running_loop().time
+        first_seen: dict[str, float] = {}
+        announced: set[str] = set()
+
+        async def take() -> bool:
+            self.journal, self._version = await read_journal(self._client)
+            other = self.journal.at(datetime.now(UTC), _CLOCK_MARGIN).holder
+            has_expired = now() - first_seen.setdefault(self._version, now()) >= deploys.LOCK_SECONDS
+            if other is None or other.gives_way or has_expired or self.is_held:
+                return await self._write(self._renewed(self.journal.abandoned()))
+            if other.id not in announced:
+                announced.add(other.id)
+                self._report(Notice(f"waiting for {other}, which is changing {self._client.project}"))
+            return False
+
+        try:
+            await waiting.until(take, self._client.watching(("ConfigMap", self._name)), every=1)
+        except StatusError as error:
+            if error.reason not in (Reason.NOT_FOUND, Reason.FORBIDDEN):
+                raise
+            self.refusal = error.message if error.reason == Reason.FORBIDDEN else ""
+        else:
+            self._renewing = asyncio.create_task(self._keep_renewing())
+
+    async def confirm(self) -> None:
+        """Raise LostLockError if the lock was taken from this command."""
+        # The loop's clock stands still while a laptop sleeps, and the other one can be set back.
+        by_loop = asyncio.get_running_loop().time() - self._confirmed
+        renewed = (self.journal.holder or self.holder).renewed
+        is_stale = max(by_loop, (datetime.now(UTC) - renewed).total_seconds()) > deploys.LOCK_SECONDS / 2
+        if is_stale or self.holder.gives_way or not self.is_held:
+            await self.give_way(gives_way=False)
+
+    async def give_way(self, *, gives_way: bool = True) -> None:
+        """Let another command take the lock at once, until the next `confirm`. Raises LostLockError."""
+        self.holder = replace(self.holder, gives_way=gives_way)
+        await self.update(lambda journal: journal)
+
+    async def update(self, change: Callable[[Journal], Journal]) -> None:
+        """Change the journal, and renew the lock. The change may be made twice. Raises LostLockError."""
+        if self._renewing is not None:
+            await self._change(lambda journal: self._renewed(change(journal)))
+
+    async def release(self, *, forget: bool = False) -> None:
+        """Give the lock up. A deploy that still runs counts as cut off. A journal without deploys is removed."""
+        if self._renewing is None:
+            return
+        self._renewing.cancel()
+        await asyncio.gather(self._renewing, return_exceptions=True)
+        self._renewing = None
+        with suppress(LostLockError):
+            await self._change(Journal.abandoned)
+            if forget or self.journal == Journal():
+                options = msgspec.json.encode({"preconditions": {"resourceVersion": self._version}})
+                # The next command may have taken it already, and a role need not allow deletions.
+                with suppress(StatusError):
+                    await self._client.api.ask("DELETE", self._path(self._name), {}, options)
+        self.journal = replace(self.journal, holder=None)
+
+    async def _keep_renewing(self) -> None:
+        while self.is_held:
+            await asyncio.sleep(_RENEW_INTERVAL)
+            # `confirm` reports what matters of this, before the next operation.
+            with suppress(StatusError, LostLockError):
+                await self._change(self._renewed)
+
+    def _renewed(self, journal: Journal) -> Journal:
+        return replace(journal, holder=replace(self.holder, renewed=datetime.now(UTC)))
+
+    async def _change(self, change: Callable[[Journal], Journal]) -> None:
+        async with self._writing:
+            while self.is_held:
+                if await self._write(wanted := change(self.journal)):
+                    return
+                self.journal, self._version = await read_journal(self._client)
+                # The write may have arrived although its answer has not.
+                if self.journal == wanted:
+                    return
+        other = self.journal.holder or "another command"
+        raise LostLockError(f"{other} has taken {self._client.project} over", "see `kybern compose history`")
+
+    async def _write(self, journal: Journal) -> bool:
+        """Returns False if somebody else has written since the last read."""
+        client, manager = self._client, field_manager(self._client.project)
+        metadata = {"name": self._name, "labels": {naming.PROJECT: client.project, ROLE: deploys.ROLE}}
+        document = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": journal.data}
+        began = asyncio.get_running_loop().time()
+        try:
+            if self._version:
+                metadata["resourceVersion"] = self._version
+                stored = await client.api.patch(
+                    resources.CONFIG_MAPS, self._name, document, client.namespace, manager=manager
+                )
+            else:
+                body = msgspec.json.encode(document)
+                stored = await client.api.ask("POST", self._path(), {"fieldManager": manager}, body)
+        except StatusError as error:
+            was_deleted = error.reason == Reason.NOT_FOUND and bool(self._version)
+            if was_deleted or error.reason in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
+                return False
+            raise
+        self.journal, self._confirmed = journal, began
+        self._version = msgspec.json.decode(stored, type=ConfigMap).metadata.resource_version
+        return True
+
+    def _path(self, name: str = "") -> str:
+        return path(resources.CONFIG_MAPS, self._client.namespace, name)
+
+
+async def _user_name(client: ProjectClient) -> str:
+    review = {"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}
+    try:
+        answer = msgspec.json.decode(await client.api.create(RESOURCES["SelfSubjectReview"], review))
+    except StatusError as error:
+        if error.reason not in (Reason.NOT_FOUND, Reason.FORBIDDEN):
+            raise
+        return "an unknown user"
+    return str(answer["status"]["userInfo"]["username"]).removeprefix("system:serviceaccount:kybern-users:")

@@ -1,0 +1,161 @@
+"""Plans the return to an earlier apply, with its data or without."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from kybern.admin.compose.applying.data_backups import STOPPED_HINT
+from kybern.admin.compose.applying.observing import Goal, Observed
+from kybern.admin.compose.applying.options import ApplyOptions
+from kybern.admin.compose.applying.reach import other_images, versions_of
+from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster.history import CURRENT, PREVIOUS, Backups, Entry, History
+from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.operations.base import Plan
+from kybern.admin.compose.operations.data import Restore
+from kybern.admin.compose.operations.pods import EndOneOffs, RequireStopped, Stop
+from kybern.admin.compose.operations.records import NoteBackups, Return, SetPhase, Succeed
+from kybern.admin.compose.plans import guards, lifecycle, way_back
+from kybern.admin.compose.plans.objects import change_objects, last_wait, remove_unused_copies
+from kybern.admin.compose.plans.sequence import Operations
+from kybern.admin.compose.plans.up import copy_data, image_changes, record_of
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.deploys import Journal
+from kybern.claims.users import users_in
+from kybern.errors import UserError
+from kybern.formatting import several
+
+
+@dataclass(frozen=True)
+class Target:
+    """The apply to return to. `slot` is empty for one that only its number names."""
+
+    entry: Entry
+    revision: Revision
+    slot: str
+
+
+def choose_target(state: State, journal: Journal, options: ApplyOptions) -> Target:
+    """Raises UserError if there is no such apply, or it lacks the backups that are asked for."""
+    history = state.history
+    if options.to:
+        return _numbered(history, journal, options.to)
+    slot = history.data_source if options.restore else PREVIOUS
+    # A rollback that was cut off after its last change must not be undone by its repetition.
+    cut_off = journal.unfinished
+    if not options.restore and cut_off and "--rollback" in cut_off.command.arguments:
+        slot = CURRENT if cut_off.revision == history.current.number else slot
+    entry = history.entries[slot]
+    if entry.revision is None:
+        raise UserError(f"nothing was changed: the namespace {state.namespace} has no earlier apply of {state.project}")
+    if options.restore and not entry.backups.claims:
+        raise UserError(
+            "nothing was changed, because no backup was made when the project last got another image",
+            f"--rollback alone leaves the data as it is. See `kybern backup volume list -n {state.namespace}`",
+        )
+    return Target(entry, entry.revision, slot)
+
+
+def _numbered(history: History, journal: Journal, number: int) -> Target:
+    kept = {each.number: entry for each in journal.deploys if (entry := history.numbered(each.revision))}
+    entry = kept.get(number)
+    if entry is None or entry.revision is None:
+        hint = f"it can name {', '.join(map(str, kept))}; see `kybern compose history`" if kept else ""
+        raise UserError(f"nothing was changed: --to {number} is not a successful deploy that is still kept", hint)
+    slot = next((slot for slot, each in history.entries.items() if each == entry), "")
+    return Target(entry, entry.revision, slot)
+
+
+def is_restored(state: State, target: Target) -> bool:
+    """Whether the data is back already. The earlier images may have written since, and that must not be given up."""
+    newer = other_images(state.workloads, target.revision)
+    suspects = [workload for workload in state.workloads if newer & services_of(workload)]
+    is_quiet = all(stopping.is_stopped(workload) or stopping.has_ended(workload) for workload in suspects)
+    return target.entry.backups.phase == "restored" and is_quiet
+
+
+def plan_rollback(goal: Goal, seen: Observed, target: Target, backups: Mapping[str, Backup], number: int) -> Plan:
+    """The plan of the deploy with this number. `backups` are those to restore. Raises BlockedError."""
+    state, options = goal.state, goal.options
+    demands = guards.check(goal, seen)
+    operations = Operations(state)
+    noted = target.entry.backups
+    names = several(sorted(noted.claims))
+    if backups:
+        demands.stopped = _restore(operations, state, target, backups)
+    elif options.restore:
+        operations.tell(f"The data in {names} has been restored already, and stays as it is.")
+    else:
+        _back_up(operations, goal, target)
+        if noted.claims and noted.phase != "restored":
+            operations.tell(f"The data in {names} stays as it is. --rollback --with-data takes it back too.")
+    copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
+
+    entry = target.entry.in_phase("restored" if options.restore or noted.phase == "restored" else "returned")
+    keeps_images = versions_of(entry.workloads) == versions_of(state.history.current.workloads)
+    way = state.history.current.way_back if keeps_images else ""
+    entry = replace(entry, number=entry.number or number, way_back=way)
+    returning = Return("for a further --rollback", entry, keeps_backups=_is_update(goal, target))
+    stays = state.history.current.has(target.revision)
+    final = operations.history if stays else returning.after(operations.history)
+    operations.add(*change_objects(goal, seen, demands, final.previous))
+    if options.wait:
+        # It keeps the lock, because it has yet to record where the project is.
+        operations.add(replace(last_wait(goal, demands), keeps_lock=True))
+    # The history changes last. Otherwise, repeating an interrupted rollback would bring back the undone apply.
+    if not stays:
+        operations.add(returning)
+    operations.note(Succeed("for a further --rollback"))
+    operations.add(*remove_unused_copies(seen, operations.history.needs))
+    notes = [note for note in demands.notes if note.weight is Weight.DATA or note in goal.converted.notes]
+    images = image_changes(state, target.revision)
+    return Plan(operations.all, notes, final.current.number, images, is_verified=options.wait)
+
+
+def _restore(operations: Operations, state: State, target: Target, backups: Mapping[str, Backup]) -> set[ObjectName]:
+    """Stop whatever writes to the claims or has a newer image, and restore. Returns what it stops."""
+    newer = other_images(state.workloads, target.revision)
+    users = {(user.kind, user.name) for user in users_in(state.workloads, backups) if user.claim in backups}
+    names = [name_of(each) for each in state.workloads if name_of(each) in users or newer & services_of(each)]
+    stops = list(lifecycle.stop_in_order("for the restore", state, names, None))
+    operations.add(
+        # A command may have a newer image, and would go on migrating the restored data, if only over the network.
+        EndOneOffs("for the restore", "commands"),
+        *stops,
+        RequireStopped("", "no volume was restored, because a pod may still write to it", STOPPED_HINT),
+        Restore("--with-data", backups),
+        SetPhase("so that it is not restored twice", target.slot, "restored"),
+    )
+    return {name_of(each.workload) for each in stops if isinstance(each, Stop)}
+
+
+def _is_update(goal: Goal, target: Target) -> bool:
+    """Whether a rollback brings images to data that fits the present ones, and so needs a way back of its own."""
+    current = goal.state.history.current
+    if goal.options.restore or not goal.options.backup or target.entry.backups.claims or not current.has_succeeded:
+        return False
+    has_other_images = versions_of(current.workloads) != versions_of(target.entry.workloads)
+    return has_other_images and bool(current.backups.phase or goal.options.to)
+
+
+def _back_up(operations: Operations, goal: Goal, target: Target) -> None:
+    """An older image can damage data too. But a rollback is a repair, so a backup that fails does not stop it."""
+    before = goal.state.record.last_images | versions_of(goal.state.workloads)
+    services = [name for name, image in versions_of(target.revision.documents).items() if before.get(name) != image]
+    if goal.options.backup:
+        operations.add(*way_back.back_up(goal.converted, services, goal.state, is_required=False))
+    if _is_update(goal, target):
+        noted = goal.state.history.current.backups
+        kept = noted.claims if noted.phase in ("used", "returned") else {}
+        operations.add(NoteBackups("for --rollback --with-data", CURRENT, Backups(kept, "used")))
+
+
+def _pins_of(revision: Revision) -> dict[str, str]:
+    """What the record says about tags after a rollback to a revision, so that the next apply does not undo it."""
+    images = images_of(revision.documents).values()
+    pins = {image.partition("@")[0]: image for image in images if "@" in image and not image.startswith("localhost/")}
+    return {tag: pin for tag, pin in revision.record.images.items() if tag not in images} | pins

@@ -1,0 +1,152 @@
+"""Plans `up`, and what `run` and `cp` prepare. docs/design/compose-plans.md has the order."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.applying import copying
+from kybern.admin.compose.applying.observing import Goal, Observed
+from kybern.admin.compose.applying.options import ApplyOptions
+from kybern.admin.compose.applying.reach import newcomers, updated_services, versions_of
+from kybern.admin.compose.cluster.history import PREVIOUS, WAY_BACK
+from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.definitions import fields_of
+from kybern.admin.compose.drafting import keeping
+from kybern.admin.compose.drafting.draft import Draft
+from kybern.admin.compose.mounted import RULES, Record
+from kybern.admin.compose.operations.base import Plan
+from kybern.admin.compose.operations.data import Fill, NoteFiles, SendFiles
+from kybern.admin.compose.operations.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
+from kybern.admin.compose.plans import guards, way_back
+from kybern.admin.compose.plans.guards import Demands
+from kybern.admin.compose.plans.objects import change_objects, last_wait, remove_unused_copies
+from kybern.admin.compose.plans.sequence import Operations
+from kybern.admin.compose.project import Project
+
+
+def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Sequence[str] = ()) -> Plan:
+    """The plan of the deploy with this number. The `uploaded` images wait for their names. Raises BlockedError."""
+    converted, state, scope = goal.converted, goal.state, goal.scope
+    demands = guards.check(goal, seen)
+    left = keeping.limited(converted, state, (scope.chosen or converted.services) - scope.idle)
+    pins = draft.pins.to_record(draft.converted, converted)
+    revision = Revision.of(replace(left, record=structs.replace(left.record, images=pins)))
+    repeats = state.history.current.has(revision)
+    operations = Operations(state, has_recovered=seen.has_recovered and not repeats)
+    amends = operations.history.current.has_succeeded and not _changes_services(goal, demands)
+
+    new = newcomers(draft, converted)
+    updated = updated_services(draft, converted) | (new.keys() - scope.idle)
+    tools = {service: image for service, image in new.items() if service not in updated}
+    _protect_data(operations, draft, goal, updated, tools, is_edit=not amends and not repeats)
+    if uploaded:
+        operations.add(NameImages("a dry run does not build", uploaded))
+    record = record_of(goal, left, pins)
+    rules = RULES if draft.converts_anew(left) else record.rules
+    copy_data(operations, goal, seen, structs.replace(record, rules=rules, run_images=record.run_images | tools))
+
+    # Between `down` and `up`, the way back must stay that to the whole project. Nor does a `run` finish an apply.
+    is_recorded = not (scope.idle and (state.history.current.is_down or operations.history.unfinished))
+    if is_recorded:
+        operations.note(Begin("for --rollback", revision, draft.stamps(left), number, amends, bool(updated)))
+        if not operations.history.current.packed:
+            operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
+    operations.add(*change_objects(goal, seen, demands, operations.history.previous))
+    watched = going_back_by_themselves(draft.project, goal.options)
+    # The command that has changed them may have been cut off before it could go back.
+    at_stake = watched if state.history.unfinished and not scope.idle else watched & demands.changed_workloads
+    may_go_back = goal.options.atomic or bool(at_stake)
+    if waits := goal.options.wait or may_go_back:
+        operations.add(last_wait(goal, demands, may_go_back=may_go_back))
+    if is_recorded:
+        operations.note(Succeed("for --rollback"))
+        operations.add(*remove_unused_copies(seen, {*revision.needs, *operations.history.needs}))
+    applied = operations.history.current.number if is_recorded else 0
+    return Plan(operations.all, demands.notes, applied, image_changes(state, revision), is_verified=waits)
+
+
+def _changes_services(goal: Goal, demands: Demands) -> bool:
+    """Whether the apply changes anything that a rollback would undo. For a `run`, only workloads count."""
+    if goal.scope.idle:
+        return bool(demands.changed_workloads)
+    return bool(goal.removals.outdated) or any(step.changes for step in demands.steps.values())
+
+
+def _protect_data(
+    operations: Operations, draft: Draft, goal: Goal, updated: set[str], tools: Mapping[str, str], *, is_edit: bool
+) -> None:
+    """`tools` has the images of the services that only `run` runs. They get a backup, and are no update."""
+    for slot in (PREVIOUS, WAY_BACK):
+        if operations.history.entries[slot].backups.phase == "restored":
+            operations.add(SetPhase("a newer image runs again", slot, ""))
+    if updated:
+        way_back.before_update(operations, draft, goal, updated)
+    elif is_edit:
+        way_back.before_edit(operations, goal.state)
+    untried = [service for service, image in tools.items() if goal.state.record.run_images.get(service) != image]
+    if goal.options.backup:
+        operations.add(*way_back.back_up(goal.converted, untried, goal.state, is_required=False))
+
+
+def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Record:
+    """The project's record with the images of an apply. `applied` lacks what the goal only prepares."""
+    record = goal.mounted.record.updated(Record(copied=goal.mounted.copied))
+    started = versions_of(workload.document for workload in applied.workloads)
+    prepared = versions_of(workload.document for workload in goal.converted.workloads)
+    # A service that `down` has removed gets its next image with `run` too, and only the first backup is from before it.
+    last = {service: prepared.get(service, image) for service, image in record.last_images.items()} | started
+    absent = applied.services - started.keys()
+    return structs.replace(
+        record,
+        images=pins,
+        last_images={service: image for service, image in last.items() if service in applied.services},
+        last_mounts={service: mounts for service, mounts in record.last_mounts.items() if service in absent},
+        run_images={service: image for service, image in record.run_images.items() if service in absent},
+    )
+
+
+def copy_data(operations: Operations, goal: Goal, seen: Observed, record: Record) -> None:
+    """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted."""
+    record = copying.record_after(record, goal.converted, seen.copies, done=False)
+    operations.store("later applies need them", record)
+    if goal.state.saved is not None:
+        operations.add(ForgetSavedRecord("the namespace has it again"))
+    for update in seen.updates:
+        if update.changes:
+            operations.add(SendFiles("changed on this computer", update))
+        else:
+            operations.add(NoteFiles("to tell later changes", update))
+    for copy in seen.copies:
+        operations.add(Fill("the volume is new", copy, goal.converted))
+    operations.store("the new volumes are complete", copying.record_after(record, goal.converted, seen.copies))
+
+
+def image_changes(state: State, revision: Revision) -> list[str]:
+    """For the history, a line for each service that gets another image."""
+    before = state.record.last_images | versions_of(state.workloads)
+    lines = []
+    for service, image in versions_of(revision.documents).items():
+        if service not in before:
+            lines.append(f"{service}: {_short(image)}")
+        elif before[service] != image:
+            lines.append(f"{service}: {_short(before[service])} -> {_short(image)}")
+    return lines
+
+
+def _short(image: str) -> str:
+    name, _, digest = image.partition("@sha256:")
+    return f"{name}@{digest[:12]}" if digest else name
+
+
+def going_back_by_themselves(project: Project, options: ApplyOptions) -> set[str]:
+    """The DNS labels of the services with `failure_action: rollback`."""
+    if not options.policy.honours_failure_action:
+        return set()
+    settings = {name: fields_of(project, name).section("deploy").section("update_config") for name in project.services}
+    return {naming.label(name) for name, update in settings.items() if update.text("failure_action") == "rollback"}

@@ -1,0 +1,136 @@
+"""Turns a project into a draft whose images are built, pulled and inspected. No service changes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from kybern.admin.compose import building, naming
+from kybern.admin.compose.applying.copying import Copy
+from kybern.admin.compose.applying.observing import Goal
+from kybern.admin.compose.applying.options import ApplyOptions, Recreate
+from kybern.admin.compose.cluster import saved_records
+from kybern.admin.compose.cluster.objects import CLAIM, images_of, references
+from kybern.admin.compose.cluster.rollout import Rollout
+from kybern.admin.compose.cluster.state import State, being_deleted, read_state
+from kybern.admin.compose.converting import convert
+from kybern.admin.compose.drafting import docker_hostnames, keeping, renames
+from kybern.admin.compose.drafting.draft import Draft, Scope
+from kybern.admin.compose.images import docker_images, pinning, registry_images
+from kybern.admin.compose.images.docker_images import LocalImage
+from kybern.admin.compose.images.inspection import Inspector
+from kybern.admin.compose.images.registry_images import Pins
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.session import Session
+from kybern.admin.reporting import warning
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api.errors import Reason, StatusError
+from kybern.errors import UserError
+
+
+class Preparer:
+    """Methods raise ComposeError, UserError and StatusError."""
+
+    def __init__(self, session: Session, options: ApplyOptions) -> None:
+        self._session = session
+        self._client = session.client
+        self._options = options
+        self.inspector = Inspector(session.client, options.timeout, session.progress)
+
+    async def draft(self, project: Project, settings: ConvertOptions, namespace: str) -> Draft:
+        """Convert a project on top of what the cluster has. `namespace` is as for `convert`."""
+        client, options = self._client, self._options
+        state, _ = await asyncio.gather(self._settled_state(project, settings), self.inspector.read_nodes())
+        state = await saved_records.recalled(client, state)
+        state.require_known_rules()
+        settings = renames.on_top_of(
+            replace(settings, as_released=not options.like_up), state, project, options.renames
+        )
+        converted = convert(project, settings, namespace)
+        choose = partial(keeping.chosen_services, project, converted, options.services)
+        scope = Scope(
+            choose(with_dependencies=options.with_dependencies),
+            frozenset(map(naming.label, options.idle)),
+            choose(with_dependencies=False) if options.recreate is Recreate.ALWAYS else frozenset(),
+            options.recreate is Recreate.NEVER,
+        )
+        digests, running = await asyncio.gather(
+            pinning.last_digests(client, converted, state.workloads),
+            registry_images.running_pins(client, state.workloads),
+        )
+        pins = Pins(dict(state.record.images), images_of(state.workloads), running, options.policy)
+        return Draft(project, settings, namespace, converted, state, scope, pins, digests)
+
+    def goal(self, draft: Draft) -> Goal:
+        """What to apply, as far as the draft knows its images."""
+        converted = draft.result(force=self._options.force, uninspected=self.inspector.weight_of_failure)
+        return Goal(converted, draft.state, draft.settings.mounted, self._options, draft.scope)
+
+    async def find_images(self, draft: Draft, built: Mapping[str, str], copies: Sequence[Copy]) -> None:
+        """Learn which image each service is to run, and what that declares. The namespace must exist."""
+        options, pins = self._options, draft.pins
+        present = {image.partition("@")[2] for image in pins.named.values()}
+        for name, source in built.items():
+            draft.digests[name] = await self._session.uploads.add(source, name, present)
+        if options.pull == "always":
+            await self.pull(draft, ("IfNotPresent", "Always"))
+        elif options.policy.pins_images and not options.pull:
+            await self.pull(draft, ("Always",))
+        if (claims := [copy.claim for copy in copies if copy.is_data]) and building.has_docker():
+            known = {*pins.recorded, *(image.partition("@")[0] for image in pins.named.values())}
+            tags = {s: tag for s, tag in registry_images.tags_of(draft.converted).items() if tag not in known}
+            for image in await asyncio.to_thread(docker_images.of_copied_data, draft.converted, tags, claims):
+                await self._keep_local_image(draft, image)
+        draft.learn(await self.inspector.inspect(*draft.to_inspect("Never" if options.pull == "never" else "")))
+        if options.with_data:
+            moving = await asyncio.to_thread(docker_hostnames.of_moving_services, draft.converted, draft.state)
+            draft.keep_hostnames(moving)
+
+    async def _settled_state(self, project: Project, settings: ConvertOptions) -> State:
+        """The state, once an earlier delete has ended, and each claim that was being filled has its data or is gone."""
+        client = self._client
+        state = await read_state(client)
+        if not self._options.dry_run and not state.workloads and (leaving := await being_deleted(client, state)):
+            # `kybern delete` returns before the pods have stopped, and their claims and namespace go after them.
+            for name in leaving:
+                await Rollout(client, self._options.timeout, self._session.progress).wait_until_gone(name)
+            state = await read_state(client)
+        if self._options.dry_run or not state.unfinished:
+            return state
+        converted = convert(project, replace(settings, mounted=state.mounted()))
+        used = {*state.owned, *references([workload.document for workload in converted.workloads])}
+        for claim in (name for name in state.unfinished if (CLAIM, name) in used):
+            self._session.line(f"waiting for an earlier copy into the volume {claim} to end")
+            await VolumeRequests(client.api, client.namespace, lambda _: None).settle(claim, self._options.timeout)
+        return await read_state(client)
+
+    async def _keep_local_image(self, draft: Draft, image: LocalImage) -> None:
+        """Pin the image that has written a service's data. If no registry has it, the cluster gets it from Docker."""
+        name = f"localhost/{self._client.namespace}/{image.service}:moved"
+        try:
+            draft.pins.recorded[image.tag] = image.pin or f"{name}@{await self._session.uploads.add(image.id, name)}"
+        except StatusError as error:
+            if error.reason != Reason.FORBIDDEN:
+                raise
+            self._session.line(warning(f"{image.service} may get another {image.tag} than Docker has: {error.message}"))
+        else:
+            self._session.line(f"{image.service} keeps the {image.tag} that Docker has, until `kybern compose pull`")
+
+    async def pull(self, draft: Draft, policies: Collection[str]) -> dict[str, str]:
+        """Ask the registries what the chosen services' tags stand for. Returns those tags, by service."""
+        converted = pinning.pinned(draft.converted, draft.digests)
+        tags = {
+            s: tag for s, tag in registry_images.tags_of(converted, policies).items() if s in (draft.scope.chosen or ())
+        }
+        answers = await self.inspector.inspect(registry_images.only(converted, tags, "Always"), {}) if tags else {}
+        for service, tag in tags.items():
+            if service in answers and (digest := answers[service].facts.digest):
+                draft.pins.recorded[tag] = f"{tag}@{digest}"
+            elif "IfNotPresent" in policies:
+                why = self.inspector.obstacle or "a node's Kybern or its runtime does not report it"
+                hint = "name the new version in `image:`"
+                raise UserError(f"nothing was changed: the digest of {tag} is not known: {why}", hint)
+        return tags

@@ -1,0 +1,162 @@
+"""The journal of a Compose project: who is changing it, and its last deploys. Commands write it, and masters read it.
+
+It is a ConfigMap, so that whoever may view the namespace can read it. It holds no value of a variable or a secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from enum import StrEnum
+from typing import Annotated, Literal, TypeVar
+
+import msgspec
+
+from kybern.struct import Frozen, replace
+
+T = TypeVar("T")
+Moment = Annotated[datetime, msgspec.Meta(tz=True)]
+Verb = Literal["up", "down", "stop", "start", "restart", "rm", "pull", "build", "move-out"]
+
+# The value of the label compose.kybern.io/role.
+ROLE = "journal"
+MAX_DEPLOYS = 30
+# The seconds after which a lock that is not renewed has expired.
+LOCK_SECONDS = 20.0
+
+
+class Result(StrEnum):
+    """How a deploy has ended."""
+
+    RUNNING = "running"
+    # All changes were made, and nobody has waited for the services to become healthy.
+    APPLIED = "applied"
+    SUCCEEDED = "succeeded"
+    FAILED = "failed"
+    CUT_OFF = "cut off"
+
+
+class Command(Frozen, omit_defaults=True):
+    """What to type after `kybern compose` in order to do the same again."""
+
+    verb: Verb
+    arguments: tuple[str, ...] = ()
+    # Whether it reads the project's file.
+    has_file: bool = False
+    # Whether it decides on all services, and so ends whatever an earlier command has left half done.
+    is_whole: bool = False
+
+    def __str__(self) -> str:
+        return " ".join((self.verb, *self.arguments))
+
+    def words(self, project: str, namespace: str) -> list[str]:
+        """The whole command line. No argument after a verb selects a project, so a forged one reaches no other."""
+        words = ["kybern", "compose", "-p", project]
+        if namespace != project:
+            words += ["-n", namespace]
+        if self.has_file:
+            words += ["-f", "."]
+        return [*words, self.verb, *self.arguments]
+
+
+class Holder(Frozen, omit_defaults=True):
+    """The command that has the lock."""
+
+    id: str
+    user: str
+    computer: str
+    verb: str
+    # By that computer's clock.
+    renewed: Moment
+    # Whether it has made its changes and only waits, so that another command may take the lock.
+    gives_way: bool = False
+
+    def __str__(self) -> str:
+        return f"`{self.verb}` by {self.user} on {self.computer}"
+
+
+class Deploy(Frozen, omit_defaults=True):
+    """One command that has changed the project."""
+
+    number: int
+    started: Moment
+    user: str
+    command: Command
+    result: Result
+    # The git commit of the project's folder. It ends with -dirty if tracked files had other changes.
+    commit: str = ""
+    changes: tuple[str, ...] = ()
+    # The number of the deploy that has first applied its manifests. It is 0 if it applies none.
+    revision: int = 0
+
+
+class Journal(Frozen):
+    """The ConfigMap's content."""
+
+    holder: Holder | None = None
+    # The oldest first.
+    deploys: tuple[Deploy, ...] = ()
+    # Digests of the notes that `up` has shown.
+    notes: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, data: Mapping[str, str]) -> Journal:
+        """Read a ConfigMap's data. A damaged part does not hide the others, and locks nobody out."""
+        items = _decoded(data.get("deploys", ""), list[msgspec.Raw]) or []
+        deploys = filter(None, (_decoded(bytes(item), Deploy) for item in items[-MAX_DEPLOYS:]))
+        return cls(_decoded(data.get("lock", ""), Holder), tuple(deploys), tuple(data.get("notes", "").split()))
+
+    @property
+    def data(self) -> dict[str, str]:
+        """The reverse of `of`."""
+        return {
+            "lock": msgspec.json.encode(self.holder).decode() if self.holder else "",
+            "deploys": msgspec.json.encode(self.deploys).decode(),
+            "notes": " ".join(self.notes),
+        }
+
+    @property
+    def unfinished(self) -> Deploy | None:
+        """The last deploy that was cut off, unless a later one has taken its place."""
+        later: list[Command] = []
+        for deploy in reversed(self.deploys):
+            if deploy.result is Result.CUT_OFF and deploy.command not in later:
+                return deploy
+            if deploy.command.is_whole:
+                return None
+            later.append(deploy.command)
+        return None
+
+    def with_deploy(self, deploy: Deploy) -> Journal:
+        """The journal with a further deploy. Nightly restarts must not push the applies out, so they go first."""
+        kept = [each for each in self.deploys if each.number != deploy.number]
+        if len(kept) >= MAX_DEPLOYS:
+            kept.remove(next((each for each in kept if not each.revision and each != self.unfinished), kept[0]))
+        return replace(self, deploys=(*kept, deploy))
+
+    def ended(self, result: Result) -> Journal:
+        """The journal in which the running deploy has this result."""
+        deploys = (replace(each, result=result) if each.result is Result.RUNNING else each for each in self.deploys)
+        return replace(self, deploys=tuple(deploys))
+
+    def abandoned(self) -> Journal:
+        """The journal once its holder is gone."""
+        has_applied = self.holder is not None and self.holder.gives_way
+        return replace(self.ended(Result.APPLIED if has_applied else Result.CUT_OFF), holder=None)
+
+    def at(self, now: datetime, margin: float = LOCK_SECONDS) -> Journal:
+        """The journal for a reader, whose clock may be `margin` seconds ahead of the holder's."""
+        is_held = self.holder is not None and (now - self.holder.renewed).total_seconds() < LOCK_SECONDS + margin
+        return self if is_held else self.abandoned()
+
+
+def name_for(project: str) -> str:
+    """The name of a project's ConfigMap."""
+    return f"compose.{project}.deploys"
+
+
+def _decoded(text: str | bytes, kind: type[T]) -> T | None:
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except (msgspec.MsgspecError, RecursionError):
+        return None

@@ -17,7 +17,7 @@ from kybern.admin.compose.building import Uploads
 from kybern.admin.compose.cluster.lock import Lock, LostLockError, read_journal
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import RolloutError
-from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.cluster.state import State, read_state
 from kybern.admin.compose.notes import Note, Output, Weight
 from kybern.admin.compose.operations.base import Context, Plan
 from kybern.admin.reporting import warning
@@ -115,7 +115,10 @@ class Session:
                     await self.lock.give_way()
                 await operation.run(context)
         except LostLockError:
-            if not gave_way:
+            # All was applied, but a success must be that of this command's own manifests.
+            if not gave_way or not (await read_state(self.client)).history.current.has(
+                context.history.current.revision
+            ):
                 raise
         except RolloutError:
             # The caller may still go back, so the deploy runs until the session ends.

@@ -183,7 +183,7 @@ def history(
     rows = [["NUMBER", "WHEN", "WHO", "COMMIT", "COMMAND", "RESULT", "CHANGES"]]
     for each in deploys:
         when = f"{each.started:%Y-%m-%d %H:%M %Z}"
-        command, changes = sentence(str(each.command), 40), several(each.changes, 1)
+        command, changes = sentence(str(each.command), 40), several(each.changes, 2)
         rows.append([str(each.number), when, each.user, each.commit, command, each.result, changes])
     typer.echo(render([list(map(printable, row)) for row in rows]) if deploys else f"No deploy of {name} is recorded.")
     if number is not None:

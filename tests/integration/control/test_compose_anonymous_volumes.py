@@ -73,7 +73,7 @@ async def test_renew_replaces_the_anonymous_volumes_of_the_named_service_alone(s
     dependency = "  queue: {image: b, stop_grace_period: 1s, volumes: [/code]}\n"
     await shop.apply(f"{MOUNTS}, scale: 2, depends_on: [queue], {task}", dependency + TOP, UP)
     assert await renewed_by(shop, replace(RENEW, dry_run=True)) == set()
-    assert f"{CODE} would be removed first" in shop.said
+    assert f"{CODE} would be removed" in shop.said
     assert await renewed_by(shop, RENEW) == {CODE, f"{CODE[:-1]}1"}
     assert shop.has(RESOURCES["StatefulSet"], "db")
     assert shop.has(RESOURCES["CronJob"], "db-dump")

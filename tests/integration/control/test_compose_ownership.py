@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.apply import Applier
 from kybern.admin.compose.cluster.rollout import Rollout
+from kybern.admin.compose.operations.objects import Apply
 from kybern.api import resources
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import JOBS
@@ -79,7 +79,7 @@ async def test_service_stays_with_its_host_folders(shop: Shop) -> None:
     await shop.delete(volumes=False)
     with pytest.raises(UserError, match="has its data in n1:/srv/db"):
         await shop.apply("volumes: ['/srv/db:/data']", folders_on="n2")
-    await shop.apply("volumes: ['/srv/db:/data']")
+    await shop.apply("volumes: ['/srv/db:/data']", options=up_options(all_notes=True))
     assert "n1:/srv/db is not backed up" in shop.said
 
 
@@ -166,7 +166,7 @@ async def test_an_interrupted_rollback_can_be_repeated(shop: Shop, monkeypatch: 
     await shop.apply("command: good")
     await shop.apply("command: bad")
     with monkeypatch.context() as patch:
-        patch.setattr(Applier, "_apply_workloads", interrupt)
+        patch.setattr(Apply, "run", interrupt)
         with pytest.raises(InterruptedError):
             await shop.roll_back()
     await shop.roll_back()

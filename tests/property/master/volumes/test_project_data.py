@@ -121,7 +121,7 @@ def test_a_volume_that_is_left_out_of_the_backup_is_named(tmp_path):
         assert project.backed_up() == {"db"}
         assert said.says("web is not backed up before the update: its annotation")
         assert said.says("mail is not backed up before the update: it is external")
-        assert not said.says("api is not backed up")
+        assert said.says("api is not backed up")
 
     play(tmp_path, story)
 

@@ -172,6 +172,7 @@ nav:
       - design/clocks.md
       - design/compare.md
       - design/compose.md
+      - design/compose-plans.md
       - design/consistency.md
       - design/controllers.md
       - design/dashboard.md

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import PodBuilder
@@ -17,6 +18,33 @@ from kybern.admin.compose.storage.local_files import mode_of
 from kybern.api.helpers.pods import docker_extras
 from kybern.api.helpers.pods.docker_extras import Extras, FileAttributes, Owner
 from kybern.api.helpers.pods.like_docker import MAX_ID
+
+
+@dataclass(frozen=True)
+class Written:
+    """The `mode`, `uid` and `gid` that a service gives a config or secret."""
+
+    mode: int | None
+    uid: int | None
+    gid: int | None
+
+    def over(self, file: FileAttributes) -> FileAttributes:
+        """A file's attributes, with those that are written in the place of its own."""
+        # A mode with an ID describes the whole file, as in Swarm, where the other ID is root's.
+        is_whole = self.mode is not None and (self.uid is not None or self.gid is not None)
+        owner = Owner() if is_whole else file.owner
+        uid, gid = owner.uid if self.uid is None else self.uid, owner.gid if self.gid is None else self.gid
+        mode = file.mode if self.mode is None else self.mode
+        return FileAttributes(mode, Owner(uid, gid, yields=owner.yields and self.uid is None))
+
+
+def loses_readers(before: FileAttributes, after: FileAttributes) -> bool:
+    """Whether a user or group other than root's may be unable to read a file that it could read before."""
+    if after.mode & stat.S_IROTH:
+        return False
+    ids = ((stat.S_IRUSR, before.owner.uid, after.owner.uid), (stat.S_IRGRP, before.owner.gid, after.owner.gid))
+    lost = (old and before.mode & bit and (old != new or not after.mode & bit) for bit, old, new in ids)
+    return bool(before.mode & stat.S_IROTH) or any(lost)
 
 
 def of_entries(pod: PodBuilder, target: str, entries: Mapping[str, os.stat_result]) -> dict[str, FileAttributes]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
@@ -14,7 +15,7 @@ from kybern.admin.compose.definitions import declared_name, is_external
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import UNKNOWN_MODE, absolute_path
-from kybern.admin.compose.notes import Blocker, Remark
+from kybern.admin.compose.notes import Blocker, Inherited, Remark
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import anonymous, tmpfs
 from kybern.admin.compose.service.config_objects import content_object, content_of
@@ -23,9 +24,10 @@ from kybern.admin.compose.storage import attributes, claims, drivers, every_node
 from kybern.admin.compose.storage.copies import key_of
 from kybern.admin.compose.storage.local_files import mode_of
 from kybern.admin.compose.storage.model import Bind, Storage
-from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
+from kybern.api.helpers.pods.docker_extras import FileAttributes
 from kybern.api.helpers.pods.like_docker import MAX_ID
 from kybern.document import Document
+from kybern.struct import replace
 
 _SECRETS = "/run/secrets"
 _INLINE_MODE = 0o444
@@ -250,7 +252,7 @@ def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str
     name = entry.text("source") or target
     entry.take("target")
     mode = entry.take("mode")
-    owner = Owner(_id(pod, entry, part, "uid"), _id(pod, entry, part, "gid"))
+    uid, gid = _id(pod, entry, part, "uid"), _id(pod, entry, part, "gid")
     pod.building.notes.leftovers(pod.service, entry, {}, f"{part}.")
     source = _source(pod, name, part, kind)
     if source.contents is not None:
@@ -263,31 +265,41 @@ def _reference(pod: PodBuilder, entry: Fields, target: str, part: str, kind: str
         volume["defaultMode"] = _INLINE_MODE
     field = "secret" if kind == "Secret" else "configMap"
     where = str(PurePosixPath(path))
-    kept = _attributes(pod, where, source, volume.get("defaultMode"), owner)
+    kept = _attributes(pod, part, where, source, attributes.Written(volume.get("defaultMode"), uid, gid))
     pod.mount_copy(f"{part[:-1]}-{source.name}", {field: volume}, where, source.key, {source.key: kept} if kept else {})
 
 
-def _attributes(pod: PodBuilder, target: str, source: _Source, mode: int | None, owner: Owner) -> FileAttributes | None:
+def _attributes(
+    pod: PodBuilder, part: str, target: str, source: _Source, written: attributes.Written
+) -> FileAttributes | None:
     """What the service's `mode`, `uid` and `gid` say, or else what the file has. None if the volume's mode will do."""
-    of_file = None
+    plain, of_file = FileAttributes(_FILE_MODE), None
     if source.status is not None:
+        plain = FileAttributes(mode_of(source.status))
         of_file = attributes.of_entries(pod, target, {source.key: source.status}).get(source.key)
-        if of_file is None and mode is None and mode_of(source.status) != _FILE_MODE:
-            of_file = FileAttributes(mode_of(source.status))
     elif source.contents is not None and not source.is_inline:
         of_file = attributes.as_applied(pod, target).get(source.key)
-    if of_file is None and owner == Owner():
+    result = written.over(of_file or plain)
+    of_volume = FileAttributes(_FILE_MODE if written.mode is None else written.mode)
+    needs_none = of_file is None and result == of_volume
+    # The group of a numeric user may read each file that has no attributes of its own.
+    is_for_group = needs_none and pod.container.get("securityContext", {}).get("runAsUser")
+    has_reader = is_for_group or written.uid is not None
+    if source.status is not None and not has_reader and attributes.loses_readers(of_file or plain, result):
+        text = f"fewer users can read {target} than under Compose, which ignores `mode` and `gid` with `file:`"
+        pod.note(part, Inherited(f"{text}; if the program cannot, set `uid` to its user's number"))
+        if source.status.st_mode & stat.S_IROTH and written.gid is None:
+            return replace(result, owner=replace(result.owner, yields=True))
+    return None if needs_none else result
+
+
+def _id(pod: PodBuilder, entry: Fields, part: str, key: str) -> int | None:
+    if not (text := entry.text(key)):
         return None
-    of_file = of_file or FileAttributes(_FILE_MODE)
-    return FileAttributes(of_file.mode if mode is None else mode, of_file.owner if owner == Owner() else owner)
-
-
-def _id(pod: PodBuilder, entry: Fields, part: str, key: str) -> int:
-    text = entry.text(key) or "0"
     if re.fullmatch(r"[0-9]{1,10}", text) and int(text) <= MAX_ID:
         return int(text)
     pod.note(part, f"{key} {text} is ignored: it must be a number from 0 to {MAX_ID}")
-    return 0
+    return None
 
 
 def _mode(value: Any, entry: Fields) -> int:

@@ -131,3 +131,48 @@ def test_a_chmod_is_an_edit_but_the_upgrade_from_0_4_is_none(checkout, in_claim)
 def test_older_nodes_are_named_and_do_not_stop_a_strict_apply(checkout):
     notes = list(older_versions.ignored_extras(checkout.convert(f"{AS_SECRET}, init: true"), ["n2"]))
     assert [note.field for note in notes if note.harmless and "n2" in note.text] == ["volumes", "init"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "mode", "owner"),
+    [
+        ("gid: '101'", 0o640, Owner(999, 101)),
+        ("uid: '5'", 0o640, Owner(5, 999)),
+        ("uid: '0'", 0o640, Owner(0, 999)),
+        ("gid: '101', mode: 0440", 0o440, Owner(0, 101)),
+    ],
+)
+def test_a_secrets_uid_or_gid_alone_leaves_the_other_as_the_file_has_it(checkout, keys, mode, owner):
+    checkout.key_owner = 999
+    checkout.key.chmod(0o640)
+    assert asked(checkout.convert(f"secrets: [{{source: key, {keys}}}]")) == [FileAttributes(mode, owner)]
+
+
+@pytest.mark.parametrize("keys", ["mode: 0400", "mode: 0400, uid: postgres, gid: postgres"])
+def test_a_mode_without_an_owner_does_not_lock_the_containers_user_out(checkout, keys):
+    checkout.key.chmod(0o644)
+    service = f"secrets: [{{source: key, {keys}}}]"
+    first = checkout.convert(service)
+    assert asked(first) == [FileAttributes(0o400, Owner(yields=True))]
+    checkout.key.unlink()
+    assert checkout.convert(service, after=first).manifests() == first.manifests()
+
+
+@pytest.mark.parametrize(
+    ("of_file", "keys", "user", "is_noted"),
+    [
+        (0o644, "mode: 0400", "root", True),
+        (0o644, "mode: 0400, uid: '5'", "root", False),
+        (0o640, "gid: '5'", "root", True),
+        (0o600, "gid: '5'", "root", False),
+        (0o644, "gid: '5'", "root", False),
+        (0o600, "mode: 0400", "root", False),
+        (0o644, "mode: 0400", "'7'", False),
+    ],
+)
+def test_a_secret_with_fewer_readers_than_under_compose_gets_a_note(checkout, of_file, keys, user, is_noted):
+    checkout.key_owner = 999 if of_file != 0o644 else 0
+    checkout.key.chmod(of_file)
+    result = checkout.convert(f"user: {user}, secrets: [{{source: key, {keys}}}]")
+    assert any("fewer users" in text for text in texts(result, Weight.DIFFERENCE)) == is_noted
+    assert all(note.harmless for note in result.notes)

@@ -20,6 +20,7 @@ from kybern.admin.compose.loader.short_syntax import PORT_CHOICE
 from kybern.admin.compose.notes import Remark
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
+from kybern.admin.compose.service.workload import is_single
 from kybern.api import wellknown
 from kybern.api.helpers import docker_network
 from kybern.api.syntax import names
@@ -281,6 +282,8 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
         container = f"{project.variables.get('COMPOSE_PROJECT_NAME', project.name)}-{service}-1".lower()
         if not project.services[service].get("container_name") and _DNS_NAME.fullmatch(container):
             further.setdefault(pod.label, []).append(container)
+        if hostname := _lasting_hostname(pod):
+            further.setdefault(pod.label, []).append(hostname)
     for name, owning in sorted(owners.items()):
         if len(owning) > 1:
             # Several services share this name, so select their pods by a label.
@@ -301,6 +304,16 @@ def services(networks: Mapping[str, Network], pods: Mapping[str, PodBuilder]) ->
         yield document
     for service, network in networks.items():
         yield from _addresses(pods[service].label, network, owners)
+
+
+def _lasting_hostname(pod: PodBuilder) -> str:
+    """The host name of a single container with data, unless the file names one.
+
+    Docker resolves every container's host name, and programs such as Kafka send their clients there.
+    """
+    if not (pod.keeps or pod.anonymous) or not is_single(pod) or pod.spec.keys() & {"hostname", "hostNetwork"}:
+        return ""
+    return pod.building.settings.mounted.record.hostnames.get(pod.label) or f"{pod.label}-0"
 
 
 def _addresses(label: str, network: Network, taken: Collection[str]) -> Iterable[Document]:

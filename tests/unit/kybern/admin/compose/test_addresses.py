@@ -2,8 +2,11 @@
 
 import pytest
 
+from kybern.admin.compose.mounted import Mounted, Record
 from kybern.admin.compose.notes import Weight
-from tests.unit.kybern.admin.compose.converted import converted, texts
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.api.wellknown import DNS_NAMES
+from tests.unit.kybern.admin.compose.converted import converted, of_kind, texts
 
 
 @pytest.mark.parametrize(
@@ -25,3 +28,21 @@ def test_notes_about_addresses(tmp_path, keys, file, cure):
     result = converted(tmp_path, f"services: {{a: {{image: a, volumes: ['./conf:/conf:ro'], {keys}}}}}")
     assert [cure in text for text in texts(result, Weight.DIFFERENCE)] == ([True] if cure else [])
     assert all(note.harmless for note in result.notes)
+
+
+@pytest.mark.parametrize(
+    ("keys", "moved_in", "names"),
+    [
+        ("volumes: [/data]", {}, ["db-0"]),
+        ("volumes: ['data:/data']", {}, ["db-0"]),
+        ("volumes: [/data]", {"db": "2a0f98f3a13d"}, ["2a0f98f3a13d"]),
+        ("volumes: [/data], hostname: main", {"db": "2a0f98f3a13d"}, []),
+        ("volumes: [/data], scale: 2", {}, []),
+        ("volumes: [/data], network_mode: host", {}, []),
+        ("", {}, []),
+    ],
+)
+def test_other_services_resolve_the_host_name_of_a_single_container_with_data(tmp_path, keys, moved_in, names):
+    settings = ConvertOptions(mounted=Mounted(record=Record(hostnames=moved_in)))
+    result = converted(tmp_path, f"services: {{db: {{image: a, {keys}}}}}\nvolumes: {{data: }}", settings)
+    assert of_kind(result, "Service")["db"]["metadata"]["annotations"][DNS_NAMES].split(",") == ["shop-db-1", *names]

@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from kybern import reasons
+from kybern.api.helpers.docker_network import DOCKER_DNS
 from kybern.api.types import Container, Pod
 from kybern.api.types.base import Object
 from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_COMPOSE_PROJECT
-from kybern.explain.model import Diagnosis
+from kybern.explain.cluster_state import AnyObject
+from kybern.explain.model import Diagnosis, State
 from kybern.explain.owners import workload_changed_by
 from kybern.findings import Finding, Next
 from kybern.formatting import argument, command_line
@@ -45,6 +47,28 @@ _ADVICE: Mapping[str, str] = {
     reasons.VOLUME_ELSEWHERE: _PLACEMENT,
     reasons.NO_ENDPOINTS: "Raise `deploy.replicas`",
 }
+_ADDRESS_HINTS = (
+    "Unlike under Docker, a container is alone in its subnet. If a server admits only its own subnet, name the pods' "
+    "range in its settings, by default 10.244.0.0/16.",
+    "Unlike under Docker, a service's name has another address than its container. If servers know each other by "
+    "address, give them `deploy: {endpoint_mode: dnsrr}`.",
+    "Unlike under Docker, the host name of a replica, or of a container without a volume, resolves only inside it. If "
+    "a server sends clients there, let it announce its address, or give a single container a `hostname`.",
+)
+
+
+def address_hints(subject: Object, verdict: Diagnosis) -> tuple[str, ...]:
+    """How the addresses of a Compose service differ from Docker's, if it looks healthy.
+
+    A server that refuses or misdirects its clients for these reasons keeps running, and the setting may be in its
+    image, where no apply sees it. Most services are not affected, so these are no findings.
+    """
+    if verdict.state is not State.FINE or LABEL_COMPOSE_PROJECT not in subject.metadata.labels:
+        return ()
+    annotations = subject.metadata.annotations
+    if isinstance(subject, AnyObject) and subject.api_version == "apps/v1":
+        annotations = subject.wanted.get("template", {}).get("metadata", {}).get("annotations", {})
+    return _ADDRESS_HINTS if annotations.get(DOCKER_DNS) == "true" else ()
 
 
 def in_terms_of_the_file(subject: Object, verdict: Diagnosis) -> Diagnosis:

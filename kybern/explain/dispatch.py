@@ -22,7 +22,7 @@ from kybern.api.types import Node, Pod, Service
 from kybern.api.types.base import Object
 from kybern.api.types.ingresses import Ingress
 from kybern.explain.cluster_state import AnyObject, ClusterState
-from kybern.explain.compose import in_terms_of_the_file
+from kybern.explain.compose import address_hints, in_terms_of_the_file
 from kybern.explain.helm import in_terms_of_the_release
 from kybern.explain.kinds import extensions
 from kybern.explain.kinds.finalizers import explain_blocked, explain_terminating
@@ -106,9 +106,8 @@ def explain(world: ClusterState, resource: Resource, namespace: str, name: str) 
         verdict = replace(verdict, state=State.UNKNOWN)
     owners = tuple(reversed(above(world, subject)))
     about = ref(subject, resource.kind)
-    return _concluded(
-        Explanation(about, verdict.state, "", None, owners, (), world.unseen, tuple(world.dependencies)), verdict
-    )
+    begun = Explanation(about, verdict.state, "", None, owners, (), world.unseen, tuple(world.dependencies))
+    return _concluded(replace(begun, hints=address_hints(subject, verdict)), verdict)
 
 
 def diagnose(world: ClusterState, resource: Resource, namespace: str, name: str) -> Diagnosis | None:

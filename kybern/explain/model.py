@@ -50,6 +50,8 @@ class Explanation(View, omit_defaults=False):
     depends_on: tuple[Ref, ...] = ()
     # Set only by `on_the_wire`.
     unknown: bool = False
+    # Possible causes that the cluster cannot observe, each with its cure. They say nothing about the object's health.
+    hints: tuple[str, ...] = ()
 
     def on_the_wire(self) -> Explanation:
         """As the API sends it. Legacy (0.2.0): its clients refuse a state that they do not know."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated
@@ -29,6 +30,7 @@ from kybern.explain.model import Explanation, State
 from kybern.findings import HealthReport, Severity
 from kybern.formatting import printable
 
+_WIDTH = 100
 _MARKS = {State.FINE: "+", State.WAITING: "…", State.BROKEN: "x", State.UNKNOWN: "?"}
 
 
@@ -114,3 +116,8 @@ def _explanation_lines(explanation: Explanation) -> Iterator[str]:
         yield ""
         yield "Not seen, so the cause may lie there:"
         yield from (printable(f"  {source}") for source in explanation.unseen)
+    if explanation.hints and explanation.state is State.FINE:
+        yield ""
+        yield "If it still does not work:"
+        for hint in explanation.hints:
+            yield from textwrap.wrap(printable(hint), _WIDTH, initial_indent="  - ", subsequent_indent="    ")

@@ -4,9 +4,10 @@ import msgspec
 import pytest
 
 from kybern import reasons
-from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
+from kybern.api.helpers.docker_network import DOCKER_DNS, INGRESS_READY_ONLY
 from kybern.api.types import Object
 from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.cli.commands.why import format_explanation
 from kybern.explain.compose import in_terms_of_the_file
 from kybern.explain.model import broken
 from kybern.explain.owners import edit, read_log, set_in
@@ -14,6 +15,7 @@ from kybern.findings import Finding, Ref
 from tests.unit.kybern.explain.pods import READY, document, with_pod
 
 APP = Ref("Deployment", "app", "shop")
+ON_A_NETWORK = {DOCKER_DNS: "true"}
 APPLY = "kybern compose -p shop -n shop -f FILE up -d"
 
 
@@ -32,11 +34,12 @@ def test_a_change_goes_into_the_compose_file(step, project, command):
     assert (finding.next.command, "mem_limit" in finding.next.text) == (command, command == APPLY)
 
 
-def with_service_pod(status):
+def with_service_pod(status, **metadata):
     cluster = with_pod(READY)
     mounts = [{"name": "files-app-conf-1", "mountPath": "/data/app.conf"}]
     spec = {"nodeName": "n", "containers": [{"name": "c", "volumeMounts": mounts}]}
-    cluster.add(document("v1", "Pod", "db", labels={LABEL_COMPOSE_PROJECT: "shop"}) | {"spec": spec, "status": status})
+    pod = document("v1", "Pod", "db", labels={LABEL_COMPOSE_PROJECT: "shop"}, **metadata)
+    cluster.add(pod | {"spec": spec, "status": status})
     return cluster
 
 
@@ -54,3 +57,20 @@ async def test_a_crash_on_a_read_only_copy_names_the_option(file, is_copy):
     cluster = with_service_pod({"phase": "Running", "containerStatuses": [crashed]})
     cluster.logs["db"] = [f"chown: changing ownership of '{file}': Read-only file system"]
     assert (await cluster.why("pod", "db")).finding.next.command.endswith("--mount PATH=data") == is_copy
+
+
+@pytest.mark.parametrize(("kind", "annotations"), [("pod", {}), ("pod", ON_A_NETWORK), ("statefulset", ON_A_NETWORK)])
+async def test_why_tells_a_healthy_service_how_its_addresses_differ_without_a_finding(kind, annotations):
+    cluster = with_service_pod(READY, annotations=annotations)
+    spec = {"replicas": 0, "template": {"metadata": {"annotations": annotations}}}
+    cluster.add(document("apps/v1", "StatefulSet", "db", labels={LABEL_COMPOSE_PROJECT: "shop"}) | {"spec": spec})
+    explanation = await cluster.why(kind, "db")
+    assert (explanation.state, explanation.finding) == ("Fine", None)
+    for cure in ("10.244.0.0/16", "dnsrr", "`hostname`"):
+        assert (cure in format_explanation(explanation)) == bool(annotations)
+
+
+async def test_a_known_cause_is_not_buried_under_hints():
+    crashed = {"name": "c", "state": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}}
+    cluster = with_service_pod({"phase": "Running", "containerStatuses": [crashed]}, annotations=ON_A_NETWORK)
+    assert (await cluster.why("pod", "db")).hints == ()

@@ -75,11 +75,14 @@ class Sender:
         self._now = now
         self._resend_timeout = resend_timeout
         self._open: dict[str, _Outgoing] = {}
+        # The snapshots that were installed since the last turn. The entries after them have not been sent yet.
+        self._just_installed: list[int] = []
         self.bytes_sent = 0
         self.finished = 0
 
     def advance(self, newest: SnapshotFile | None) -> None:
         """Begin, continue and end transfers; called in every turn."""
+        self._just_installed.clear()
         behind = self._raft.behind
         for peer in [peer for peer in self._open if peer not in behind]:
             self._close(peer)
@@ -101,7 +104,8 @@ class Sender:
 
     def lowest(self) -> int | None:
         """The first log entry that snapshot recipients will need."""
-        return min((outgoing.file.header.index for outgoing in self._open.values()), default=None)
+        under_way = (outgoing.file.header.index for outgoing in self._open.values())
+        return min((*under_way, *self._just_installed), default=None)
 
     def reply(self, peer: str, message: messages.SnapshotReply) -> None:
         """A follower says how far it is."""
@@ -115,6 +119,7 @@ class Sender:
             index = outgoing.file.header.index
             log.info("%s has the snapshot up to entry %d", peer, index)
             self.finished += 1
+            self._just_installed.append(index)
             self._close(peer)
             self._raft.snapshot_installed(peer, index)
         elif message.offset < outgoing.confirmed:

@@ -12,6 +12,7 @@ import pytest
 from kybern.daemon import StartupError
 from store.raft.failpoints import EXIT_STATUS, VARIABLE
 from store.raft.node import RaftNode
+from store.raft.snapshot.manager import SnapshotManager
 from tests.integration.store.raft.cluster import Group, Recorder, changed, configurations, until
 from tests.integration.store.raft.processes import Processes
 
@@ -62,6 +63,41 @@ async def test_followers_behind_the_compacted_log_get_a_snapshot(tmp_path: Path)
     for machine in group.machines.values():
         assert [applied.index for applied in machine.applied] == list(range(1, 266))
     await group.stop()
+
+
+async def test_a_trim_just_after_an_install_does_not_cost_a_second_snapshot(tmp_path: Path, monkeypatch) -> None:
+    install, on_reply = SnapshotManager._install, SnapshotManager.on_reply
+    received, outdated = asyncio.Event(), asyncio.Event()
+
+    async def install_late(snapshots, header):
+        received.set()
+        await outdated.wait()
+        await install(snapshots, header)
+
+    def trim_after_reply(snapshots, peer, message):
+        on_reply(snapshots, peer, message)
+        snapshots._journal.trim(snapshots._keep_after(snapshots._local.newest.header.index))
+
+    monkeypatch.setattr(SnapshotManager, "_install", install_late)
+    monkeypatch.setattr(SnapshotManager, "on_reply", trim_after_reply)
+    group = Group([changed(config, **_OFTEN) for config in configurations(tmp_path)])
+    await group.start()
+    await _propose(await group.leader(), "first", 1)
+    await group.level()
+    late = group.name((await group.followers())[0])
+    await group.stop(late)
+    leader = await group.leader()
+    await _propose(leader, "second", 100)
+    await until(lambda: leader.metrics()["snapshot_index"] > 60, "a snapshot")
+    await group.start(late)
+    await until(received.is_set, "it has received the snapshot")
+    await _propose(leader, "third", 100)
+    await until(lambda: leader.metrics()["snapshot_index"] > 160, "a newer snapshot")
+    outdated.set()
+    assert len(await group.level()) == 201
+    metrics = group.nodes[late].metrics()
+    await group.stop()
+    assert metrics["commands_applied"] >= 100, "what was written during the transfer comes from the log"
 
 
 async def test_stopped_member_has_little_log_to_replay(tmp_path: Path) -> None:

@@ -218,9 +218,9 @@ class Importer:
         missing = [one for one in own if folder.key_of(one.document) not in self._present]
         additions: Document = {}
         withheld: list[Stored] = []
-        if live is not None and _mark_of(live) != self._index.id:
-            is_unconfined = False
-            for namespace in (one for one in saved if one.plural == "namespaces"):
+        if live is not None:
+            is_unconfined, is_own = False, _mark_of(live) == self._index.id
+            for namespace in (one for one in saved if one.plural == "namespaces" and not is_own):
                 additions, lines = namespace_plan.additions(namespace, live["metadata"], "export")
                 if additions and (refusal := await access.refusal_of(self._api, target, additions)):
                     keys = ", ".join(key for part in additions.values() for key in part)
@@ -230,7 +230,9 @@ class Importer:
             if not self._options.role_bindings and any(one.plural in ("roles", "rolebindings") for one in missing):
                 others = await self._other_objects(own)
                 why = "the namespace lacks its Pod Security level" if is_unconfined else why
-                if is_unconfined or access.is_in_use(live["metadata"], others, self._index):
+                # Workloads are created after roles, so somebody may have revoked a role that is missing beside them.
+                has_run = any(namespace_objects.pod_spec(one) and one not in missing for one in own)
+                if is_unconfined or has_run or access.is_in_use(live["metadata"], others, self._index):
                     withheld = access.for_outsiders(missing, others, target)
         notes += namespace_plan.access_lines((one for one in missing if one not in withheld), withheld, target, why)
         return additions, withheld

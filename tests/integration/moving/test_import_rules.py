@@ -179,3 +179,19 @@ async def test_a_role_that_a_present_binding_names_is_withheld(site, out):
     with pytest.raises(UserError, match="unfinished export") as refusal:
         await import_into(site, out, "copy")
     assert "kybern namespace export" in refusal.value.hint
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize("sign", ["its workload", "another object"])
+async def test_a_repeated_import_gives_no_revoked_role_back(site, out, exists, sign):
+    pod = {"containers": [{"name": "c", "image": "a"}], "restartPolicy": "Never"}
+    job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "web"}, "spec": {"template": {"spec": pod}}}
+    write_export(out, binding("ada", kind="User"), job if sign == "its workload" else SETTINGS)
+    if exists:
+        await site.namespace("shop")
+    await import_into(site, out, "shop")
+    if sign == "another object":
+        await make(site.world, resources.SECRETS, {"metadata": {"name": "password"}}, "shop")
+    await site.world.client.delete(ROLE_BINDINGS, "ada", "shop")
+    assert "the namespace is in use: rolebinding/ada" in await import_into(site, out, "shop")
+    assert site.world.client.read(ROLE_BINDINGS, "ada", "shop") is None

@@ -15,7 +15,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kybern import atomic_file
@@ -344,7 +344,10 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
     """The installation steps, in order. `units` is the folder with the unit files. Pure."""
     steps = []
     if packages := missing_packages(host, node=node):
-        steps.append(Step(f"install {' '.join(packages)} with apt-get", lambda: _install(packages)))
+        # A node that works must not fail its upgrade because a release has added a package that it can do without.
+        is_optional = host.member and not missing_packages(replace(host, apt=False), node=node)
+        install = _install_or_note if is_optional else _install
+        steps.append(Step(f"install {' '.join(packages)} with apt-get", lambda: install(packages)))
     if node and _needs_live_restore(host):
         text = f"keep pods running when Docker restarts (live-restore in {DOCKER_SETTINGS})"
         steps.append(Step(text, lambda: _live_restore(host)))
@@ -368,6 +371,13 @@ def plan(host: HostFacts, paths: InstallPaths, units: Path, *, node: bool) -> li
 
 def _enable(unit: str) -> None:
     run(["systemctl", "enable", "--now", unit], timeout=None)
+
+
+def _install_or_note(packages: Sequence[str]) -> None:
+    try:
+        _install(packages)
+    except OSError as error:
+        print(f"note: this node goes on without {', '.join(packages)}: {error}", file=sys.stderr)
 
 
 def _install(packages: Sequence[str]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from pathlib import Path
 
@@ -225,3 +226,14 @@ def test_a_nodes_runtime_is_enabled_if_a_lab_left_it_disabled(runtime, node, dis
     host = replace(READY, runtime=runtime, disabled_runtimes=frozenset(disabled))
     texts = [step.text for step in plan(host, InstallPaths(), Path(), node=node)]
     assert [text.split()[-1] for text in texts if text.startswith("enable")] == enables
+
+
+@pytest.mark.parametrize(("lacking", "is_needed"), [("tini-static", False), ("dmsetup", False), ("conntrack", True)])
+def test_only_a_needed_package_fails_an_upgrade_without_a_mirror(lacking, is_needed, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(installer, "_apt", lambda *_: "E: no route")
+    programs = {*installer._ENGINES["containerd"], *installer._NODE_PROGRAMS, "drbdsetup", "dmsetup", "tini-static"}
+    host = installer.HostFacts(runtime="containerd", member=True, programs=frozenset(programs - {lacking}))
+    step = installer.plan(host, installer.InstallPaths(tmp_path, tmp_path, tmp_path), tmp_path, node=True)[0]
+    with pytest.raises(OSError, match="no route") if is_needed else contextlib.nullcontext():
+        step.act()
+    assert is_needed or "no route" in capsys.readouterr().err

@@ -188,6 +188,8 @@ fi
 before=$(stranded)
 if [ -n "$before" ]; then
   echo "==> rebuild $PREFIX for $("$PREFIX/bin/python" --version)"
+  # A version that was saved for the old Python does not start either. After the rebuild, no second run gets here.
+  rm -rf "$kept/settings" "$kept"
   reinstall_dns_library "${before%/*}"
   if reinstall "$before"; then
     sync --file-system "$PREFIX" || true
@@ -197,8 +199,6 @@ if [ -n "$before" ]; then
   else
     echo "note: the installed version cannot be rebuilt for this Python, so there is no rollback to it"
   fi
-  # A version that was saved for the old Python does not start either.
-  rm -rf "$kept/settings" "$kept"
 fi
 if [ -n "$repair" ]; then
   "$PREFIX/bin/kybern" install --units "$UNITS" --commands "$COMMANDS" >/dev/null

@@ -78,3 +78,9 @@ def test_an_upgrade_goes_on_without_the_old_libraries_and_no_repair_undoes_it(ho
     assert "no rollback" in shell(host, "rm library-1-*.whl; bash install.sh kybern-2-*.whl")
     shell(host, "test ! -e opt.previous; bash install.sh --repair")
     assert shell(host, "opt/bin/kybern") == "2\n"
+
+
+def test_an_interrupted_repair_leaves_no_rollback_to_the_old_python(host: Path) -> None:
+    shell(host, "cp -a opt opt.previous; mkdir opt.previous/settings; printf '#!/bin/sh\\nkill $PPID' >sync")
+    shell(host, "if bash install.sh --repair; then exit 1; fi; : >sync; bash install.sh --repair")
+    assert shell(host, "test ! -e opt.previous; opt/bin/kybern") == "1\n"

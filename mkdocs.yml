@@ -111,6 +111,7 @@ nav:
           - reference/ca-replacement.md
       - Upgrades:
           - reference/upgrade.md
+          - reference/upgrade-to-0.5-notes.md
           - reference/upgrade-to-0.4.md
           - reference/upgrade-to-0.4-notes.md
           - reference/changes-in-0.4.md

@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
 from typing import Any
 
+from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_COMPOSE_PROJECT
+
 # These are checked by upgrade_conditions.sh.
 OF_MACHINE = ("swap", "linux-6.12", "before-linux-5.10", "no-dmsetup", "proxy", "firewall", "swarm-live-restore")
 _MAX_EXAMPLES = 100
@@ -53,10 +55,16 @@ def _annotations(item: Any) -> Any:
 
 
 def _compose(listed: Lister) -> list[str]:
-    label = "compose.kybern.io/project"
+    label = LABEL_COMPOSE_PROJECT
     kinds = (ApiPath.DEPLOYMENTS, ApiPath.STATEFUL_SETS, ApiPath.DAEMON_SETS, ApiPath.JOBS)
     items = (item["metadata"] for kind in kinds for item in listed(kind))
     return sorted({item["labels"][label] for item in items if label in (item.get("labels") or {})})
+
+
+def _has_compose_files(pod: Any) -> bool:
+    names = (volume["name"] for volume in pod["spec"].get("volumes") or ())
+    is_compose = LABEL_COMPOSE_PROJECT in (pod["metadata"].get("labels") or {})
+    return is_compose and any(name.startswith((COMPOSE_COPY_PREFIX, "config-", "secret-")) for name in names)
 
 
 def _pods_by_claims(listed: Lister, tell_apart: Callable[[Any], object]) -> Iterator[Any]:
@@ -148,6 +156,7 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
         pod for pod in listed(ApiPath.PODS) if pod["spec"].get("nodeName") and pod["spec"].get("resourceClaims")
     ),
     "compose": _compose,
+    "compose-files": lambda listed: _names(filter(_has_compose_files, listed(ApiPath.PODS))),
     "ingresses": lambda listed: _names(listed(ApiPath.INGRESSES)),
     "auth-url": lambda listed: _names(
         each for each in listed(ApiPath.INGRESSES) if any(key.endswith("/auth-url") for key in _annotations(each))

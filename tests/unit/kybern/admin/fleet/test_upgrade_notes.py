@@ -62,7 +62,7 @@ def test_only_the_rows_for_this_version_and_this_cluster_are_printed():
     assert "another volume at each apply" in possible
     assert "deletes a Node" in sections(late | dict(upgrade_notes.met_by_versions(["0.2.0+g240dd75212"])))[1]
     assert "swap" not in sections(late | dict(upgrade_notes.met_by_versions(["0.3.0"])))[0]
-    assert upgrade_notes.describe(NOTES, met("0.4.0")) == ["No upgrade note applies to this cluster."]
+    assert upgrade_notes.describe(NOTES, met("0.5.0")) == ["No upgrade note applies to this cluster."]
 
 
 def test_a_row_whose_check_has_failed_is_not_dropped():
@@ -199,3 +199,17 @@ async def test_a_build_has_the_changes_that_its_own_manual_describes(on_machines
 def test_the_oldest_machine_decides_which_notes_apply():
     conditions = upgrade_notes.met_by_versions(["0.4.0", "0.3.0+g1234567890", "0.10.0"])
     assert (bool(conditions["before-0.3"]), bool(conditions["before-0.4"])) == (False, True)
+
+
+def test_a_cluster_of_0_4_is_told_which_pods_mount_copies_of_files():
+    def pod(name: str, volume: str, **labels: str) -> Any:
+        return {"metadata": {"namespace": "a", "name": name, "labels": labels}, "spec": {"volumes": [{"name": volume}]}}
+
+    shop = {"compose.kybern.io/project": "shop"}
+    pods = [pod("web", "files-conf", **shop), pod("db", "secret-key", **shop), pod("queue", "data", **shop)]
+    objects = {"pods": [*pods, pod("other", "files-conf")], "deployments": pods}
+    applying, possible = sections(met("0.4.0+g392f42b6ab", objects=objects))
+    assert "(a/web and a/db)" in applying
+    for text in ("the same Compose project", "move-out", "Ofelia", "imports a namespace"):
+        assert text in possible
+    assert "Compose" not in "".join(sections(met("0.4.0")))

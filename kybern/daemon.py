@@ -209,10 +209,11 @@ def thaw_gc() -> None:
 def run(name: str, main: Callable[[Daemon], Awaitable[None]], *, log_level: str, log_format: logs.LogFormat) -> int:
     """Run a daemon's coroutine on uvloop until it returns; the result is the process's exit code."""
     # Commands import this module too, also where there is no uvloop.
-    from kybern.process import late_imports, memory  # noqa: PLC0415
+    from kybern.process import decoding, late_imports, memory  # noqa: PLC0415
     from kybern.process.event_loop import EventLoop  # noqa: PLC0415
 
     late_imports.pin()
+    decoding.guard_msgspec()
     memory.use_one_arena()
     journal = "JOURNAL_STREAM" in os.environ
     logs.setup(log_level, log_format, journal=journal)

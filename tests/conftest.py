@@ -6,11 +6,15 @@ import random
 import pytest
 
 from kybern.problems import PROBLEMS, Problems
+from kybern.process import decoding
 from tests.needs import pytest_runtest_setup
 from tests.seeds import pytest_sessionstart
 from tests.task_guard import crashes, pytest_configure, pytest_runtest_teardown
 
 __all__ = ["crashes", "pytest_configure", "pytest_runtest_setup", "pytest_runtest_teardown", "pytest_sessionstart"]
+
+# Tests run the daemons' code and its threads in this process.
+decoding.guard_msgspec()
 
 # A failed `assert` in a helper module shows its values, as one in a test does.
 pytest.register_assert_rewrite("tests.conformance", "tests.integration", "tests.lab", "tests.property", "tests.unit")

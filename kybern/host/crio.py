@@ -55,10 +55,6 @@ class _Document(msgspec.Struct, frozen=True):
     crio: CrioConfig
 
 
-# msgspec crashes if two threads use a type for the first time at once, so the import is the first use.
-msgspec.json.Decoder(_Document)
-
-
 def read_config(socket: Path) -> CrioConfig:
     """The configuration of a running CRI-O, which also speaks HTTP on its socket. Blocks.
 

@@ -1,1 +1,1 @@
-"""What every daemon does to its own process: its event loop, log, memory and imports, and stall detection."""
+"""What every daemon does to its own process: its event loop, log, memory, imports and decoding, and stall detection."""

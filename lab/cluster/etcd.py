@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import http.client
-import threading
 
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig
@@ -12,8 +11,6 @@ from lab.cluster.state import Lab
 
 # Seconds that it may take to answer.
 _HEALTH_TIMEOUT = 3.0
-# msgspec inspects a type on first use, and segfaults if two threads do so at once.
-_CONFIG_LOCK = threading.Lock()
 
 
 def arguments(config: StoreConfig) -> list[str]:
@@ -53,8 +50,7 @@ def config_of(lab: Lab, host: str) -> StoreConfig:
     Raises:
         StartupError: when it cannot be read.
     """
-    with _CONFIG_LOCK:
-        return load(lab.etc(host) / "store.yaml", StoreConfig)
+    return load(lab.etc(host) / "store.yaml", StoreConfig)
 
 
 def is_ready(lab: Lab, host: str) -> bool:

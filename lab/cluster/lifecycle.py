@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.host import example_images
+from kybern.process import decoding
 from lab.cluster import daemons, filesystem, provision, state, teardown
 from lab.cluster.state import DOCKER, KNOWN_RUNTIMES, KNOWN_STORES, KYBERN_STORE, Claim, Lab, LabFile
 from lab.errors import LabError
@@ -222,6 +223,8 @@ def remove_balancer(lab: Lab) -> None:
 
 def _run_parallel(actions: Iterable[Callable[[], None]]) -> None:
     """Run all in parallel; raise the first error once all have finished."""
+    # Benchmarks and long suites get here without a command line.
+    decoding.guard_msgspec()
     with ThreadPoolExecutor(16) as pool:
         futures = [pool.submit(action) for action in actions]
     for future in futures:

@@ -30,7 +30,6 @@ DOCKER = "docker"
 CONTAINERD = "containerd"
 CRIO = "crio"
 KNOWN_RUNTIMES = (DOCKER, CONTAINERD, CRIO)
-# Created at import: hosts are handled in threads, and msgspec crashes if two first use a type at once.
 _PROCESSES = msgspec.json.Decoder(Process)
 
 

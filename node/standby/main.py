@@ -27,6 +27,7 @@ from kybern.client.informer import Informers
 from kybern.client.interface import Client, ListResult, WatchEvent
 from kybern.clock import SystemClock
 from kybern.config.live import LiveSettings
+from kybern.process import decoding
 from kybern.tasks import spawn
 from node.dns.stack import DnsStack
 from node.network.informers import NetworkInformers
@@ -122,6 +123,7 @@ async def _asked(door: socket.socket) -> socket.socket:
 def main(arguments: Sequence[str]) -> None:
     """Run the stand-in."""
     logging.basicConfig(level=logging.INFO, format="kybern-standby: %(message)s")
+    decoding.guard_msgspec()
     data_dir, (door, *queue) = Path(arguments[0]), map(int, arguments[1:])
     # An agent that stops in order serves until it reads this.
     with contextlib.suppress(OSError):

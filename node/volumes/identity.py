@@ -270,7 +270,3 @@ def _read_marker(path: Path) -> tuple[_Marker | None, bool]:
             return marker, marker.marker_inode != os.fstat(file.fileno()).st_ino
     except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
         return None, False
-
-
-# msgspec crashes if two threads use a type for the first time at once, so the import is the first use.
-msgspec.json.Decoder(tuple[_LastSeen, _Marker])

@@ -274,7 +274,3 @@ def _read_use(file: Path) -> ClaimUse | None:
         return msgspec.json.decode(file.read_bytes(), type=ClaimUse)
     except (FileNotFoundError, msgspec.DecodeError):
         return None
-
-
-# msgspec crashes if two threads use a type for the first time at once, so the import is the first use.
-msgspec.json.Decoder(ClaimUse)

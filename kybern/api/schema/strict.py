@@ -7,7 +7,6 @@ their faults; so the types may refuse a good document, but must never accept one
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import Mapping
 from typing import Annotated, Any
@@ -15,6 +14,7 @@ from typing import Annotated, Any
 import msgspec
 
 from kybern.api.schema.node import Schema, SchemaType
+from kybern.process import decoding
 
 _DAY = r"(?:(?:0[13578]|1[02])-(?:0[1-9]|[12]\d|3[01])|(?:0[469]|11)-(?:0[1-9]|[12]\d|30)|02-(?:0[1-9]|1\d|2[0-8]))"
 _TIMESTAMP = rf"(?!0000)\d{{4}}-{_DAY}T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\d"
@@ -59,7 +59,7 @@ _NOT_ZERO: Mapping[tuple[SchemaType, str], Any] = {
 # Types of the published definitions by name; nodes of custom resources keep theirs themselves.
 _named: dict[str, Any] = {}
 _NO_TYPE = object()
-# msgspec crashes if two threads use a type for the first time at once.
+# Threads share the types in `_named`.
 _building = threading.Lock()
 
 
@@ -96,8 +96,7 @@ def strict_type(schema: Schema) -> Any:
         with _building:
             try:
                 expected = _type(schema, ())
-                with contextlib.suppress(msgspec.ValidationError):
-                    msgspec.convert(None, expected)
+                decoding.prepare(expected)
             except _NoTypeError:
                 expected = _NO_TYPE
             schema.strict = expected

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
 from datetime import datetime
 from typing import Any, TypeVar, cast
 
 import msgspec
 
 from kybern.key import Key
+from kybern.process import decoding
 from kybern.struct import Frozen
 
 
@@ -121,8 +121,6 @@ class Object(View):
 T = TypeVar("T", bound=View)
 
 _decoders: dict[type[View], msgspec.json.Decoder[View]] = {}
-# msgspec crashes if two threads use a type for the first time at once.
-_building = threading.Lock()
 
 
 def decode(data: bytes, kind: type[T]) -> T:
@@ -133,6 +131,7 @@ def decode(data: bytes, kind: type[T]) -> T:
     """
     decoder = _decoders.get(kind)
     if decoder is None:
-        with _building:
-            decoder = _decoders[kind] = msgspec.json.Decoder(kind)
+        # Users of `kybern.client` get here too, and their msgspec is not guarded.
+        decoding.prepare(cast(type, kind))
+        decoder = _decoders[kind] = msgspec.json.Decoder(kind)
     return cast(T, decoder.decode(data))

@@ -13,10 +13,12 @@ import typer
 from kybern.api.errors import StatusError
 from kybern.daemon import StartupError
 from kybern.errors import UserError
+from kybern.process import decoding
 
 
 def invoke(app: typer.Typer, name: str, arguments: Sequence[str]) -> int:
     """Run a command line; returns the exit code: 1 for errors, 2 for wrong usage."""
+    decoding.guard_msgspec()
     try:
         app(args=list(arguments), prog_name=name)
     except SystemExit as end:

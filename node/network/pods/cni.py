@@ -243,7 +243,3 @@ def _address(result: Document) -> str:
 
 def _identity(namespace: Path) -> str:
     return f"{_BOOT_ID.read_text(encoding='ascii').strip()}/{namespace.stat().st_ino}"
-
-
-# msgspec crashes if two threads use a type for the first time at once, so the import is the first use.
-msgspec.json.Decoder(_Record)

@@ -153,7 +153,3 @@ class CopyFiles:
     async def loops_of(self, file: str) -> list[str]:
         """The loop devices of a file."""
         return (await self._host.run("losetup", "--noheadings", "--output=NAME", "--associated", file)).stdout.split()
-
-
-# msgspec crashes if two threads use a type for the first time at once, so the import is the first use.
-msgspec.json.Decoder(Memory)

@@ -67,7 +67,7 @@ from kybern.admin.compose.building import Uploads
 from kybern.admin.compose.converting import COMPLETED, HEALTHY, ConvertedProject, convert
 from kybern.admin.compose.definitions import fields_of
 from kybern.admin.compose.https.routes import is_restricted
-from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Mounted, Record
+from kybern.admin.compose.mounted import COPY_PREFIX, Mounted, Record
 from kybern.admin.compose.notes import BlockedError, Note, Weight, require_no_blockers
 from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.compose.project import Project
@@ -197,7 +197,8 @@ class Applier:
             back = WayBack(client, history, options.timeout, self._output.line)
             await back.prepare(draft, converted, self._backup, is_new=is_new)
             await uploads.name_all()
-        mounted = _with_images(mounted, images, left, converted, rules=RULES if draft.converts_anew(left) else 0)
+        rules = older_versions.rules_needed(left, mounted.record) if draft.converts_anew(left) else 0
+        mounted = _with_images(mounted, images, left, converted, rules=rules)
         await self._copy(converted, state, mounted, copies, updates)
         # Between `down` and `up`, the way back must stay that to the whole project.
         is_recorded = not (history.is_down and self._scope.idle)
@@ -335,7 +336,8 @@ class Applier:
         state = await saved_records.recalled(client, state)
         state.require_known_rules()
         history = History(client, state)
-        state = replace(state, applied=history.applied)
+        last = [each.document for each in revision.workloads] if (revision := history.current) else []
+        state = replace(state, applied=history.applied, last_workloads=last)
         settings = renames.on_top_of(
             replace(settings, as_released=not options.like_up), state, project, options.renames
         )
@@ -473,7 +475,7 @@ class Applier:
             plan.renew(renewal.plan(converted, self._scope.recreated - self._scope.idle, live))
         covered = [each.document for each in converted.workloads if self._scope.covers(each.document)]
         plan.stale_claims = moved_out.stale_claims(state, covered)
-        plan.notes += moved_out.notes(plan.stale_claims, converted.namespace, with_data=options.with_data)
+        plan.notes += moved_out.notes(state, plan.stale_claims, converted.namespace, with_data=options.with_data)
         plan.inherited, about_routes = protections.plan(converted, state, plan.outdated, mounted.renamed)
         plan.notes += about_routes
         plan.notes += older_versions.ignored_requests(converted, self._inspector.older_nodes)

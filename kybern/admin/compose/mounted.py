@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -21,7 +22,10 @@ FOLDER_PREFIX = "folder-"
 FOLLOW = "follow"
 # In the place of a node's name: whichever node a pod runs on.
 EVERY_NODE = "*"
+# Without `hostname:`, Docker takes the beginning of the container's id.
+DOCKER_HOSTNAME = re.compile(r"[0-9a-f]{12}")
 # The number of the rules of conversion. Raise it in each release that makes other pods of the same file.
+# `older_versions.rules_needed` must know each difference.
 RULES = 2
 
 
@@ -151,6 +155,8 @@ class Mounted:
     renamed: Mapping[str, str] = field(default_factory=dict)
     # By Docker's name of a volume, the claim that another project in the namespace has for it.
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
+    # The workloads of the last apply, also after `down`.
+    last_workloads: Sequence[Mapping[str, Any]] = ()
 
     @property
     def copied(self) -> dict[str, str]:

@@ -2,9 +2,13 @@
 
 from dataclasses import replace
 
+import pytest
+from msgspec import structs
+
 from kybern.admin.compose.apply import ApplyOptions
 from kybern.admin.compose.applying import docker_hostnames
 from kybern.admin.compose.applying.deleting import delete_project
+from kybern.admin.compose.applying.state import read_state, record_object
 from kybern.admin.compose.storage import local_docker
 from kybern.api.kinds.apps import STATEFUL_SETS
 from tests.integration.control.compose_shop import open_shop
@@ -45,3 +49,24 @@ async def test_a_service_that_has_run_in_the_cluster_keeps_the_name_of_its_pod(t
         docker_has_the_service(monkeypatch)
         await shop.apply("volumes: [/data, /more]", "", UP)
         assert hostname(shop) is None
+
+
+@pytest.mark.parametrize("event", ["older client's down", "rollback of a rename", "down -v"])
+async def test_the_name_lasts_as_long_as_the_data(tmp_path, monkeypatch, event):
+    mount, external = "volumes: ['data:/data']", "volumes: {data: {external: true}}"
+    async with open_shop(tmp_path, monkeypatch) as shop:
+        docker_has_the_service(monkeypatch)
+        await shop.apply(mount, "volumes: {data: }")
+        monkeypatch.setattr(local_docker, "containers", list)
+        volumes = external if event == "down -v" else "volumes: {data: }"
+        await shop.apply(mount, volumes)
+        if event == "rollback of a rename":
+            await shop.apply(mount, volumes, replace(UP, renames={"db": "queue"}), name="queue")
+            await shop.roll_back()
+        else:
+            await shop.delete(volumes=event == "down -v")
+        if event == "older client's down":
+            record = structs.replace((await read_state(shop.client)).record, hostnames={})
+            await shop.client.apply(record_object("shop", record), force=True)
+        await shop.apply(f"{mount}, environment: [A=b]", volumes)
+        assert hostname(shop) == HOSTNAME

@@ -15,6 +15,7 @@ from kybern.admin.compose import building, inspected
 from kybern.admin.compose.apply import Applier, ApplyOptions, Recreate
 from kybern.admin.compose.applying import rollout
 from kybern.admin.compose.applying.state import read_state, record_object
+from kybern.admin.compose.mounted import RULES
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage import local_docker
@@ -142,7 +143,7 @@ async def test_other_rules_touch_only_a_service_that_has_changed(shop: Shop, mon
     assert "syncookies" not in str(shop.read(resources.DEPLOYMENTS, "db"))
 
     record = (await read_state(shop.client)).record
-    await shop.client.apply(record_object("shop", msgspec.structs.replace(record, rules=record.rules + 1)), force=True)
+    await shop.client.apply(record_object("shop", msgspec.structs.replace(record, rules=RULES + 1)), force=True)
     with pytest.raises(UserError, match="a newer kybern has applied shop"):
         await shop.apply(service)
 

@@ -220,7 +220,8 @@ def _remainder(record: Record, deleted: Collection[str], spared: Collection[Obje
         return Record()
     external = tuple(claim for claim in record.external if claim in volumes)
     renamed = tuple(claim for claim in record.renamed if claim in volumes)
-    return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed)
+    hostnames = record.hostnames if volumes or entries else {}
+    return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed, hostnames=hostnames)
 
 
 async def delete_project(

@@ -5,7 +5,6 @@ RabbitMQ and others keep their data in a folder of that name, and would start em
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
@@ -14,11 +13,9 @@ from kybern.admin.compose.applying.copying import new_claims
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.mounted import DOCKER_HOSTNAME
 from kybern.admin.compose.storage import local_docker
 from kybern.admin.compose.storage.local_docker import Container, DockerError
-
-# Without `hostname:`, Docker takes the beginning of the container's id.
-_GENERATED = re.compile(r"[0-9a-f]{12}")
 
 
 def of_moving_services(converted: ConvertedProject, state: State) -> dict[str, str]:
@@ -38,6 +35,6 @@ def of_containers(containers: Sequence[Container], project: str, services: Colle
     hostnames: dict[str, str] = {}
     for container in sorted(containers, key=lambda each: each.name):
         service = container.service_in(project)
-        if service and naming.label(service) in services and _GENERATED.fullmatch(container.hostname):
+        if service and naming.label(service) in services and DOCKER_HOSTNAME.fullmatch(container.hostname):
             hostnames.setdefault(naming.label(service), container.hostname)
     return hostnames

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from kybern.admin.compose.applying import stopping
 from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ProjectClient
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.notes import Note, Weight
@@ -28,9 +29,11 @@ def warning(claims: Sequence[str]) -> str:
     return f"the cluster's copy of {several(claims)} lacks whatever was written under Docker since `move-out`"
 
 
-def notes(claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Note]:
+def notes(state: State, claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Note]:
     """What an apply says about stale claims. It stops unless the user does without this computer's data. Pure."""
-    if not claims:
+    # kubectl and older clients start a service and leave the mark. The advice would then delete the newest data.
+    running = [each for each in state.workloads if each["kind"] != "Job" and not stopping.is_stopped(each)]
+    if not (claims := sorted(set(claims).difference(stale_claims(state, running)))):
         return []
     if not with_data:
         return [Note("", "volumes", warning(claims), Weight.DATA)]

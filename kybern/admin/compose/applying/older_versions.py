@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from kybern.admin.compose import inspected
-from kybern.admin.compose.applying.objects import CLAIM, containers_of
+from kybern.admin.compose.applying.objects import CLAIM, containers_of, references
 from kybern.admin.compose.applying.state import State
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Record
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.storage.copies import without_attributes
 from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.formatting import several
 
@@ -40,6 +42,14 @@ def ignored_requests(converted: ConvertedProject, nodes: Sequence[str]) -> Itera
 def extras_of(workload: Document) -> docker_extras.Extras:
     """What a workload asks for, and would also run without."""
     return docker_extras.of_annotations(workload["spec"]["template"]["metadata"].get("annotations", {}))
+
+
+def rules_needed(converted: ConvertedProject, record: Record) -> int:
+    """Legacy (0.4.0): it may go on applying a project of which it makes the same pods."""
+    workloads = [workload.document for workload in converted.workloads]
+    copies = (name for kind, name in references(workloads) if kind == CLAIM and name.startswith(COPY_PREFIX))
+    has_extras = any(extras_of(each) != docker_extras.Extras() for each in workloads)
+    return RULES if has_extras or record.hostnames or any(name != without_attributes(name) for name in copies) else 1
 
 
 def ignored_extras(converted: ConvertedProject, nodes: Sequence[str]) -> Iterator[Note]:

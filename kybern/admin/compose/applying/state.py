@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -11,7 +11,7 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name
-from kybern.admin.compose.mounted import RULES, Mounted, Record, locations_of
+from kybern.admin.compose.mounted import DOCKER_HOSTNAME, RULES, Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.api.errors import Reason, StatusError
@@ -42,6 +42,8 @@ class State:
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
     # The manifests of the last apply, if that has succeeded.
     applied: Mapping[ObjectName, Document] = field(default_factory=dict)
+    # The workloads of the last apply, also after `down`.
+    last_workloads: Sequence[Document] = ()
 
     @property
     def workloads(self) -> list[Document]:
@@ -81,7 +83,17 @@ class State:
         is_unrecorded = not records or (is_only_pulled and records == {record_name(self.project)})
         record, filled = self.saved or self.record, frozenset(self.filled)
         unfilled = frozenset(self.claims.keys() - filled)
-        return Mounted(sizes, services, record, is_unrecorded, unfilled, filled, of_neighbours=self.of_neighbours)
+        record = msgspec.structs.replace(record, hostnames=self._last_hostnames() | record.hostnames)
+        return Mounted(
+            sizes, services, record, is_unrecorded, unfilled, filled,
+            of_neighbours=self.of_neighbours, last_workloads=self.last_workloads,
+        )  # fmt: skip
+
+    def _last_hostnames(self) -> dict[str, str]:
+        """The record lacks Docker's host names after the rollback of a rename, or after an older client's `down`."""
+        pods = {each["metadata"]["name"]: each["spec"]["template"]["spec"] for each in self.last_workloads}
+        names = {service: pod.get("hostnameOverride", "") for service, pod in pods.items() if "hostname" not in pod}
+        return {service: name for service, name in names.items() if DOCKER_HOSTNAME.fullmatch(name)}
 
     @property
     def record(self) -> Record:

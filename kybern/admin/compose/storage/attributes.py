@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
 
 from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.admin.compose.storage.local_files import mode_of
 from kybern.api.helpers.pods import docker_extras
-from kybern.api.helpers.pods.docker_extras import Extras, FileAttributes, Owner
+from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
 from kybern.api.helpers.pods.like_docker import MAX_ID
 
 
@@ -41,11 +42,12 @@ def of_entries(pod: PodBuilder, target: str, entries: Mapping[str, os.stat_resul
 
 
 def _checkout_owner(pod: PodBuilder, target: str, here: Owner) -> Owner:
-    if (earlier := _applied(pod)[0].checkout_owners.get(pod.label)) is not None:
-        return earlier
     settings = pod.building.settings
+    if (earlier := _applied(pod, settings.applied.values()).owner) is not None:
+        return earlier
+    last = _applied(pod, (*settings.applied.values(), *settings.mounted.last_workloads))
     # Legacy (0.4.0): every user could read its copies, and services rely on that.
-    was_readable = settings.as_released or target in settings.mounted.services.get(pod.label, ())
+    was_readable = settings.as_released or (last.owner.yields if last.owner else target in last.mounts)
     # A person's number means nothing to an image, whereas root's does.
     owner = Owner(here.uid, here.gid, yields=was_readable or here.uid != 0)
     if owner.yields:
@@ -58,20 +60,28 @@ def _checkout_owner(pod: PodBuilder, target: str, here: Owner) -> Owner:
 
 def as_applied(pod: PodBuilder, target: str) -> dict[str, FileAttributes]:
     """The attributes that a mount has in the cluster, for a file that this checkout lacks."""
-    extras, volumes = _applied(pod)
-    attributes = extras.files.get(volumes.get(target, ""), {})
-    owner = extras.checkout_owners.get(pod.label)
-    if any(each.owner == owner for each in attributes.values()):
-        pod.checkout_owner = owner
+    applied = _applied(pod, pod.building.settings.applied.values())
+    attributes = applied.mounts.get(target, {})
+    if any(each.owner == applied.owner for each in attributes.values()):
+        pod.checkout_owner = applied.owner
     return attributes
 
 
-def _applied(pod: PodBuilder) -> tuple[Extras, dict[str, str]]:
-    """What the service's workload asks for at present, and the names of its volumes by mount path."""
-    for document in pod.building.settings.applied.values():
+class _Applied(NamedTuple):
+    """The owner that a service's private files have got, and the attributes of its files by mount path."""
+
+    owner: Owner | None
+    mounts: dict[str, dict[str, FileAttributes]]
+
+
+def _applied(pod: PodBuilder, documents: Iterable[Mapping[str, Any]]) -> _Applied:
+    """What the first workload with the service asks for, perhaps under the name that it had before a --rename."""
+    renamed = pod.building.settings.mounted.renamed
+    for document in documents:
         template = document.get("spec", {}).get("template", {})
         for container in template.get("spec", {}).get("containers", ()):
-            if container["name"] == pod.label:
-                volumes = {mount["mountPath"]: mount["name"] for mount in container.get("volumeMounts", ())}
-                return docker_extras.of_annotations(template["metadata"].get("annotations", {})), volumes
-    return Extras(), {}
+            if renamed.get(container["name"], container["name"]) == pod.label:
+                extras = docker_extras.of_annotations(template["metadata"].get("annotations", {}))
+                mounts = {m["mountPath"]: extras.files.get(m["name"], {}) for m in container.get("volumeMounts", ())}
+                return _Applied(extras.checkout_owners.get(container["name"]), mounts)
+    return _Applied(None, {})

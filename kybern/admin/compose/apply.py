@@ -108,7 +108,7 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
     """None if another command has created the project meanwhile, so that all has to be read again."""
     client, goal = session.client, preparer.goal(draft)
     seen = first = await _observe(session, preparer, goal)
-    session.notes(guards.check(goal, seen).notes, goal.converted.notes)
+    guards.check(goal, seen)
     images = [build.image for build in goal.converted.builds]
     if not goal.options.dry_run:
         built = await asyncio.to_thread(building.build_images, goal.converted.builds, session.line)
@@ -120,6 +120,9 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
         images, before, goal = session.uploads.names, goal.converted, preparer.goal(draft)
         if goal.converted != before or preparer.inspector.is_unable:
             seen = await _observe(session, preparer, goal)
+        if not first.has_namespace:
+            # The plan is about the cluster without the namespace, which goes again if the apply is refused.
+            seen = replace(seen, facts=first.facts) if first.facts.trash else seen
             of_namespace = {name: step for name, step in first.steps.items() if name[0] == "Namespace"}
             seen = replace(seen, steps={**seen.steps, **of_namespace})
     seen = replace(seen, has_recovered=await has_recovered(client, goal.state))

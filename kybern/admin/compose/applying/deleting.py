@@ -10,6 +10,7 @@ import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import following, protections
+from kybern.admin.compose.applying.reach import versions_of
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import (
     CLAIM,
@@ -206,6 +207,7 @@ def _after_down(state: State, workloads: Sequence[Document], deleted: Collection
     return msgspec.structs.replace(
         record,
         filled=filled,
+        last_images=record.last_images | versions_of(workloads),
         last_mounts={service: mounts for service, mounts in last_mounts.items() if mounts},
         last_used=tuple(sorted(used.union(mounted.record.last_used))),
     )
@@ -231,7 +233,8 @@ def _remainder(record: Record, deleted: Collection[str], spared: Collection[Obje
         return Record()
     external = tuple(claim for claim in record.external if claim in volumes)
     renamed = tuple(claim for claim in record.renamed if claim in volumes)
-    return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed)
+    hostnames = record.hostnames if volumes or entries else {}
+    return Record(entries, (), volumes, external, record.copied, tuple(sorted(gone)), renamed, hostnames=hostnames)
 
 
 def plan_part(state: State, names: Sequence[ObjectName], facts: Facts, *, volumes: bool, all_data: bool) -> Deletion:

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import msgspec
 
-from kybern.admin.compose.cluster.objects import CLAIM, KINDS, ObjectName, containers_of, name_of
+from kybern.admin.compose.cluster.objects import CLAIM, KINDS, ObjectName, containers_of, images_of, name_of
 from kybern.admin.compose.converting import ConvertedProject, Workload
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.ownership import COPY, role_of
@@ -88,7 +88,9 @@ def unpack(packed: bytes) -> Revision | None:
     """The reverse of `Revision.pack`. None if it is damaged or forged."""
     try:
         revision = msgspec.json.decode(zlib.decompressobj().decompress(packed, _MAX_UNPACKED_BYTES), type=Revision)
-    except (zlib.error, msgspec.MsgspecError):
+        # Every command reads the images, so workloads without them would stop even `down`.
+        images_of(revision.documents)
+    except (zlib.error, msgspec.MsgspecError, AttributeError, KeyError, TypeError):
         return None
     # A rollback leaves the namespace alone.
     shared = (document for document in revision.shared if document.get("kind") != "Namespace")

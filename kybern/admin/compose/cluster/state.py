@@ -14,7 +14,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.history import History
 from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.cluster.revisions import Stamp
-from kybern.admin.compose.mounted import RULES, Mounted, Record, locations_of
+from kybern.admin.compose.mounted import DOCKER_HOSTNAME, RULES, Mounted, Record, locations_of
 from kybern.admin.compose.ownership import RECORD, ROLE, Document, role_of
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.api.errors import Reason, StatusError
@@ -108,7 +108,17 @@ class State:
         is_unrecorded = not records or (is_only_pulled and records == {record_name(self.project)})
         record, filled = self.saved or self.record, frozenset(self.filled)
         unfilled = frozenset(self.claims.keys() - filled)
-        return Mounted(sizes, services, record, is_unrecorded, unfilled, filled, of_neighbours=self.of_neighbours)
+        record = msgspec.structs.replace(record, hostnames=self._last_hostnames() | record.hostnames)
+        return Mounted(
+            sizes, services, record, is_unrecorded, unfilled, filled,
+            of_neighbours=self.of_neighbours, last_workloads=self.history.current.workloads,
+        )  # fmt: skip
+
+    def _last_hostnames(self) -> dict[str, str]:
+        """The record lacks Docker's host names after the rollback of a rename, or after an older client's `down`."""
+        pods = {each["metadata"]["name"]: each["spec"]["template"]["spec"] for each in self.history.current.workloads}
+        names = {service: pod.get("hostnameOverride", "") for service, pod in pods.items() if "hostname" not in pod}
+        return {service: name for service, name in names.items() if DOCKER_HOSTNAME.fullmatch(name)}
 
     @property
     def record(self) -> Record:

@@ -22,6 +22,7 @@ from kybern.client.interface import Propagation
 from kybern.formatting import several
 
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
+_MAX_FIELDS = 6
 
 
 @dataclass(frozen=True)
@@ -44,7 +45,8 @@ class Apply(Operation):
 
     def summary(self) -> str:
         # A value may be a password, even outside of a Secret.
-        fields = several([each.field for each in self.step.details if isinstance(each, Difference)])
+        paths = (each.field for each in self.step.details if isinstance(each, Difference))
+        fields = several([path for path in paths if "kybern.io/" not in path], _MAX_FIELDS)
         return f"{self._done}: {fields}" if fields else self._done
 
     async def run(self, context: Context) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import ClassVar
 
 from kybern.admin.compose.cluster import saved_records
 from kybern.admin.compose.cluster.history import (
@@ -79,8 +78,10 @@ class HistoryChange(Operation):
     """Changes the stored history. Planners call `after` too, in order to know what later operations find."""
 
     effect = Effect.RECORD
-    # No entry may be overwritten before it is stored in its next slot.
-    order: ClassVar[Sequence[str]] = (EARLIER, PREVIOUS, CURRENT, WAY_BACK)
+
+    def order(self, history: History) -> Sequence[str]:
+        """The slots as they are written. No entry may be overwritten before it is stored in its next slot."""
+        return EARLIER, PREVIOUS, CURRENT, WAY_BACK
 
     @abstractmethod
     def after(self, history: History) -> History:
@@ -88,7 +89,7 @@ class HistoryChange(Operation):
 
     async def run(self, context: Context) -> None:
         client, changed = context.client, self.after(context.history)
-        for slot in self.order:
+        for slot in self.order(context.history):
             if changed.content(slot) == context.history.content(slot):
                 continue
             try:
@@ -150,7 +151,8 @@ class SetPhase(HistoryChange):
 class KeepWayBack(HistoryChange):
     """Sets the previous entry and its backups apart, before an apply without new images takes its slot."""
 
-    order = (WAY_BACK, CURRENT)
+    def order(self, history: History) -> Sequence[str]:
+        return WAY_BACK, CURRENT
 
     def describe(self) -> str:
         return "the way back to before the last update would be kept"
@@ -213,8 +215,13 @@ class Return(HistoryChange):
     entry: Entry
     # Whether the backups of the entry that is left were made for this return.
     keeps_backups: bool
-    # If `previous` came first, repeating an interrupted rollback would bring back the undone apply.
-    order = (EARLIER, CURRENT, PREVIOUS, WAY_BACK)
+
+    def order(self, history: History) -> Sequence[str]:
+        # In a swap, one of the two has to be overwritten first. If that were the target, repeating an interrupted
+        # rollback would bring back the undone apply. Keeping the other apply may push the target out of `earlier`.
+        if history.previous.has(self.entry.revision):
+            return CURRENT, PREVIOUS, EARLIER, WAY_BACK
+        return PREVIOUS, CURRENT, EARLIER, WAY_BACK
 
     def describe(self) -> str:
         return "the earlier apply would be recorded as the current one"

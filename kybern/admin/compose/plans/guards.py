@@ -56,7 +56,7 @@ def check(goal: Goal, seen: Observed) -> Demands:
         demands.steps |= dict.fromkeys((*renewed.users, *renewed.claims), Step(Action.CREATE))
         demands.notes += renewed.notes
     demands.stale_claims = moved_out.stale_claims(goal.state, goal.scope.covered(converted))
-    demands.notes += moved_out.notes(demands.stale_claims, converted.namespace, with_data=options.with_data)
+    demands.notes += moved_out.notes(goal.state, demands.stale_claims, converted.namespace, with_data=options.with_data)
     demands.inherited, about_routes = protections.plan(converted, goal.state, removed, goal.mounted.renamed)
     demands.notes += about_routes
     require_no_blockers(demands.notes, strict=options.strict)

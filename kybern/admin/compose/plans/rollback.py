@@ -93,7 +93,7 @@ def plan_rollback(goal: Goal, seen: Observed, target: Target, backups: Mapping[s
         _back_up(operations, goal, target)
         if noted.claims and noted.phase != "restored":
             operations.tell(f"The data in {names} stays as it is. --rollback --with-data takes it back too.")
-    copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
+    record = copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
 
     entry = target.entry.in_phase("restored" if options.restore or noted.phase == "restored" else "returned")
     keeps_images = versions_of(entry.workloads) == versions_of(state.history.current.workloads)
@@ -103,6 +103,7 @@ def plan_rollback(goal: Goal, seen: Observed, target: Target, backups: Mapping[s
     stays = state.history.current.has(target.revision)
     final = operations.history if stays else returning.after(operations.history)
     operations.add(*change_objects(goal, seen, demands, final.previous))
+    operations.store("the services have them now", record)
     if options.wait:
         # It keeps the lock, because it has yet to record where the project is.
         operations.add(replace(last_wait(goal, demands), keeps_lock=True))

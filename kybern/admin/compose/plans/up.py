@@ -17,9 +17,9 @@ from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.definitions import fields_of
-from kybern.admin.compose.drafting import keeping
+from kybern.admin.compose.drafting import keeping, older_versions
 from kybern.admin.compose.drafting.draft import Draft
-from kybern.admin.compose.mounted import RULES, Record
+from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.data import Fill, NoteFiles, SendFiles
 from kybern.admin.compose.operations.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
@@ -48,8 +48,9 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     if uploaded:
         operations.add(NameImages("a dry run does not build", uploaded))
     record = record_of(goal, left, pins)
-    rules = RULES if draft.converts_anew(left) else record.rules
-    copy_data(operations, goal, seen, structs.replace(record, rules=rules, run_images=record.run_images | tools))
+    rules = max(record.rules, older_versions.rules_needed(left, record) if draft.converts_anew(left) else 0)
+    record = structs.replace(record, rules=rules, run_images=record.run_images | tools)
+    record = copy_data(operations, goal, seen, record)
 
     # Between `down` and `up`, the way back must stay that to the whole project. Nor does a `run` finish an apply.
     is_recorded = not (scope.idle and (state.history.current.is_down or operations.history.unfinished))
@@ -58,6 +59,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
         if not operations.history.current.packed:
             operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
     operations.add(*change_objects(goal, seen, demands, operations.history.previous))
+    operations.store("the services have them now", record)
     watched = going_back_by_themselves(draft.project, goal.options)
     # The command that has changed them may have been cut off before it could go back.
     at_stake = watched if state.history.unfinished and not scope.idle else watched & demands.changed_workloads
@@ -111,8 +113,14 @@ def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Re
     )
 
 
-def copy_data(operations: Operations, goal: Goal, seen: Observed, record: Record) -> None:
-    """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted."""
+def copy_data(operations: Operations, goal: Goal, seen: Observed, final: Record) -> Record:
+    """Record the mounts, and then fill the new claims. The record must not miss a copy that is interrupted.
+
+    Returns the record to store once the workloads are applied. Until then it keeps what the services last had, or
+    the next try would see no update and no changed mount in a service that is down.
+    """
+    before = goal.mounted.record
+    record = structs.replace(final, last_images=before.last_images, last_mounts=before.last_mounts)
     record = copying.record_after(record, goal.converted, seen.copies, done=False)
     operations.store("later applies need them", record)
     if goal.state.saved is not None:
@@ -125,6 +133,7 @@ def copy_data(operations: Operations, goal: Goal, seen: Observed, record: Record
     for copy in seen.copies:
         operations.add(Fill("the volume is new", copy, goal.converted))
     operations.store("the new volumes are complete", copying.record_after(record, goal.converted, seen.copies))
+    return copying.record_after(final, goal.converted, seen.copies)
 
 
 def image_changes(state: State, revision: Revision) -> list[str]:

@@ -96,7 +96,7 @@ class FakeTar:
         try:
             async with asyncio.timeout(_IDLE_TIMEOUT):
                 while not (piece := await pieces.get()).last:
-                    archive += piece.data
+                    archive = archive[: piece.offset] + piece.data
         except TimeoutError:
             raise BackupError("nothing of the archive has arrived") from None
         finally:

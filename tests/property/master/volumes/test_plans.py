@@ -50,6 +50,8 @@ class Connection(Rest):
             self.has_struck = True
             raise Killed
         is_preparation = b".deploys" in path.encode() + (body or b"") or path.endswith(f"/namespaces/{PROJECT}")
+        # The empty claim of a copy that was cut off is discarded before the project is observed.
+        is_preparation |= method == "DELETE" and b"preconditions" in (body or b"")
         assert self.is_executing or is_preparation or not is_write, f"{method} {path} is no part of an operation"
         if self.fault == "lost request" and self.counts["requests"] == self.at:
             self.has_struck = True
@@ -175,7 +177,7 @@ async def finish(owner, line, connection):
         await owner.type(line)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 30))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 30))])
 def test_the_dry_run_is_what_happens_and_no_fault_changes_the_outcome(seed, tmp_path):
     expected, _ = play(seed, tmp_path)
     for fault in ("lost request", "lost answer", "kill"):

@@ -1,5 +1,6 @@
 """The planners, on states that are made by hand."""
 
+import itertools
 import json
 
 import msgspec
@@ -84,7 +85,7 @@ class Shop:
                 documents = [record_object("shop", operation.record)]
             elif isinstance(operation, HistoryChange):
                 history = operation.after(self.state.history)
-                documents = [history.secret("shop", slot) for slot in operation.order]
+                documents = [history.secret("shop", slot) for slot in operation.order(history)]
             elif isinstance(operation, Delete):
                 del self.owned[operation.name]
             self.owned |= {name_of(each): each for each in documents}
@@ -105,9 +106,9 @@ def test_an_update_and_its_repetition(shop):
     assert list(plan.describe()) == [
         "volume x would be backed up (another image for web)",
         "the way back would be noted (for --rollback)",
-        "the project's mounts and images would be recorded (later applies need them)",
         "this apply would be recorded (for --rollback)",
         "deployment/web would be changed (it differs)",
+        "the project's mounts and images would be recorded (the services have them now)",
         "db, web would have to be healthy (a failure would be undone)",
         "the apply would count as a success (for --rollback)",
     ]
@@ -160,6 +161,10 @@ def test_down_forgets_neither_the_mounts_nor_the_images(shop, is_whole):
     assert "db:1" in shop.owned["Secret", "compose.shop.current"]["metadata"]["annotations"].values()
     with pytest.raises(BlockedError):
         shop.plan({"db": DB | {"volumes": ["y:/data"]}})
+    # Nor does an update that is killed before it has created the service.
+    update = {"db": DB | {"image": "db:2"}}
+    shop.store(itertools.takewhile(lambda each: not isinstance(each, Apply), shop.plan(update).operations))
+    assert backed_up(shop.plan(update)) == ["x"]
 
 
 def test_down_spares_the_claim_of_a_cron_job_outside_of_the_project(shop):

@@ -48,6 +48,7 @@ async def test_a_rename_keeps_the_owner_of_private_files(shop):
     before = owner(shop)
     await shop.apply(WITH_KEY, "", up_options(renames={"db": "store"}), name="store")
     assert owner(shop, "store") == before
+    assert "add `hostname: db-0`" in shop.said
 
 
 async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):

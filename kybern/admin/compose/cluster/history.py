@@ -26,7 +26,10 @@ T = TypeVar("T")
 Phase = Literal["", "used", "returned", "restored"]
 
 # The names of the Secrets end with these.
-CURRENT, PREVIOUS, WAY_BACK, EARLIER = "current", "previous", "way-back", "earlier"
+CURRENT = "current"
+PREVIOUS = "previous"
+WAY_BACK = "way-back"
+EARLIER = "earlier"
 MAX_EARLIER = 10
 
 

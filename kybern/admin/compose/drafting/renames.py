@@ -6,19 +6,21 @@ A claim cannot be renamed, and its data is not moved. The project's record says 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from msgspec import structs
 
 from kybern.admin.compose import inspected, naming
-from kybern.admin.compose.cluster.objects import containers_of
+from kybern.admin.compose.cluster.objects import containers_of, name_of
 from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.drafting.same_service import is_legacy
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.loader.short_syntax import absolute_path
 from kybern.admin.compose.mounted import Entry, Kind, Location, Mounted, spellings
+from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
@@ -158,3 +160,13 @@ def _claim_of(mounted: Mounted, project: Project, old: str) -> str:
 
 def _given(volumes: Mapping[str, str], claim: str, name: str) -> dict[str, str]:
     return {**{other: holder for other, holder in volumes.items() if holder != name}, claim: name}
+
+
+def changed_hostnames(converted: ConvertedProject, state: State, renamed: Mapping[str, str]) -> Iterator[Note]:
+    """A note for each renamed service with data whose host name is that of its pod."""
+    after = {name_of(workload.document): workload.document for workload in converted.workloads}
+    for old, new in renamed.items():
+        workloads = (state.owned.get(("StatefulSet", old)), after.get(("StatefulSet", new)))
+        if all(each and "hostnameOverride" not in each["spec"]["template"]["spec"] for each in workloads):
+            text = f"it becomes {new}-0. If the program files its data under that name, add `hostname: {old}-0`"
+            yield Note(new, "hostname", text, Weight.DATA)

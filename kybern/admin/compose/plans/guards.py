@@ -12,6 +12,7 @@ from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.protections import Protection
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
+from kybern.admin.compose.drafting import renames
 from kybern.admin.compose.notes import Note, require_no_blockers
 
 
@@ -47,6 +48,7 @@ def check(goal: Goal, seen: Observed) -> Demands:
     facts = replace(seen.facts, has_namespace=seen.has_namespace)
     verdict = claim_changes.judge(converted, goal.mounted, facts, seen.copies, removed=removed, consent=consent)
     notes = [*verdict.notes, *converted.notes, *seen.notes]
+    notes += renames.changed_hostnames(converted, goal.state, goal.mounted.renamed)
     demands = Demands(_with_recreated(goal, seen.steps), notes, verdict.stop_first, verdict.awaited)
     if options.renews_volumes:
         staying = replace(facts, workloads=[each for each in facts.workloads if name_of(each) not in removed])

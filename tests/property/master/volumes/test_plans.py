@@ -26,7 +26,7 @@ from tests.property.master.volumes.rest import Rest
 LENGTH = 8
 VERBS = [
     *["up -d", "up --wait", "up --atomic"] * 2,
-    *["up --rollback", "up --rollback --with-data", "up --rollback --to 1", "up -d --no-deps web"],
+    *["up --rollback", "up --rollback --with-data", "up --rollback --to FIRST", "up -d --no-deps web"],
     *["stop", "start", "restart", "down", "down web", "rm --stop web"],
 ]
 
@@ -151,7 +151,10 @@ def play(seed, folder, fault=""):
         for step in range(LENGTH):
             file[rng.choice(sorted(file))] += 1
             owner.edit(**file)
-            line, before = rng.choice(VERBS) if step else "up -d", owner.rows()
+            verb, before = rng.choice(VERBS) if step else "up -d", owner.rows()
+            # A deploy that is cut off takes a number too.
+            deploys = (await read_journal(owner.client))[0].deploys
+            line = verb.replace("FIRST", str(next((each.number for each in deploys if each.result != "cut off"), 0)))
             announced = await owner.type(f"--dry-run {line}") if not fault else []
             connection = Connection(rig, fault, luck.randint(1, 50 if fault == "lost request" else 16))
             said = await owner.type(line, connection)
@@ -161,7 +164,7 @@ def play(seed, folder, fault=""):
             elif not fault and not (said and said[-1].startswith("error")):
                 executed = list(Plan(connection.executed).describe())  # type: ignore[arg-type]
                 assert [each for each in announced if " would " in each] == [e for e in executed if " would " in e]
-            outcomes.append((line, await owner.outcome()))
+            outcomes.append((verb, await owner.outcome()))
             assert "--with-data" in line or before <= owner.rows()
 
     scenario.play(0, script, COMPOSE)

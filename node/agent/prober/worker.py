@@ -34,9 +34,9 @@ LIVENESS = "liveness"
 READINESS = "readiness"
 # For each pod. Hundreds at once would make the runtime too slow for other pods' probes, and those pods would be killed.
 MAX_PARALLEL_PROBES = 6
-# Docker's default `start_interval`, and for how many seconds it applies to a container that is not ready.
-_START_INTERVAL = 5
-_START_PERIOD = 300
+# The seconds between the checks of a container that is not ready, by the age up to which they apply. Requests may be
+# waiting for it at first. The second is Docker's default `start_interval`.
+_START_INTERVALS = {60: 1, 300: 5}
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,8 +211,9 @@ class ProbeManager:
         """Docker's health checks often run minutes apart, and a pod gets no requests until its first check passes."""
         if kind != READINESS or watched.ready or self._pod is None or not like_docker.is_requested(self._pod):
             return probe.period_seconds
-        is_starting = self._first_delay(watched.container.started_at, _START_PERIOD) > 0
-        return min(probe.period_seconds, _START_INTERVAL) if is_starting else probe.period_seconds
+        started_at = watched.container.started_at
+        early = (interval for age, interval in _START_INTERVALS.items() if self._first_delay(started_at, age) > 0)
+        return min([probe.period_seconds, *early])
 
     async def _probe(self, watched: _ContainerProbes, probe: Probe) -> ProbeResult | None:
         """None if the pod is paused, or has failed because it was."""

@@ -302,7 +302,7 @@ def _readiness_probe(pod: PodBuilder) -> None:
     if times["start_period"]:
         pod.remark("healthcheck.start_period", "the service may take any time to become healthy")
     if times["start_interval"]:
-        pod.remark("healthcheck.start_interval", "a new container is checked at least every 5 s until it is healthy")
+        pod.remark("healthcheck.start_interval", "a new container is checked every 1 to 5 s until it is healthy")
     if test in (None, [], ""):
         period, timeout = (math.ceil(times[key] or 0) for key in ("interval", "timeout"))
         if period or timeout or retries:

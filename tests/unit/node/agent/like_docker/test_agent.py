@@ -130,6 +130,23 @@ def test_the_images_healthcheck_decides_readiness_also_after_the_agents_restart(
     scenario(tmp_path, steps)
 
 
+@pytest.mark.parametrize(("age", "least", "most"), [(1, 0, 2), (51, 0, 2), (101, 2, 6), (310, 60, 121)])
+def test_health_checks_come_early_after_a_start(tmp_path: Path, age: int, least: int, most: int) -> None:
+    async def steps(node: Bench) -> None:
+        start(node, {})
+        node.prober.bad.add("main")
+        ask(node, {}, readinessProbe={"exec": {"command": ["true"]}, "periodSeconds": 120})
+        await node.running("p")
+        await asyncio.sleep(age)
+        node.prober.bad.clear()
+        await asyncio.sleep(least)
+        assert not node.entry("p")["ready"]
+        await asyncio.sleep(most - least)
+        assert node.entry("p")["ready"]
+
+    scenario(tmp_path, steps)
+
+
 @pytest.mark.parametrize(
     ("names", "context", "user"),
     [({"user": "app"}, {"runAsNonRoot": True}, "999:998"), ({"user": "app", "group": "staff"}, {}, "999:50"),

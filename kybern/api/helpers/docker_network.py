@@ -22,8 +22,11 @@ ALL_PORTS: Final = "kybern.io/all-ports"
 LOCALHOST: Final = "kybern.io/localhost"
 # On a NetworkPolicy: it also admits all nodes, and so their Ingress proxies.
 ADMIT_NODES: Final = "kybern.io/admit-nodes"
-# A label of a Service, which its slices inherit: the Ingress proxy disregards `publishNotReadyAddresses`.
+# A label of a Service, which its slices inherit: the Ingress proxy disregards `publishNotReadyAddresses`, and holds
+# requests while the pods are being replaced.
 INGRESS_READY_ONLY: Final = "kybern.io/ingress-ready-only"
+# The label that the masters give those slices for that time. Its value is in seconds since 1970.
+REPLACING_SINCE: Final = "kybern.io/replacing-since"
 # The prefix of a label that ends in the name of a network between namespaces. On a Pod or a Service, it counts only if
 # their Namespace has it too, which no tenant can label.
 SHARED_NETWORK: Final = "shared-network.kybern.io/"
@@ -36,6 +39,11 @@ _MAX_NAME_LENGTH = 254
 def asks_for(source: Object, annotation: str) -> bool:
     """Whether an object has turned one of the annotations on."""
     return source.metadata.annotations.get(annotation) == "true"
+
+
+def is_ready_only(source: Object) -> bool:
+    """Whether a Service or its slice has turned `INGRESS_READY_ONLY` on."""
+    return source.metadata.labels.get(INGRESS_READY_ONLY) == "true"
 
 
 def shared_networks(source: Object) -> set[str]:

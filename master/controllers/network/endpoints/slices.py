@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from kybern.api import selectors, wellknown
-from kybern.api.types import EndpointSlice, Pod, Service
+from kybern.api.helpers.docker_network import REPLACING_SINCE, is_ready_only
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.types import Deployment, EndpointSlice, Pod, Service
+from kybern.api.types.workloads import StatefulSet
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.informer import Informer
 from kybern.key import Key
-from master.controllers.network.endpoints import pod_endpoints, writer
+from master.controllers.network.endpoints import pod_endpoints, replacement, writer
 from master.controllers.util import indices
 
 SERVICE_NAME = wellknown.LABEL_SERVICE_NAME
@@ -23,6 +26,8 @@ _HINTED = "hinted"
 
 # Seconds to batch pod changes, since a rollout changes many at once.
 BATCH_PERIOD = 0.1
+# Seconds between looks at a Service whose pods are being replaced. Much that ends a replacement changes no endpoint.
+_REPLACEMENT_INTERVAL = 1.0
 
 
 def services_of(services: Informer[Service], pod: Pod) -> Iterable[Key]:
@@ -46,7 +51,8 @@ def selected(pods: Iterable[Pod], service: Service) -> list[Pod]:
 def labels_of(service: Service) -> dict[str, str]:
     """The labels of a Service's slices."""
     headless = {HEADLESS: ""} if service.spec.headless else {}
-    inherited = {k: v for k, v in service.metadata.labels.items() if k not in (SERVICE_NAME, MANAGED_BY, HEADLESS)}
+    own = (SERVICE_NAME, MANAGED_BY, HEADLESS, REPLACING_SINCE)
+    inherited = {k: v for k, v in service.metadata.labels.items() if k not in own}
     return {**inherited, **headless, SERVICE_NAME: service.name, MANAGED_BY: MANAGER}
 
 
@@ -70,6 +76,10 @@ class EndpointSliceController(Controller):
             kinds.PODS, lambda p: services_of(self._services, p), facts=pod_endpoints.facts, delay=BATCH_PERIOD
         )
         indices.by_label(self._pods)
+        self._deployments = self.read(kinds.DEPLOYMENTS)
+        self._stateful_sets = self.read(kinds.Kind(STATEFUL_SETS, StatefulSet))
+        indices.by_namespace(self._deployments)
+        indices.by_namespace(self._stateful_sets)
         self._slices.index("service", lambda s: (f"{s.namespace}/{s.service}",) if _managed(s) else ())
 
     def _of_slice(self, changed: EndpointSlice) -> Iterable[Key]:
@@ -88,8 +98,23 @@ class EndpointSliceController(Controller):
             key, len(pods), lambda: pod_endpoints.resolve(service, selected(pods, service), zones.get)
         )
         existing = self._slices.indexed("service", str(key))
-        await writer.sync_slices(self.client, writer.Source(service, labels_of(service)), existing, desired)
-        return None
+        since = self._replacing_since(service, pods, existing) if is_ready_only(service) else None
+        labels = labels_of(service) | ({} if since is None else {REPLACING_SINCE: str(since)})
+        await writer.sync_slices(self.client, writer.Source(service, labels), existing, desired)
+        return None if since is None else _REPLACEMENT_INTERVAL
+
+    def _replacing_since(self, service: Service, pods: Iterable[Pod], slices: Collection[EndpointSlice]) -> int | None:
+        workloads: list[Deployment | StatefulSet] = [
+            *indices.in_namespace(self._deployments, service.namespace),
+            *indices.in_namespace(self._stateful_sets, service.namespace),
+        ]
+        replicas = [
+            each.spec.replicas
+            for each in workloads
+            if service.spec.selector.items() <= each.spec.template.get("metadata", {}).get("labels", {}).items()
+        ]
+        now = int(self.context.clock.now().timestamp())
+        return replacement.began_at(slices, selected(pods, service), replicas, now)
 
     def _zone(self, node: str) -> str | None:
         cached = self._nodes.get(Key("", node))

@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kybern.api.helpers.docker_network import INGRESS_READY_ONLY
+from kybern.api.helpers.docker_network import REPLACING_SINCE, is_ready_only
 from kybern.api.types import Endpoint, EndpointSlice
 from kybern.key import Key
 from node.network.ipam import parse_any
+from node.proxy.ingress.backends import holding
 from node.proxy.model import Target
 
 # Servers of one backend, and of all backends of a namespace. Each takes HAProxy some kilobytes.
@@ -36,18 +37,26 @@ class Pool(NamedTuple):
     version: int
     options: str
     client: str = ""
+    # Whether its backends hold requests while the pods are being replaced.
+    may_hold: bool = False
 
     def placeholder(self) -> str:
         """The line that stands for the servers."""
-        return _PLACEHOLDER + ",".join((self.client, *self.service, self.port, str(self.version), self.options))
+        words = (self.client, *self.service, self.port, str(self.version), f"{self.may_hold:d}", self.options)
+        return _PLACEHOLDER + ",".join(words)
 
     @classmethod
     def of(cls, line: str) -> Pool | None:
         """The pool that a line of a backend stands for, if it is a placeholder."""
         if not line.startswith(_PLACEHOLDER):
             return None
-        client, namespace, service, port, version, options = line.removeprefix(_PLACEHOLDER).split(",", 5)
-        return cls(Key(namespace, service), port, int(version), options, client)
+        client, namespace, service, port, version, holds, options = line.removeprefix(_PLACEHOLDER).split(",", 6)
+        return cls(Key(namespace, service), port, int(version), options, client, holds == "1")
+
+    def holds(self, slices: Slices, targets: Sequence[Target]) -> bool:
+        """Whether its requests have to wait now, if these are the endpoints that could take them."""
+        labels = (each.metadata.labels for each in slices(self.service))
+        return self.may_hold and not targets and any(REPLACING_SINCE in each for each in labels)
 
     def targets(self, slices: Slices, *, ready: bool) -> set[Target]:
         """Its endpoints; with `ready`, only those that are."""
@@ -64,7 +73,7 @@ class Pool(NamedTuple):
 
 def _is_ready(endpoint: Endpoint, endpoint_slice: EndpointSlice) -> bool:
     conditions = endpoint.conditions
-    if endpoint_slice.metadata.labels.get(INGRESS_READY_ONLY) == "true":
+    if is_ready_only(endpoint_slice):
         return conditions.serving is not False and not conditions.terminating
     return conditions.ready is not False
 
@@ -104,11 +113,16 @@ class _Backend:
     spare: deque[int]
     # Whether a reload would give it more servers.
     may_grow: bool
+    holds: bool = False
 
     def lines(self) -> Iterator[str]:
         servers = {number: str(target) for target, number in self.numbers.items()}
         servers |= dict.fromkeys(self.spare, "192.0.2.0:1 disabled")
-        return (f"  server s{number} {text} {self.pool.options}".rstrip() for number, text in sorted(servers.items()))
+        for number, text in sorted(servers.items()):
+            yield f"  server s{number} {text} {self.pool.options}".rstrip()
+        if self.pool.may_hold and servers:
+            yield f"  {holding.switch_line(holds=self.holds)}"
+            yield f"  {holding.rule(self.pool.client)}"
 
 
 class Pools:
@@ -128,6 +142,8 @@ class Pools:
         self._usable = usable
         self._parts: list[str | _Backend] = []
         self._backends: dict[Key, list[_Backend]] = defaultdict(list)
+        # The backends that held requests when a reload replaced their worker.
+        self._left_holding: dict[Key, set[tuple[str, Pool]]] = {}
         # Whether a backend has more endpoints than servers, so that it should be reloaded.
         self.outgrown = False
         used: Counter[str] = Counter()
@@ -155,6 +171,7 @@ class Pools:
                 self.outgrown |= count < counts[original]
             numbers = {target: number for number, target in enumerate(known[pool][:count])}
             backend = _Backend(name, pool, numbers, deque(range(len(numbers), count)), may_grow=count == wish)
+            backend.holds = bool(count) and pool.holds(slices, known[pool])
             self._parts.append(backend)
             self._backends[pool.service].append(backend)
 
@@ -190,7 +207,28 @@ class Pools:
                 server = f"set server {backend.name}/s{number}"
                 commands += [disable.pop(number)] if number in disable else []
                 commands += [f"{server} addr {target.address} port {target.port}", f"{server} state ready"]
+            # After the new servers have come, and before the old ones go.
+            if (holds := backend.pool.holds(slices, targets)) != backend.holds:
+                backend.holds = holds
+                commands.append(holding.switch_command(backend.name, holds=holds))
             commands += disable.values()
+        return commands
+
+    def succeed(self, earlier: Pools) -> None:
+        """Take over the care for the requests that the workers of earlier configurations hold."""
+        self._left_holding = earlier._left_holding
+        for service, backends in earlier._backends.items():
+            if held := {(backend.name, backend.pool) for backend in backends if backend.holds}:
+                self._left_holding.setdefault(service, set()).update(held)
+
+    def release(self, service: Key, slices: Slices) -> list[str]:
+        """The commands for those workers, once a Service's requests need not wait any longer."""
+        commands = []
+        for name, pool in sorted(self._left_holding.pop(service, ())):
+            if pool.holds(slices, targets := self._targets(pool, slices)):
+                self._left_holding.setdefault(service, set()).add((name, pool))
+            else:
+                commands.append(holding.release_command(name, min(targets, default=None)))
         return commands
 
     def _targets(self, pool: Pool, slices: Slices) -> list[Target]:

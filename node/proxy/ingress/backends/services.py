@@ -8,6 +8,7 @@ from enum import Enum, auto
 from functools import cached_property
 from ipaddress import IPv4Address
 
+from kybern.api.helpers.docker_network import is_ready_only
 from kybern.api.types import Service
 from kybern.api.types.network import ServicePort
 from kybern.config.models import Cluster
@@ -39,6 +40,8 @@ class Services:
         everything: Iterable[Service] = (),
     ) -> None:
         self.reach = reach or Reach(Cluster())
+        # Whether a backend needs the script that holds requests.
+        self.may_hold = False
         self._service = service
         self._slices = slices
         self._everything = everything
@@ -155,14 +158,16 @@ class Services:
             # A connection that is kept would tie all requests to one pod.
             lines.append(f"server service {Target(address, port.port)} backup pool-max-conn 0 {options}".rstrip())
         if by_endpoint or not lines:
-            lines.append(_pool(service, port, options, client).placeholder())
+            pool = _pool(service, port, options, client)
+            self.may_hold |= pool.may_hold
+            lines.append(pool.placeholder())
         return lines
 
 
 def _pool(service: Service, port: ServicePort, options: str, client: str) -> Pool:
     address = parse_any(service.spec.cluster_ip)
     version = address.version if address is not None else 6 if service.spec.ip_families[:1] == ("IPv6",) else 4
-    return Pool(service.key, port.name, version, options, client)
+    return Pool(service.key, port.name, version, options, client, is_ready_only(service))
 
 
 def section(name: str, lines: Iterable[str]) -> str:

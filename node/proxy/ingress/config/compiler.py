@@ -16,6 +16,7 @@ from kybern.api.types.gateways import RoutingTable
 from kybern.api.types.ingresses import Ingress, IngressClass
 from kybern.config.models import Cluster
 from kybern.key import Key
+from node.proxy.ingress.backends import holding
 from node.proxy.ingress.backends.reach import Reach
 from node.proxy.ingress.backends.services import Services, section
 from node.proxy.ingress.config import access_log, acme, requests
@@ -120,7 +121,8 @@ def compile_ingresses(
     ]
     backends += [access_log.SECTION] if logs.in_use else []
     deep = sorted(ownership.deep_wildcards(), key=lambda host: (-len(host), host))
-    loads = [f"global\n  lua-load {folder}/{name}" for name in lines.scripts]
+    scripts = lines.scripts | ({holding.SCRIPT: holding.script()} if services.may_hold else {})
+    loads = [f"global\n  lua-load {folder}/{name}" for name in scripts]
     texts = {
         CONFIG: "\n".join([*loads, _frame(folder, ports, rules, user, ipv6=ipv6), *auth.all_sections(), *backends, ""]),
         "exact.map": _map(maps.exact),
@@ -133,9 +135,7 @@ def compile_ingresses(
         SECURED: _lines(sorted({*certified, *issued})),
         "certificates.list": _lines(f"{folder}/{line}" for line in ("default.pem", *listed)),
     }
-    texts |= (
-        maps.lists | maps.guards.files() | lines.scripts | challenged | auth.files | forwarding.files | tables.files
-    )
+    texts |= maps.lists | maps.guards.files() | scripts | challenged | auth.files | forwarding.files | tables.files
     return Files(texts, pems, problems.by_source)
 
 

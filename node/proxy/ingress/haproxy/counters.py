@@ -1,7 +1,8 @@
-"""Counts the requests of each site. Reads HAProxy's statistics through its runtime API, and writes nothing.
+"""Counts the requests of each site. Reads HAProxy's statistics through its runtime API.
 
 A reload starts a new worker at zero, while the old one finishes its requests. So each worker has a connection from
-here, which keeps it alive until its last request is counted. The same holds for its access log.
+here, which keeps it alive until its last request is counted. The same holds for its access log. That connection is
+also the only way to give an old worker a command.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kybern.sites import Counts, Site, total
@@ -48,10 +49,14 @@ def parse_statistics(text: str) -> Iterator[tuple[str, Counts, float]]:
 class _Worker:
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
+    # The socket of its configuration.
+    socket: str
     # By backend: its site, and its counts at the last reading.
     sites: Mapping[str, Site]
     counted: dict[str, Counts] = field(default_factory=dict)
     stopping: bool = False
+    # What it is to be told at the next reading.
+    commands: list[str] = field(default_factory=list)
     # How many connections it had at the last reading since it began to stop.
     connections: str = ""
     # The connection on which its access log comes, if it has one.
@@ -107,6 +112,13 @@ class RequestCounters:
         await self._connect(inherited=inherited)
         self._wake.set()
 
+    def tell_replaced(self, commands: Sequence[str]) -> None:
+        """Have commands sent to the workers of earlier configurations. Nobody waits for one that hangs."""
+        for worker in self._workers.values():
+            if commands and worker.socket != self._socket:
+                worker.commands += commands
+                self._wake.set()
+
     async def refresh(self) -> None:
         """Bring `totals` up to date, unless HAProxy is slow to answer."""
         done = asyncio.Event()
@@ -146,6 +158,8 @@ class RequestCounters:
     async def _read(self, pid: str, *, asked: bool) -> None:
         worker = self._workers[pid]
         try:
+            while worker.commands:
+                await worker.ask(worker.commands.pop(0))
             # In this order, the statistics of a worker without connections are its last.
             info = await worker.info()
             worker.stopping = info["Stopping"] != "0"
@@ -174,7 +188,7 @@ class RequestCounters:
                 return
             try:
                 with contextlib.ExitStack() as closing:
-                    worker = _Worker(*await self._haproxy.connect(socket), sites)
+                    worker = _Worker(*await self._haproxy.connect(socket), socket, sites)
                     closing.callback(worker.writer.close)
                     await worker.ask("prompt")
                     if (pid := (await worker.info())["Pid"]) in self._workers:

@@ -82,6 +82,7 @@ class Loader:
 
     async def _update(self, pools: Pools, service: Key) -> None:
         commands = pools.update(service, self._shared.slices_of)
+        self.counters.tell_replaced(pools.release(service, self._shared.slices_of))
         self._unsaved |= bool(commands)
         self.stale |= pools.outgrown
         try:
@@ -122,6 +123,8 @@ class Loader:
                     self._pools, self.stale = None, True
                     await asyncio.to_thread(self._folder.prune, staged)
                 raise
+            if self._pools is not None:
+                pools.succeed(self._pools)
             self._pools, self._unsaved, self.stale = pools, False, False
         await asyncio.to_thread(self._folder.prune, staged)
 

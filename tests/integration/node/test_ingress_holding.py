@@ -1,0 +1,134 @@
+"""A real HAProxy holds the requests of a Service whose pods are being replaced, and no others."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kybern.api import resources
+from kybern.api.helpers.docker_network import INGRESS_READY_ONLY, REPLACING_SINCE
+from node.proxy.ingress.backends import holding
+from node.proxy.ingress.haproxy.process import Haproxy
+from tests.integration.node.ingress_scene import Answer, Scene, scene_in
+from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
+from tests.waiting import eventually_async
+
+
+class Sites:
+    """The sites a.test and b.test, with Services as Compose has them."""
+
+    def __init__(self, scene: Scene) -> None:
+        self.scene = scene
+        for namespace in "ab":
+            service = service_document("web", "None", namespace=namespace, ports=[{"name": "http", "port": 80}])
+            service["metadata"]["labels"] = {INGRESS_READY_ONLY: "true"}
+            scene.proxy.client.put(resources.SERVICES, service)
+            scene.ingress(f"{namespace}/site", f"{namespace}.test/")
+
+    def put(self, namespace: str, port: int = 0, *, replacing: bool = False) -> None:
+        """Give the Service one endpoint, or none."""
+        client = self.scene.proxy.client
+        (old,) = (s for s in client.all(resources.ENDPOINT_SLICES) if s["metadata"]["namespace"] == namespace)
+        new = slice_document([endpoint("127.0.0.1")] if port else [], ports=[{"name": "http", "port": port or 80}])
+        new["metadata"] |= {"namespace": namespace, "name": old["metadata"]["name"]}
+        new["metadata"]["labels"] |= {REPLACING_SINCE: "1"} if replacing else {}
+        client.put(resources.ENDPOINT_SLICES, new)
+
+    async def replace(self, *namespaces: str) -> None:
+        """Take the endpoints away, and wait until the proxy knows."""
+
+        async def is_known() -> bool:
+            up = [row["svname"] for row in await self._statistics() if row["status"] == "no check"]
+            return up.count("hold") == len(namespaces)
+
+        for namespace in namespaces:
+            self.put(namespace, replacing=True)
+        await eventually_async(is_known)
+
+    async def held(self, namespace: str, count: int = 1, data: bytes | None = None) -> asyncio.Future[list[Answer]]:
+        """Send requests, and wait until all of them are in their backend."""
+        expected = await self._open_requests() + count
+        answers = asyncio.gather(*(self.scene.ask(f"{namespace}.test/", "POST", data=data) for _ in range(count)))
+
+        async def have_arrived() -> bool:
+            return answers.done() or await self._open_requests() == expected
+
+        await eventually_async(have_arrived)
+        # The script looks at its switch several times meanwhile.
+        await asyncio.sleep(0.5)
+        assert not answers.done()
+        return answers
+
+    async def _open_requests(self) -> int:
+        return sum(int(row["scur"]) for row in await self._statistics() if row["svname"] == "BACKEND")
+
+    async def _statistics(self) -> list[dict[str, str]]:
+        haproxy = Haproxy(self.scene.proxy.folder)
+        haproxy.adopt()
+        reader, writer = await haproxy.connect(haproxy.socket)
+        with contextlib.closing(writer):
+            writer.write(b"show stat\n")
+            header, *rows = (await reader.read()).decode().strip().splitlines()
+        return [dict(zip(header.split(","), row.split(","), strict=False)) for row in rows]
+
+
+@contextlib.asynccontextmanager
+async def sites_in(folder: Path) -> AsyncIterator[Sites]:
+    async with scene_in(folder) as scene:
+        sites = Sites(scene)
+        async with scene.proxy.agent():
+            await scene.proxy.settle()
+            # A request that is held by mistake must not pass for one that was refused.
+            async with asyncio.timeout(100):
+                yield sites
+
+
+@pytest.fixture(autouse=True)
+def patient_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holding, "HOLD_TIMEOUT", 600)
+
+
+def outcomes(answers: list[Answer]) -> list[str | int]:
+    return [answer.seen.get("name", answer.status) for answer in answers]
+
+
+@pytest.mark.parametrize("reloads", [0, 2])
+async def test_held_requests_reach_the_new_pod_or_get_503_when_the_site_stops(tmp_path: Path, reloads: int) -> None:
+    async with sites_in(tmp_path) as sites:
+        await sites.replace("a", "b")
+        uploads, stopped = await sites.held("a", 3, bytes(500_000)), await sites.held("b")
+        for _ in range(reloads):
+            await sites.scene.proxy.settle()
+        later = await sites.held("a")
+        sites.put("a", await sites.scene.serve("new"))
+        assert outcomes(await uploads + await later) == ["new"] * 4
+        sites.put("b")
+        assert outcomes([*await stopped, await sites.scene.ask("b.test/")]) == [503, 503]
+
+
+async def test_a_held_request_gets_503_after_its_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(holding, "HOLD_TIMEOUT", 1)
+    async with sites_in(tmp_path) as sites:
+        await sites.replace("a")
+        assert await sites.scene.uris("a.test/", "b.test/") == [503, "/"]
+
+
+async def test_a_namespace_cannot_take_the_places_of_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in (("MAX_HELD", 6), ("MAX_HELD_PER_NAMESPACE", 5), ("MIN_HELD_PER_NAMESPACE", 2)):
+        monkeypatch.setattr(holding, name, value)
+    async with sites_in(tmp_path) as sites:
+        port = await sites.scene.serve("new")
+        # The second round shows that the places have been given back.
+        for first, second in ("ab", "ba"):
+            await sites.replace("a", "b")
+            many = await sites.held(first, 5)
+            assert await sites.scene.uris(f"{first}.test/") == [503]
+            few = await sites.held(second, 2)
+            assert await sites.scene.uris(f"{second}.test/") == [503]
+            sites.put("a", port)
+            sites.put("b", port)
+            assert outcomes(await many + await few) == ["new"] * 7

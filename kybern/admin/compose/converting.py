@@ -10,12 +10,14 @@ from kybern.admin.compose import naming, notes
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.https import sites
+from kybern.admin.compose.https.routes import ports_of
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.notes import Note, Notes
 from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.service import (
     addresses,
     backup_hooks,
+    behind_ingress,
     build,
     container,
     networks,
@@ -153,6 +155,7 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     for name in _start_order(conditions):
         if name in pods:
             after = {labels[dependency]: c for dependency, c in conditions[name].items() if dependency in pods}
+            behind_ingress.prepare(pods[name], ports_of(routes, labels[name]))
             document = workload.build_workload(pods[name], awaited_end=name in ended)
             building.notes.leftovers(name, pods[name].fields, notes.SERVICE)
             tasks.check(pods[name], document, scheduled[name])

@@ -137,6 +137,13 @@ def is_restricted(document: Mapping[str, Any]) -> bool:
     return any(NGINX + name in annotations for name in ("auth-type", "auth-url", "allowlist-source-range"))
 
 
+def ports_of(objects: Iterable[Document], service: str) -> set[int]:
+    """The ports of a service, named by its DNS label, to which the Ingresses among these objects lead."""
+    rules = (rule for each in objects if each["kind"] == "Ingress" for rule in each["spec"]["rules"])
+    backends = (path["backend"]["service"] for rule in rules for path in rule["http"]["paths"])
+    return {backend["port"]["number"] for backend in backends if backend["name"] == service}
+
+
 def documents(route: Route, namespace: str) -> Iterator[Document]:
     """The Ingress of a route that has its port, after the Secret with its users."""
     # The name follows from host and path alone, so a new restriction takes effect in one write.

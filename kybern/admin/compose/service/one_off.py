@@ -8,6 +8,7 @@ from typing import Any
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.service import behind_ingress
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.pods import like_docker
 from kybern.document import Document
@@ -34,6 +35,7 @@ def template(workload: Mapping[str, Any], service: str, user: str = "") -> Docum
         raise ComposeError(f"{service} has the network of {name}, which a further container of it cannot join")
     pod: Document = copy.deepcopy(workload["spec"]["template"])
     metadata, spec = pod["metadata"], pod["spec"]
+    behind_ingress.undo(spec)
     container = next(each for each in spec["containers"] if each["name"] == service)
     for key in ("ports", "readinessProbe"):
         container.pop(key, None)

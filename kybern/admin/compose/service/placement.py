@@ -50,7 +50,7 @@ def place(pod: PodBuilder, deploy: Fields, selector: Mapping[str, str]) -> None:
         spread.append(_spread(key, "ScheduleAnyway", selector, 1))
     max_per_node = placement.whole("max_replicas_per_node")
     if max_per_node == 1:
-        affinity["podAntiAffinity"] = one_per_node(selector)
+        affinity["podAntiAffinity"] = on_own_node(selector)
     elif max_per_node:
         pod.note(
             "deploy.placement.max_replicas_per_node", f"{max_per_node}: pods are spread evenly over the nodes instead"
@@ -63,10 +63,16 @@ def place(pod: PodBuilder, deploy: Fields, selector: Mapping[str, str]) -> None:
         pod.spec["topologySpreadConstraints"] = spread
 
 
-def one_per_node(selector: Mapping[str, str]) -> Document:
-    """The anti-affinity that keeps a service's pods off each other's nodes."""
+def on_own_node(selector: Mapping[str, str]) -> Document:
+    """As an affinity, it keeps a service's pods on one node; as an anti-affinity, off each other's nodes."""
     term = {"topologyKey": LABEL_HOSTNAME, "labelSelector": {"matchLabels": dict(selector)}}
     return {"requiredDuringSchedulingIgnoredDuringExecution": [term]}
+
+
+def is_one_per_node(pod: PodBuilder) -> bool:
+    """Whether a new pod cannot start on the node of an old pod, because of their ports or their placement."""
+    has_host_port = any("hostPort" in port for port in pod.container.get("ports", ()))
+    return has_host_port or "hostNetwork" in pod.spec or "podAntiAffinity" in pod.spec.get("affinity", {})
 
 
 def _key(name: str) -> str | None:

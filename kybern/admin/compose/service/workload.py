@@ -8,7 +8,7 @@ from kybern.admin.compose import inspected, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.notes import DataNote
-from kybern.admin.compose.service import anonymous, placement, serving
+from kybern.admin.compose.service import anonymous, overlap, placement, serving
 from kybern.admin.compose.service.pod_builder import PodBuilder
 from kybern.api.helpers.pods import docker_extras, like_docker
 from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
@@ -40,14 +40,16 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     selector = {naming.PROJECT: pod.building.project.name, naming.SERVICE: pod.label}
     placement.place(pod, deploy, selector)
     strategy = placement.strategy(pod, deploy, count)
-    if pod.writes_to_host and count == 1:
-        # A deleted pod's replacement waits until it is gone; the strategy covers only rollouts.
-        pod.spec.setdefault("affinity", {})["podAntiAffinity"] = placement.one_per_node(selector)
     _outer_labels(pod, deploy)
     pod.building.notes.leftovers(pod.service, deploy, placement.FIELD_NOTES, "deploy.")
     once = awaited_end or mode.endswith("-job") or (restart in ("no", "on-failure") and not serving.serves(pod))
     claim_templates = _anonymous_volumes(pod, count, has_names=count <= 1 if once else mode != "global")
-    _note_strategy(pod, strategy, replicated=not once and mode != "global")
+    is_replicated = not once and mode != "global"
+    if strategy and not is_replicated:
+        pod.note("deploy.update_config", "only replicated services that keep running have these settings")
+    overlaps = is_replicated and overlap.is_allowed(pod, strategy, count)
+    if count == 1:
+        overlap.place(pod, selector, overlaps=overlaps)
     if once:
         if mode.startswith("global"):
             pod.note("deploy.mode", f"{mode}: it runs once, not on every node")
@@ -61,6 +63,14 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     if mode != "replicated":
         raise ComposeError(f"{deploy.path}.mode must be replicated, global, replicated-job or global-job, not {mode!r}")
     spec: Document = {"replicas": count, "selector": {"matchLabels": selector}, "template": _template(pod)}
+    if overlaps:
+        return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
+    return _replicated(pod, spec, strategy, claim_templates)
+
+
+def _replicated(pod: PodBuilder, spec: Document, strategy: Document, claim_templates: list[Document]) -> Document:
+    """A workload whose updates never give its data a further writer."""
+    count = spec["replicas"]
     if pod.keeps:
         # Replace pods without overlap, so that the volume has a single writer.
         if hostname := pod.spec.get("hostname") or _hostname_from_docker(pod, count):
@@ -73,7 +83,7 @@ def build_workload(pod: PodBuilder, *, awaited_end: bool) -> Document:
     if pod.writes_to_host or (count == 1 and "strategy" not in strategy and not _takes_connections(pod)):
         # An overlap helps only a service that somebody connects to, and would let a scheduler run twice.
         strategy = {**strategy, "strategy": {"type": "Recreate"}}
-    elif _is_one_per_node(pod):
+    elif placement.is_one_per_node(pod):
         strategy = {**strategy, "strategy": _stopping_first(strategy.get("strategy"), count)}
     return _object("apps/v1", "Deployment", pod, {**spec, **strategy})
 
@@ -126,25 +136,11 @@ def _takes_connections(pod: PodBuilder) -> bool:
     return any(_with_exposed_ports(service).get("ports") for service in (pod, *pod.guests))
 
 
-def _is_one_per_node(pod: PodBuilder) -> bool:
-    """Whether a new pod cannot start on the node of an old pod, because of their ports or their placement."""
-    has_host_port = any("hostPort" in port for port in pod.container.get("ports", ()))
-    return has_host_port or "hostNetwork" in pod.spec or "podAntiAffinity" in pod.spec.get("affinity", {})
-
-
 def _stopping_first(written: Document | None, replicas: int) -> Document:
     """A strategy that stops an old pod before it starts a new pod, unless the file asks for `start-first`."""
     rolling: Document = written or {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
     # Only Recreate waits until the old pod has ended, but it would stop all replicas at once.
     return rolling if replicas > 1 or rolling["rollingUpdate"]["maxSurge"] else {"type": "Recreate"}
-
-
-def _note_strategy(pod: PodBuilder, strategy: Document, *, replicated: bool) -> None:
-    if strategy and not replicated:
-        pod.note("deploy.update_config", "only replicated services that keep running have these settings")
-    elif "strategy" in strategy and (pod.keeps or pod.writes_to_host):
-        text = "it writes to a volume or folder, so each old pod stops before a new one starts"
-        pod.note("deploy.update_config", text)
 
 
 def _restart(pod: PodBuilder, deploy: Fields) -> tuple[str, int | None]:

@@ -87,7 +87,7 @@ def test_a_config_without_a_file_has_composes_default_mode(tmp_path: Path) -> No
 def test_writers_of_host_folders_and_nfs_never_overlap(tmp_path: Path) -> None:
     text = """
     services:
-      host: {image: a, volumes: ['/srv/a_b:/a', '/srv/a-b:/b'], deploy: {update_config: {order: start-first}}}
+      host: {image: a, volumes: ['/srv/a_b:/a', '/srv/a-b:/b'], deploy: {update_config: {parallelism: 1}}}
       reader: {image: a, expose: [80], volumes: ['/srv/a_b:/a:ro']}
       nfs: {image: a, volumes: ['share:/data']}
       once: {image: a, restart: on-failure, volumes: ['/srv/a_b:/a']}

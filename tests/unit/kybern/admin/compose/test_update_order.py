@@ -1,0 +1,68 @@
+"""Which pod comes first in an update, and how the pods behind the Ingress start and end."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kybern.admin.compose.notes import Weight
+from kybern.admin.compose.service import one_off
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from tests.unit.kybern.admin.compose.converted import converted, notes, of_kind, service, texts
+
+ORDER = "update_config: {order: start-first}"
+FIRST = f"deploy: {{{ORDER}}}"
+SITE = "expose: [80], x-kybern: {https: shop.example}"
+UP, OLDER = ConvertOptions(folders_on="n1"), ConvertOptions(folders_on="n1", as_released=True)
+
+
+def file(web: str, others: str = "") -> str:
+    return f"services: {{web: {{image: a, {web}}}, {others}}}\nvolumes: {{data: }}"
+
+
+@pytest.mark.parametrize("volume", ["data:/data", "/data", "/srv/data:/data"])
+def test_start_first_overlaps_on_the_same_volumes_and_node(tmp_path: Path, volume: str) -> None:
+    new, older = (converted(tmp_path, file(f"volumes: ['{volume}'], {FIRST}"), each) for each in (UP, OLDER))
+    spec, released = of_kind(new, "Deployment")["web"]["spec"], older.workloads[0].document
+    assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
+    assert list(spec["template"]["spec"]["affinity"]) == ["podAffinity"]
+    assert any("both write" in text for text in texts(new, Weight.DATA))
+    assert released["kind"] == "StatefulSet" or released["spec"]["strategy"] == {"type": "Recreate"}
+    assert spec["template"]["spec"]["volumes"] == released["spec"]["template"]["spec"]["volumes"]
+    assert new.shared == older.shared
+
+
+@pytest.mark.parametrize(
+    ("web", "others", "reason"),
+    [
+        ("deploy: {update_config: {order: stop-first}}", "", "writes to a volume"),
+        (f"{FIRST}, devices: [/dev/ttyUSB0]", "", "device"),
+        (f"{FIRST}, network_mode: host", "", "two of its pods"),
+        (f"{FIRST}, ports: [{{target: 80, published: 81, mode: host}}]", "", "two of its pods"),
+        (f"deploy: {{{ORDER}, placement: {{max_replicas_per_node: 1}}}}", "", "two of its pods"),
+        (f"{FIRST}, scale: 2", "", "anonymous volume"),
+        (f"{FIRST}, expose: [5432]", "", "PostgreSQL"),
+        (FIRST, "db: {image: b, network_mode: 'service:web', volumes: [/db]}", "db writes data"),
+    ],
+)
+def test_a_writer_that_stops_first_is_told_why(tmp_path: Path, web: str, others: str, reason: str) -> None:
+    project = converted(tmp_path, file(f"volumes: [/data], {web}", others), UP)
+    assert list(of_kind(project, "StatefulSet")) == ["web"]
+    assert any(reason in note and "stops before" in note for note in notes(project))
+
+
+def test_a_site_is_ready_once_it_listens_and_drains_beside_its_grace_period(tmp_path: Path) -> None:
+    workload, container = service(tmp_path, f"{SITE}, stop_grace_period: 5s")
+    assert container["startupProbe"]["tcpSocket"] == {"port": 80}
+    assert container["lifecycle"] == {"preStop": {"sleep": {"seconds": 2}}}
+    assert workload["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] == 7
+    plain, _ = service(tmp_path, "expose: [80], stop_grace_period: 5s")
+    assert one_off.template(workload, "web") == one_off.template(plain, "web")
+    assert service(tmp_path, f"{SITE}, stop_grace_period: 5s", settings=OLDER)[0] == plain
+
+
+@pytest.mark.parametrize("check", ["{test: 'true'}", "{disable: true}"])
+def test_a_sites_own_health_check_and_hook_stay_the_only_ones(tmp_path: Path, check: str) -> None:
+    own = f"healthcheck: {check}, pre_stop: [{{command: quit}}]"
+    assert service(tmp_path, f"{SITE}, {own}") == service(tmp_path, f"expose: [80], {own}")

@@ -12,7 +12,7 @@ from kybern.admin.compose.applying.objects import CLAIM, RESOURCES, ObjectName, 
 from kybern.admin.compose.converting import Workload
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.service import anonymous, behind_ingress, overlap
 from kybern.admin.compose.storage.copies import without_attributes
 from kybern.api.helpers.pods import like_docker
 from kybern.api.helpers.sysctls import DOCKER_SYSCTLS
@@ -41,7 +41,7 @@ def is_same(present: Document, stored: Objects, desired: Workload, objects: Obje
     from kybern.api.defaults import apply_defaults  # noqa: PLC0415
     from kybern.api.schema import load  # noqa: PLC0415
 
-    new = copy.deepcopy(dict(desired.document))
+    new = overlap.as_stop_first(desired.document, present)
     prune(load(RESOURCES[new["kind"]]), new)
     apply_defaults(RESOURCES[new["kind"]], new)
     images = {container["name"]: container["image"] for container in containers_of(present)}
@@ -116,6 +116,7 @@ def _settings(workload: Document, objects: Objects, *, legacy: bool) -> object:
     template = copy.deepcopy(workload["spec"]["template"])
     pod = template["spec"]
     pod.pop("volumes", None)
+    behind_ingress.undo(pod)
     for container in pod["containers"]:
         container.pop("volumeMounts", None)
         # The other ports only inform, and may come from the image.

@@ -20,7 +20,7 @@ from kybern.admin.compose.converting import ConvertedProject, Workload
 from kybern.admin.compose.mounted import COPY_PREFIX, RULES, Kind, locations_of
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.project import Project
-from kybern.admin.compose.service import anonymous
+from kybern.admin.compose.service import anonymous, overlap
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.storage.copies import without_attributes
 
@@ -128,7 +128,7 @@ def _runs_as_asked(
     project: Project, workload: Workload, present: Document, shared: Sequence[Document], state: State
 ) -> bool:
     """Legacy (0.3.0): it left no stamps."""
-    new, old = workload.document, keeping.last_applied(state, present)
+    new, old = overlap.as_stop_first(workload.document, present), keeping.last_applied(state, present)
     if not same_service.is_same(present, state.owned, workload, {name_of(each): each for each in shared}):
         return False
     definition = next(each for name, each in project.services.items() if naming.label(name) == name_of(new)[1])

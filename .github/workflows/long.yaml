@@ -55,6 +55,7 @@ jobs:
           - compare-control-plane
           - compare-node
           - applications
+          - compose-deploys
           - compare-compose
           - moving
           - reboots

@@ -1,4 +1,4 @@
-"""Clients that write numbers to an application through its published port, and read them back."""
+"""Clients that write numbers to an application over HTTP, and read them back."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import json
 import threading
 import xmlrpc.client
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, Protocol
 from urllib.parse import urlencode, urlsplit
 from xml.parsers.expat import ExpatError
 
-_PORT = 8000
 _CONNECT_TIMEOUT = 2
 _ANSWER_TIMEOUT = 30
 _WRITE_INTERVAL = 0.25
@@ -30,53 +30,68 @@ class Client(Protocol):
     def read(self, address: str) -> set[int]: ...
 
 
-def _request(address: str, path: str, body: str | None = None, *, accept: tuple[int, ...] = (200,)) -> str:
-    try:
-        with contextlib.closing(http.client.HTTPConnection(address, _PORT, timeout=_CONNECT_TIMEOUT)) as connection:
-            connection.connect()
-            connection.sock.settimeout(_ANSWER_TIMEOUT)
-            headers = {"Content-Type": "application/x-www-form-urlencoded"}
-            connection.request("GET" if body is None else "POST", path, body, headers)
-            response = connection.getresponse()
-            text = response.read().decode(errors="replace")
-    except (OSError, http.client.HTTPException) as error:
-        raise RequestError(repr(error)) from error
-    if response.status not in accept:
-        raise RequestError(f"HTTP {response.status}: {text[-400:]}")
-    return text
+@dataclass(frozen=True)
+class _HttpClient:
+    port: int = 8000
+    # The name by which the Ingress knows the site.
+    host: str = ""
+
+    def request(self, address: str, path: str, body: str | None = None, *, accept: tuple[int, ...] = (200,)) -> str:
+        try:
+            with contextlib.closing(
+                http.client.HTTPConnection(address, self.port, timeout=_CONNECT_TIMEOUT)
+            ) as connection:
+                connection.connect()
+                connection.sock.settimeout(_ANSWER_TIMEOUT)
+                headers = {"Content-Type": "application/x-www-form-urlencoded"}
+                headers |= {"Host": self.host} if self.host else {}
+                connection.request("GET" if body is None else "POST", path, body, headers)
+                response = connection.getresponse()
+                text = response.read().decode(errors="replace")
+        except (OSError, http.client.HTTPException) as error:
+            raise RequestError(repr(error)) from error
+        if response.status not in accept:
+            raise RequestError(f"HTTP {response.status}: {text[-400:]}")
+        return text
 
 
-class Shop:
+class Shop(_HttpClient):
     """A write is an order for `programs/shop`."""
 
     def set_up(self, address: str) -> None:
         """The shop needs no installation."""
 
     def write(self, address: str, number: int) -> None:
-        _request(address, f"/{number}", "")
+        self.request(address, f"/{number}", "")
 
     def read(self, address: str) -> set[int]:
-        return set(json.loads(_request(address, "/")))
+        return set(json.loads(self.request(address, "/")))
 
 
-class WordPress:
+class WordPress(_HttpClient):
     """A write is an upload. It is kept if the database lists it, and its file has the right content."""
 
     def set_up(self, address: str) -> None:
         form = {"user_name": "admin", "admin_email": "admin@blog.test", "weblog_title": "Blog"}
         passwords = {"admin_password": "secret", "admin_password2": "secret"}
-        _request(address, "/wp-admin/install.php?step=2", urlencode(form | passwords))
+        self.request(address, "/wp-admin/install.php?step=2", urlencode(form | passwords))
 
     def write(self, address: str, number: int) -> None:
-        self._call(address, "wp.uploadFile", name=f"{number}.txt", type="text/plain", bits=f"upload {number}".encode())
+        self.upload(address, number)
+
+    def upload(self, address: str, number: int) -> str:
+        """Returns the path of the file."""
+        content = f"upload {number}".encode()
+        upload = self._call(address, "wp.uploadFile", name=f"{number}.txt", type="text/plain", bits=content)
+        return str(urlsplit(upload["link"]).path)
 
     def read(self, address: str) -> set[int]:
         uploads = self._call(address, "wp.getMediaLibrary")
         paths = {int(upload["title"].removesuffix(".txt")): urlsplit(upload["link"]).path for upload in uploads}
-        return {n for n, path in paths.items() if _request(address, path, accept=(200, 404)) == f"upload {n}"}
+        return {n for n, path in paths.items() if self.request(address, path, accept=(200, 404)) == f"upload {n}"}
 
     def _call(self, address: str, method: str, **fields: str | bytes) -> Any:
-        answer = _request(address, "/xmlrpc.php", xmlrpc.client.dumps((1, "admin", "secret", fields), method))
+        answer = self.request(address, "/xmlrpc.php", xmlrpc.client.dumps((1, "admin", "secret", fields), method))
         try:
             return xmlrpc.client.loads(answer)[0][0]
         except (xmlrpc.client.Error, ExpatError) as error:

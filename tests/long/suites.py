@@ -282,6 +282,13 @@ SUITES = (
         programs=("micromamba",),
     ),
     Suite(
+        "compose-deploys",
+        "requests to WordPress through the Ingress, during deploys in both orders and one that crashes",
+        full="python -m tests.applications.deploys",
+        smallest="python -m tests.applications.deploys --count 1",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
         "compare-compose",
         "generated Compose projects against Docker Compose, on both runtimes",
         full=_on_both_runtimes("python -m tests.compare.compose"),

@@ -6,7 +6,6 @@ the slices, in the same write that takes the last endpoint away.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable
 
 from kybern.api.helpers.docker_network import REPLACING_SINCE
@@ -31,7 +30,7 @@ def began_at(slices: Collection[EndpointSlice], pods: Iterable[Pod], replicas: C
     if replicas and not any(replicas):
         return None
     labels = (each.metadata.labels.get(REPLACING_SINCE, "") for each in slices)
-    since = min((int(text) for text in labels if re.fullmatch("[0-9]{1,12}", text)), default=None)
+    since = min((int(text) for text in labels if text.isdecimal()), default=None)
     return since if since is not None and abs(now - since) < REPLACEMENT_TIMEOUT else None
 
 

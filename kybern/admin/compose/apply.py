@@ -111,6 +111,8 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
     guards.check(goal, seen)
     images = [build.image for build in goal.converted.builds]
     if not goal.options.dry_run:
+        if first.has_namespace and not session.lock.is_held and await session.lock.acquire():
+            return None
         built = await asyncio.to_thread(building.build_images, goal.converted.builds, session.line)
         if not first.has_namespace:
             await _create_namespace(session, goal.converted)
@@ -143,6 +145,4 @@ async def _create_namespace(session: Session, converted: ConvertedProject) -> No
     """The lock and the inspections need it."""
     document = next(each for each in converted.shared if name_of(each)[0] == "Namespace")
     await session.client.apply(document, force=False)
-    # A lock that it had has gone with a namespace that was being deleted.
-    await session.lock.release()
     await session.lock.acquire()

@@ -18,7 +18,7 @@ class Policy:
     spares_inactive_services: bool = True
     # A new project must get its external networks and volumes, and shares those that have a `name`.
     shares_by_name: bool = True
-    # Pods are replaced in the order that the file asks for, and a service without a known port stops first.
+    # Pods are replaced in the file's order, a site is drained, and a service without a known port stops first.
     orders_like_compose: bool = True
     # A global service's volume is on each node, and a volume's `driver` counts.
     has_dockers_volumes: bool = True

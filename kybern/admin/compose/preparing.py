@@ -46,9 +46,7 @@ class Preparer:
         state, _ = await asyncio.gather(self._settled_state(project, settings), self.inspector.read_nodes())
         state = await saved_records.recalled(client, state)
         state.require_known_rules()
-        settings = renames.on_top_of(
-            replace(settings, as_released=not options.like_up), state, project, options.renames
-        )
+        settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
         converted = convert(project, settings, namespace)
         choose = partial(keeping.chosen_services, project, converted, options.services)
         scope = Scope(

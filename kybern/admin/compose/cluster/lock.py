@@ -64,8 +64,10 @@ class Lock:
         """Whether the journal named this command when it was last seen."""
         return self.journal.holder is not None and self.journal.holder.id == self.holder.id
 
-    async def acquire(self) -> None:
-        """Wait for the lock, and take it. There is none without a namespace, or without the right to write it."""
+    async def acquire(self) -> bool:
+        """Wait for the lock, and take it. Returns False without a namespace, or without the right to write it."""
+        # A lock that this command had may have gone with a namespace that was being deleted.
+        await self.release()
         self.holder, self.refusal = replace(self.holder, user=await _user_name(self._client)), ""
         now = asyncio.get_running_loop().time
         first_seen: dict[str, float] = {}
@@ -90,6 +92,7 @@ class Lock:
             self.refusal = error.message if error.reason == Reason.FORBIDDEN else ""
         else:
             self._renewing = asyncio.create_task(self._keep_renewing())
+        return self.is_held
 
     async def confirm(self) -> None:
         """Raise LostLockError if the lock was taken from this command."""

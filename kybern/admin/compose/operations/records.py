@@ -215,6 +215,7 @@ class Return(HistoryChange):
     entry: Entry
     # Whether the backups of the entry that is left were made for this return.
     keeps_backups: bool
+    effect = Effect.CHANGE
 
     def order(self, history: History) -> Sequence[str]:
         # In a swap, one of the two has to be overwritten first. If that were the target, repeating an interrupted

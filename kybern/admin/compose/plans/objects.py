@@ -147,5 +147,5 @@ def _apply(document: Document, goal: Goal, demands: Demands) -> Iterator[Operati
         yield from lifecycle.make_room(cause, name)
     # An import has created the claim, so the API does not count its fields as applied ones.
     force = goal.options.force or kind == CLAIM or step.starts or name in demands.stopped
-    is_detail = is_brief and kind in _SUPPORTING and bool(demands.changed_workloads)
+    is_detail = is_brief and kind in _SUPPORTING and bool(demands.changed_workloads or goal.scope.idle)
     yield Apply(cause, document, step, force, is_detail, demands.inherited.get(name))

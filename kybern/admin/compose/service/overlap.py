@@ -21,7 +21,7 @@ def is_allowed(pod: PodBuilder, strategy: Document, replicas: int) -> bool:
     """Whether it writes data, asks for `start-first`, and can have that. A note says which order it gets."""
     if "strategy" not in strategy or not (pod.keeps or pod.writes_to_host):
         return False
-    if not strategy["strategy"]["rollingUpdate"]["maxSurge"] or pod.building.settings.as_released:
+    if not strategy["strategy"]["rollingUpdate"]["maxSurge"] or not pod.building.settings.policy.orders_like_compose:
         obstacle = "it writes to a volume or folder"
     else:
         obstacle = _obstacle(pod, replicas)

@@ -15,6 +15,7 @@ from kybern.admin.compose.https_choices import HttpsChoices
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.mounted import Mounted
 from kybern.admin.compose.notes import Blocker, Notes, Remark
+from kybern.admin.compose.policy import COMPOSE, Policy
 from kybern.admin.compose.project import Project
 from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
 from kybern.api.helpers.pods.image_facts import ImageFacts
@@ -48,8 +49,7 @@ class ConvertOptions:
     https: HttpsChoices = field(default_factory=HttpsChoices)
     # The project's objects in the cluster, by kind and name.
     applied: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
-    # Legacy (0.3.0): `kybern apply` converts as it did then, wherever that gave a result that scripts can rely on.
-    as_released: bool = False
+    policy: Policy = COMPOSE
 
 
 @dataclass

@@ -131,7 +131,9 @@ def _anonymous_volumes(pod: PodBuilder, replicas: int, *, has_names: bool) -> li
 
 def _takes_connections(pod: PodBuilder) -> bool:
     """Whether the file or the image names a port of it. `kybern apply` keeps the overlap whenever it is in doubt."""
-    if pod.building.settings.as_released and (pod.image is None or pod.awaited or "readinessProbe" in pod.container):
+    if not pod.building.settings.policy.orders_like_compose and (
+        pod.image is None or pod.awaited or "readinessProbe" in pod.container
+    ):
         return True
     return any(_with_exposed_ports(service).get("ports") for service in (pod, *pod.guests))
 

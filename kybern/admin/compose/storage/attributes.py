@@ -75,7 +75,9 @@ def _checkout_owner(pod: PodBuilder, target: str, here: Owner) -> Owner:
         return earlier
     last = _applied(pod, (*settings.applied.values(), *settings.mounted.last_workloads))
     # Legacy (0.4.0): every user could read its copies, and services rely on that.
-    was_readable = settings.as_released or (last.owner.yields if last.owner else target in last.mounts)
+    was_readable = not settings.policy.keeps_files_private or (
+        last.owner.yields if last.owner else target in last.mounts
+    )
     # A person's number means nothing to an image, whereas root's does.
     owner = Owner(here.uid, here.gid, yields=was_readable or here.uid != 0)
     if owner.yields:

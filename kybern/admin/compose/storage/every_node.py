@@ -50,7 +50,7 @@ def guard_folder(pod: PodBuilder, target: str) -> None:
 
 def has_folder(pod: PodBuilder, target: str) -> bool:
     """Whether a named volume at this path is each node's own. `kybern apply` makes a new one a claim, with backups."""
-    return is_global(pod.definition) and (not pod.building.settings.as_released or _has_it_now(pod, target))
+    return is_global(pod.definition) and (pod.building.settings.policy.has_dockers_volumes or _has_it_now(pod, target))
 
 
 def is_own_folder(path: str) -> bool:
@@ -70,7 +70,7 @@ def on_one_node(pod: PodBuilder, what: str, claim: str, way_out: str = "") -> No
     text = f"it runs only where the volume {claim} can be mounted, not on every node"
     if claim in pod.building.settings.mounted.present:
         pod.note("volumes", Inherited(text))
-    elif way_out and not pod.building.settings.as_released:
+    elif way_out and pod.building.settings.policy.has_dockers_volumes:
         own = f"--mount '{what}={EVERY_NODE}:/PATH' gives it each node's own folder"
         pod.note("volumes", Blocker(f"with {what} in a volume, it would run on one node only. {own}; {way_out}"))
     else:

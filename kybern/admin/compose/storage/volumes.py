@@ -196,7 +196,7 @@ def _volume(pod: PodBuilder, source: str, target: str, options: Document, storag
     # Whatever the file says about a volume, the data that a service has written to its claim must not be left behind.
     has_claim = claim in building.settings.mounted.claims or claim in building.settings.mounted.present
     # Without a `type` or `device`, the claim gets the files that Docker's driver has, so nothing is lost.
-    is_copied = building.settings.as_released and drivers.is_plain("local", settings)
+    is_copied = not building.settings.policy.has_dockers_volumes and drivers.is_plain("local", settings)
     is_share = drivers.is_nfs(settings) or not (is_plain or is_copied or is_bound or has_class or has_claim)
     if own and (external or is_bound or is_share):
         building.notes.add("", f"{field}.x-kybern", "it has no effect on an external or bound volume, or on a share")

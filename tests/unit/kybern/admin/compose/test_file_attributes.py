@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from kybern.admin.compose import policy
 from kybern.admin.compose.cluster.objects import name_of
 from kybern.admin.compose.drafting import older_versions, unchanged
 from kybern.admin.compose.mounted import Mounted, locations_of
@@ -110,7 +111,7 @@ def test_the_containers_user_gets_a_persons_file_and_one_that_it_could_read_befo
     checkout.key.chmod(0o644)
     readable = checkout.convert(AS_SECRET)
     checkout.key.chmod(0o600)
-    results = [checkout.convert(AS_SECRET, after=readable), checkout.convert(AS_SECRET, as_released=True)]
+    results = [checkout.convert(AS_SECRET, after=readable), checkout.convert(AS_SECRET, policy=policy.OLDER)]
     checkout.user = 501
     for result in (*results, checkout.convert(AS_SECRET)):
         assert asked(result)[0].owner.yields

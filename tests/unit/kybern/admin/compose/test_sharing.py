@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kybern.admin.compose import policy
 from kybern.admin.compose.applying.claim_changes import Consent, judge
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.mounted import Mounted, locations_of
@@ -92,21 +93,21 @@ def test_a_global_service_neither_leaves_its_data_nor_gets_one_node_unasked(tmp_
     [("v:/v", None, GLOBAL), ("./data:/v", None, GLOBAL), ("v:/v", {"driver": "local-persist"}, {})],
 )
 def test_the_earlier_apply_makes_the_claims_that_it_made(tmp_path: Path, mount: str, volume: Any, more: Any) -> None:
-    result = project(tmp_path, mount, volume, more, as_released=True)
+    result = project(tmp_path, mount, volume, more, policy=policy.OLDER)
     assert ("persistentVolumeClaim" in pod(result)["volumes"][0], texts(result, Weight.BLOCKS)) == (True, [])
-    again = project(tmp_path, mount, volume, more, as_released=True, mounted=Mounted({"v": "10Gi"}))
+    again = project(tmp_path, mount, volume, more, policy=policy.OLDER, mounted=Mounted({"v": "10Gi"}))
     assert not any(all(note.harmless for note in each.notes) for each in (result, again))
 
 
 def test_the_earlier_apply_keeps_the_folders_that_up_has_given(tmp_path: Path) -> None:
     mounted = Mounted(services=locations_of(project(tmp_path, "v:/v", more=GLOBAL).workloads[0].document))
-    assert "hostPath" in pod(project(tmp_path, "v:/v", more=GLOBAL, mounted=mounted, as_released=True))["volumes"][0]
+    assert "hostPath" in pod(project(tmp_path, "v:/v", more=GLOBAL, mounted=mounted, policy=policy.OLDER))["volumes"][0]
 
 
 @pytest.mark.parametrize("as_released", [False, True])
 def test_the_earlier_apply_neither_goes_back_nor_stops_a_server_first(tmp_path: Path, *, as_released: bool) -> None:
     more = {"restart": "always", "deploy": {"update_config": {"failure_action": "rollback"}}}
-    result = project(tmp_path, "v:/v:ro", more=more, as_released=as_released)
+    result = project(tmp_path, "v:/v:ro", more=more, policy=policy.OLDER if as_released else policy.COMPOSE)
     stops_first = result.workloads[0].document["spec"].get("strategy") == {"type": "Recreate"}
     assert (stops_first, all(note.harmless for note in result.notes)) == (not as_released, not as_released)
 

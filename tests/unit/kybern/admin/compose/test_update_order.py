@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from kybern.admin.compose import policy
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.service import one_off
 from kybern.admin.compose.service.pod_builder import ConvertOptions
@@ -14,7 +15,7 @@ from tests.unit.kybern.admin.compose.converted import converted, notes, of_kind,
 ORDER = "update_config: {order: start-first}"
 FIRST = f"deploy: {{{ORDER}}}"
 SITE = "expose: [80], x-kybern: {https: shop.example}"
-UP, OLDER = ConvertOptions(folders_on="n1"), ConvertOptions(folders_on="n1", as_released=True)
+UP, OLDER = ConvertOptions(folders_on="n1"), ConvertOptions(folders_on="n1", policy=policy.OLDER)
 
 
 def file(web: str, others: str = "") -> str:

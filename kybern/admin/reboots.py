@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import secrets
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from kybern.admin.requests import Requests, read_record, write_record
+from kybern.admin.reporting import Report
+from kybern.admin.requests import Requests, read_record, watched_record, write_record
 from kybern.api.helpers import reboots
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.reboots import NAME, NAMESPACE, REBOOTED, REQUEST, Phase, Request, Run, State
@@ -29,7 +30,7 @@ _PHASES = {
 }
 
 
-async def request_and_follow(api: ObjectsClient, request: Request | None, report: Callable[[str], None]) -> None:
+async def request_and_follow(api: ObjectsClient, request: Request | None, report: Report) -> None:
     """Send a request about reboots, if there is one, and report the progress of the reboots until they end.
 
     Raises:
@@ -86,7 +87,8 @@ async def _ask(requests: Requests, request: Request) -> State:
 
     try:
         async with asyncio.timeout(_ANSWER_TIMEOUT):
-            state = await requests.carry_out(write_record(api, NAME, {REQUEST: text}), look, withdraw)
+            submit = write_record(api, NAME, {REQUEST: text})
+            state = await requests.carry_out(submit, look, withdraw, watched_record(api, NAME))
     except TimeoutError:
         hint = "`kybern status` shows whether a master leads, and whether all are upgraded"
         raise UserError(f"no master has answered the request within {_ANSWER_TIMEOUT:.0f} s", hint) from None
@@ -111,7 +113,7 @@ async def _follow(requests: Requests, first: Run) -> None:
     async def leave() -> None:
         requests.tell(_GOING_ON)
 
-    run = await requests.carry_out(asyncio.sleep(0), look, leave)
+    run = await requests.carry_out(asyncio.sleep(0), look, leave, watched_record(requests.api, NAME))
     if run.id != first.id:
         raise UserError("these reboots are over, and their record was deleted or replaced")
     if run.left:

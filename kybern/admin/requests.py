@@ -10,7 +10,9 @@ from typing import TypeVar
 
 import msgspec
 
+from kybern.admin.reporting import Report
 from kybern.admin.retrying import API_TIMEOUT, is_transient, retried
+from kybern.admin.waiting import Watched, until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import ConfigMap, decode
@@ -18,12 +20,9 @@ from kybern.client.objects import ObjectsClient, path
 from kybern.errors import UserError
 
 T = TypeVar("T")
-Tell = Callable[[str], None]
 
+# What is said about a request also depends on its age, and a watch on a machine that goes down may stay silent.
 POLL_INTERVAL = 0.5
-# A new request is polled often, and an older request at this share of its age, so a short request ends promptly.
-_MIN_POLL_INTERVAL = 0.05
-_POLL_SHARE = 0.02
 # A machine that goes down may leave a read without an answer.
 _READ_TIMEOUT = 10.0
 _SYSTEM = "kube-system"
@@ -38,30 +37,37 @@ class Requests:
     """Methods raise UserError, or StatusError when the API refuses. `tell` gets lines for the user."""
 
     api: ObjectsClient
-    tell: Tell
+    tell: Report
     patience: float = API_TIMEOUT
 
     async def carry_out(
-        self, submit: Awaitable[None], look: Callable[[], Awaitable[T | None]], withdraw: Callable[[], Awaitable[None]]
+        self,
+        submit: Awaitable[None],
+        look: Callable[[], Awaitable[T | None]],
+        withdraw: Callable[[], Awaitable[None]],
+        watched: Watched,
     ) -> T:
-        """Submit a request, and call `look` until it returns the result.
+        """Submit a request, and call `look` until it returns the result, which is written to `watched`.
 
         If the command ends first, as by Ctrl-C or its timeout, `withdraw` calls the work off or says that it goes on.
         """
-        now = asyncio.get_running_loop().time
-        began = now()
+        results: list[T] = []
+
+        async def has_result() -> bool:
+            if (result := await self.with_retries(look)) is not None:
+                results.append(result)
+            return bool(results)
+
         try:
             await submit
-            while True:
-                await asyncio.sleep(min(max((now() - began) * _POLL_SHARE, _MIN_POLL_INTERVAL), POLL_INTERVAL))
-                if (result := await self.with_retries(look)) is not None:
-                    return result
+            await until(has_result, watched, every=POLL_INTERVAL)
         except ApiUnavailableError:
             raise
         except (UserError, StatusError, asyncio.CancelledError):
             with contextlib.suppress(StatusError):
                 await withdraw()
             raise
+        return results[0]
 
     async def with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat a call while the API or a node is unavailable, and say why."""
@@ -82,6 +88,11 @@ async def read_record(api: ObjectsClient, name: str) -> Mapping[str, str]:
         if error.reason != Reason.NOT_FOUND:
             raise
         return {}
+
+
+def watched_record(api: ObjectsClient, name: str) -> Watched:
+    """Such a ConfigMap, for those who wait for an answer in it."""
+    return Watched(api, resources.CONFIG_MAPS, _SYSTEM, name)
 
 
 async def write_record(api: ObjectsClient, name: str, values: Mapping[str, str | None]) -> None:

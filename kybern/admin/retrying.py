@@ -28,8 +28,18 @@ def is_transient(error: StatusError) -> bool:
     return error.code >= 500 or error.code == 429
 
 
-async def retried(call: Callable[[], Awaitable[T]], report: Report, patience: float = API_TIMEOUT) -> T:
-    """Repeat a call for `patience` seconds from its first failure, and say why. Raises its last StatusError."""
+async def retried(
+    call: Callable[[], Awaitable[T]],
+    report: Report = lambda _: None,
+    patience: float = API_TIMEOUT,
+    *,
+    when: Callable[[StatusError], bool] = is_transient,
+    every: float = _PAUSE,
+) -> T:
+    """Repeat a call for `patience` seconds from its first failure, and say why. Raises its last StatusError.
+
+    `when` chooses the failures that are worth another try, which comes after `every` seconds.
+    """
     now = asyncio.get_running_loop().time
     failures: list[float] = []
     while True:
@@ -37,11 +47,11 @@ async def retried(call: Callable[[], Awaitable[T]], report: Report, patience: fl
             return await call()
         except StatusError as error:
             failures.append(now())
-            if not is_transient(error) or now() - failures[0] > patience:
+            if not when(error) or now() - failures[0] > patience:
                 raise
             if len(failures) == _SILENT_FAILURES + 1:
                 report(Notice(f"waiting: {error.message}"))
-        await asyncio.sleep(_PAUSE)
+        await asyncio.sleep(every)
 
 
 class RetryingClient(ObjectsClient):

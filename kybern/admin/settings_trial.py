@@ -10,6 +10,8 @@ import asyncio
 import msgspec
 
 from kybern.admin.backups import backup_requests
+from kybern.admin.requests import watched_record
+from kybern.admin.waiting import until
 from kybern.api.errors import StatusError
 from kybern.api.helpers.alerts import ALERTS_TEST_PATH, Probe
 from kybern.api.helpers.backups import backup_state
@@ -20,7 +22,6 @@ from kybern.formatting import printable
 
 # Longer than restic gets to open a repository.
 _DESTINATION_TIMEOUT = 60.0
-_POLL_INTERVAL = 0.25
 
 
 async def try_changes(api: ObjectsClient, before: Document, after: Document) -> list[str]:
@@ -45,17 +46,20 @@ def _alert_secret(settings: Document) -> str:
 
 async def _try_destination(api: ObjectsClient, destination: str, secret: str) -> list[str]:
     """The leading master tries every new destination by itself, so this only waits for its verdict."""
+
+    async def verdict() -> backup_state.Status | None:
+        status = backup_state.status_of(await backup_requests.state(api))
+        is_new = status and status.destination == destination and status.credentials_secret in ("", secret)
+        return status if is_new else None
+
     try:
         async with asyncio.timeout(_DESTINATION_TIMEOUT):
-            while True:
-                status = backup_state.status_of(await backup_requests.state(api))
-                if status and status.destination == destination and status.credentials_secret in ("", secret):
-                    return [f"backups do not work yet: {status.message}"] if status.problem else []
-                await asyncio.sleep(_POLL_INTERVAL)
+            status = await until(verdict, watched_record(api, backup_state.NAME))
     except TimeoutError:
         return ["the cluster is still trying the backups' destination; `kybern status` will show a failure"]
     except StatusError as error:
         return [f"it is not known whether the backups' destination works: {error.message}"]
+    return [f"backups do not work yet: {status.message}"] if status and status.problem else []
 
 
 async def _try_receivers(api: ObjectsClient) -> list[str]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -24,6 +24,8 @@ POLL_INTERVAL = 0.25
 _MAX_INTERVAL = 5.0
 _MIN_INTERVAL = 0.05
 _WATCH_SILENCE = 300.0
+# Reasons for which a container waits, and that more waiting does not cure.
+HOPELESS = ("ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError")
 
 
 @dataclass(frozen=True)
@@ -43,6 +45,7 @@ async def until(
     """Call `look` until its result is true, and return that. Returns None after `timeout` seconds and a last look.
 
     It looks at least once in `every` seconds, which is for results that also depend on the time.
+    `timeout` interrupts no look: put `asyncio.timeout` around a wait whose looks may hang.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + timeout
@@ -55,16 +58,23 @@ async def until(
                 return None
             # Most waits are over at the first look, and need no watch.
             watches = watches or [asyncio.create_task(_watch(each, changed)) for each in watched]
-            with suppress(TimeoutError):
-                async with asyncio.timeout_at(min(now() + interval, deadline)):
-                    await asyncio.sleep(_MIN_INTERVAL)
-                    await changed.wait()
-            changed.clear()
+            await _next_change(changed, min(interval, deadline - now()))
         return result
     finally:
         for task in watches:
             task.cancel()
         await asyncio.gather(*watches, return_exceptions=True)
+
+
+async def _next_change(changed: asyncio.Event, seconds: float) -> None:
+    # In a task that cleans up after Ctrl-C, the `asyncio.timeout` of Python 3.11.2 would raise CancelledError.
+    timer = asyncio.get_running_loop().call_later(seconds, changed.set)
+    try:
+        await asyncio.sleep(min(_MIN_INTERVAL, seconds))
+        await changed.wait()
+    finally:
+        timer.cancel()
+    changed.clear()
 
 
 async def _watch(watched: Watched, changed: asyncio.Event) -> None:

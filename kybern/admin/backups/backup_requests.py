@@ -9,7 +9,8 @@ from functools import partial
 
 import msgspec
 
-from kybern.admin.requests import Requests, Tell, read_record, write_record
+from kybern.admin.reporting import Report
+from kybern.admin.requests import Requests, read_record, watched_record, write_record
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import backup_state
 from kybern.api.helpers.backups.backup_state import REQUEST, RESULT, Overview, Request, Result
@@ -41,7 +42,7 @@ async def state(api: ObjectsClient) -> Mapping[str, str]:
     return await read_record(api, backup_state.NAME)
 
 
-async def ask(api: ObjectsClient, request: Request, tell: Tell = lambda _: None) -> Result:
+async def ask(api: ObjectsClient, request: Request, tell: Report = lambda _: None) -> Result:
     """Send a maintenance request to the leading master, and wait for its result, even if the leader changes."""
     key = secrets.token_hex(8)
 
@@ -54,7 +55,7 @@ async def ask(api: ObjectsClient, request: Request, tell: Tell = lambda _: None)
 
     remove = partial(write_record, api, backup_state.NAME, {REQUEST + key: None, RESULT + key: None})
     submit = write_record(api, backup_state.NAME, {REQUEST + key: encode(request)})
-    result = await Requests(api, tell).carry_out(submit, look, remove)
+    result = await Requests(api, tell).carry_out(submit, look, remove, watched_record(api, backup_state.NAME))
     with contextlib.suppress(StatusError):
         await remove()
     return result

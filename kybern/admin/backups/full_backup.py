@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import secrets
 
-from kybern.admin.requests import ApiUnavailableError, Requests, Tell, read_record, write_record
+from kybern.admin import reporting
+from kybern.admin.reporting import Report
+from kybern.admin.requests import ApiUnavailableError, Requests, read_record, watched_record, write_record
 from kybern.admin.volumes.volume_requests import QueuedError, VolumeRequests
 from kybern.api import resources
 from kybern.api.errors import StatusError
@@ -29,7 +31,7 @@ _MAX_QUEUED = 60.0
 _MAX_STATE_DELAY = 120.0
 
 
-async def back_up_everything(api: ObjectsClient, report: Tell, warn: Tell) -> list[str]:
+async def back_up_everything(api: ObjectsClient, report: Report, warn: Report) -> list[str]:
     """Back up every claim and then the cluster's state and images. Return the names of the parts that have failed."""
     settings = (await settings_editor.read(api)).effective()
     if not (settings.get("volume_backup") or {}).get("destination"):
@@ -43,7 +45,11 @@ async def back_up_everything(api: ObjectsClient, report: Tell, warn: Tell) -> li
         listed = (await api.list(resources.PODS, claim.namespace)).items if claim.deleting else []
         pods = [decode(item, Pod) for item in listed]
         if users := volume_backups.lasting_users(claim, pods):
-            warn(f"{claim.key}: warning: the claim was deleted, and goes as soon as pod {users[0].name} is replaced")
+            warn(
+                reporting.warning(
+                    f"the claim was deleted, and goes as soon as pod {users[0].name} is replaced", claim.key
+                )
+            )
         if reason := omission(claim, volumes.get(claim.spec.get("volumeName", "")), pods):
             report(f"{claim.key}: left out, because {reason}")
         elif reason is None:
@@ -63,7 +69,9 @@ async def back_up_everything(api: ObjectsClient, report: Tell, warn: Tell) -> li
     return failed + await _back_up_cluster(api, report, warn)
 
 
-async def _back_up_claims(api: ObjectsClient, namespace: str, names: list[str], report: Tell, warn: Tell) -> list[str]:
+async def _back_up_claims(
+    api: ObjectsClient, namespace: str, names: list[str], report: Report, warn: Report
+) -> list[str]:
     """Back up a namespace's claims in turn, report each outcome, and return those that have failed."""
     requests = VolumeRequests(api, namespace, lambda line: report(f"{namespace}/{line}"), max_wait=_MAX_QUEUED)
     failed, moments = dict.fromkeys(names), set[str]()
@@ -77,13 +85,13 @@ async def _back_up_claims(api: ObjectsClient, namespace: str, names: list[str], 
             continue
         (warn if result.phase == "Failed" else report)(f"{namespace}/{name}: {result.message}")
         for warning in result.warnings:
-            warn(f"{namespace}/{name}: warning: {warning}")
+            warn(reporting.warning(warning, f"{namespace}/{name}"))
         if result.phase == "Succeeded":
             del failed[name]
     return [f"{namespace}/{name}" for name in failed]
 
 
-async def _back_up_cluster(api: ObjectsClient, report: Tell, warn: Tell) -> list[str]:
+async def _back_up_cluster(api: ObjectsClient, report: Report, warn: Report) -> list[str]:
     """Have the masters back up the images and the state, report the outcome, and return what has failed."""
     now, request = asyncio.get_running_loop().time, secrets.token_hex(8)
     asked, active, told = {request}, now(), ""
@@ -107,11 +115,12 @@ async def _back_up_cluster(api: ObjectsClient, report: Tell, warn: Tell) -> list
         if (await read_record(api, BACKUPS)).get(recovery.REQUEST) in asked:
             warn("cluster: its backup goes on; see `kybern requests`")
 
-    status = await Requests(api, warn).carry_out(write_record(api, BACKUPS, {recovery.REQUEST: request}), look, leave)
+    submit = write_record(api, BACKUPS, {recovery.REQUEST: request})
+    status = await Requests(api, warn).carry_out(submit, look, leave, watched_record(api, BACKUPS))
     if status.error:
         warn(f"cluster: {status.error}")
         return ["the cluster's state"]
     report(f"cluster: backup {status.id[:8]} is in {status.destination}")
     for warning in status.warnings:
-        warn(f"cluster: warning: {warning}")
+        warn(reporting.warning(warning, "cluster"))
     return ["a part of the cluster's backup"] if status.warnings else []

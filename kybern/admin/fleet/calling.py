@@ -10,8 +10,9 @@ from typing import TypeVar
 import msgspec
 
 from kybern.admin.fleet import legacy
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.host.calls import Ability
+from kybern.admin.reporting import Report
 
 T = TypeVar("T")
 

@@ -15,7 +15,8 @@ import yaml
 from kybern.admin.fleet import masters
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Machine, front_address
-from kybern.admin.fleet.shell import Report, Shell, resource
+from kybern.admin.fleet.shell import Shell, resource
+from kybern.admin.reporting import Report
 from kybern.config import yaml_edit, yaml_file
 
 AUDIT_LOG = "/var/log/kybern/audit.log"

@@ -18,7 +18,8 @@ import yaml
 from kybern.admin.fleet import calling
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.masters import access_options
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.shell import HostError, Shell
+from kybern.admin.reporting import Report
 from kybern.admin.users.tokens import claims_of
 from kybern.api.helpers.accounts import VALID, User
 from kybern.pki import utc_now

@@ -11,8 +11,9 @@ from kybern.admin.fleet import calling, inventory, kubeconfig, maintenance, mast
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
+from kybern.admin.reporting import Report
 from kybern.api.helpers.backups.volume_backups import KEEP_PASSWORD
 from kybern.api.helpers.volume_binding import host_path_of
 from kybern.errors import UserError

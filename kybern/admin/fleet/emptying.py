@@ -8,9 +8,10 @@ from datetime import UTC, datetime
 
 from kybern.admin.fleet import calling, masters, volumes
 from kybern.admin.fleet.inventory import Inventory
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.volumes import Storage
 from kybern.admin.host.calls import Ability
+from kybern.admin.reporting import Report
 from kybern.api.helpers.backups.volume_transfers import transfer_of
 from kybern.document import Document
 from kybern.errors import UserError

@@ -8,8 +8,9 @@ import shlex
 from collections.abc import Sequence
 
 from kybern.admin.fleet import facts
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 
 

@@ -19,7 +19,8 @@ from cryptography import x509
 from kybern import pki
 from kybern.admin.fleet.inventory import MASTER, NODE
 from kybern.admin.fleet.record import Record
-from kybern.admin.fleet.shell import BUSY, LOCK_TIMEOUT, HostError, Report, Shell, resource
+from kybern.admin.fleet.shell import BUSY, LOCK_TIMEOUT, HostError, Shell, resource
+from kybern.admin.reporting import Report
 from kybern.bootstrap.managed import RECORD_FILE, record_id
 from kybern.config import yaml_file
 

@@ -9,8 +9,9 @@ from pathlib import PurePosixPath
 from typing import Literal
 
 from kybern.admin.fleet import facts
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
+from kybern.admin.reporting import Report
 from kybern.config import yaml_file
 
 Log = Literal["all", "store", "master", "node", "setup", "audit"]

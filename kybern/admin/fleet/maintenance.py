@@ -30,9 +30,10 @@ from kybern.admin.fleet.emptying import Emptying
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
 from kybern.admin.fleet.plan import Machine, Refusal, RefusedError
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.reporting import Report
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.bootstrap.cluster_file import check_name

@@ -16,10 +16,12 @@ import yaml
 from kybern.admin.fleet import calling, record
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.kubeconfig import Credentials
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.host import status_report
 from kybern.admin.host.calls import Invitation, Listing, Lists
 from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.reporting import Report
+from kybern.admin.waiting import until
 from kybern.bootstrap.cluster_file import parse_settings
 from kybern.bootstrap.managed import RECORD_FILE
 from kybern.config import paths
@@ -70,24 +72,31 @@ async def until_serving(master: Shell, daemons: Mapping[str, tuple[str, ...]]) -
     Raises:
         HostError: when the daemons are not serving within `SERVING_TIMEOUT` seconds.
     """
-    deadline = asyncio.get_running_loop().time() + SERVING_TIMEOUT
-    while problems := not_serving(state := await status(master), daemons):
-        if asyncio.get_running_loop().time() > deadline:
-            text = f"not serving after {SERVING_TIMEOUT:.0f} s: {'; '.join(problems)}"
-            hint = "`kybern cluster status` says why"
-            if unknown := sorted(daemons.keys() - {row.name for row in state.daemons}):
-                hint += f". If {unknown[0]} was removed with --gone, it is revoked: remove it again, and then add it"
-            raise HostError(text, hint)
-        await asyncio.sleep(_POLL_INTERVAL)
+    state = ClusterStatus("", [])
+
+    async def all_serve() -> bool:
+        nonlocal state
+        state = await status(master)
+        return not not_serving(state, daemons)
+
+    if not await until(all_serve, timeout=SERVING_TIMEOUT, every=_POLL_INTERVAL):
+        text = f"not serving after {SERVING_TIMEOUT:.0f} s: {'; '.join(not_serving(state, daemons))}"
+        hint = "`kybern cluster status` says why"
+        if unknown := sorted(daemons.keys() - {row.name for row in state.daemons}):
+            hint += f". If {unknown[0]} was removed with --gone, it is revoked: remove it again, and then add it"
+        raise HostError(text, hint)
     return state
 
 
 async def until_not_ready(master: Shell, nodes: Sequence[str]) -> None:
     """Wait until the cluster has noticed that these nodes have stopped, or for `SERVING_TIMEOUT` seconds."""
+
+    async def has_noticed() -> bool:
+        return not any(row.ready and row.name in nodes for row in (await status(master)).daemons)
+
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(SERVING_TIMEOUT):
-            while any(row.ready and row.name in nodes for row in (await status(master)).daemons):  # noqa: ASYNC110
-                await asyncio.sleep(_POLL_INTERVAL)
+            await until(has_noticed, every=_POLL_INTERVAL)
 
 
 @contextlib.asynccontextmanager

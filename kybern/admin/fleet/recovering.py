@@ -6,9 +6,10 @@ from collections.abc import Callable, Sequence
 
 from kybern.admin.fleet import calling, maintenance, masters, plan, up
 from kybern.admin.fleet.plan import Action, Step
-from kybern.admin.fleet.shell import Report, Shell
+from kybern.admin.fleet.shell import Shell
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.calls import LogPosition
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 from kybern.struct import replace
 

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 
 from kybern.admin.fleet import masters
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import PYTHON, Report, Shell, on_all
+from kybern.admin.fleet.shell import PYTHON, Shell, on_all
+from kybern.admin.reporting import Report
 from kybern.host import package_data
 
 _DOING = "rebuilding Kybern's environment, because its Python has changed"

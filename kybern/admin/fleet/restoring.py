@@ -17,8 +17,9 @@ from kybern.admin.fleet import configuring, facts, kubeconfig, maintenance, mast
 from kybern.admin.fleet.facts import Facts
 from kybern.admin.fleet.inventory import NODE, Inventory
 from kybern.admin.fleet.plan import Action, Step
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections, Login
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 from kybern.struct import replace
 from kybern.version import version

@@ -12,7 +12,8 @@ from collections.abc import Mapping, Sequence
 
 from kybern.admin.fleet import masters
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 
 _BUNDLE = "kybern-bundle:"

@@ -12,9 +12,10 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from kybern.admin.fleet import facts, inventory, lock, plan, record, ssh
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Host
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections, Login
 from kybern.admin.fleet.up import Request
+from kybern.admin.reporting import Report
 from kybern.struct import replace
 
 

@@ -15,15 +15,15 @@ import secrets
 import shlex
 import signal
 import tarfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 
 T = TypeVar("T")
-Report = Callable[[str], None]
 Files = Mapping[str, bytes]
 
 # The exit code (EX_TEMPFAIL) of a script that found another run at work.

@@ -28,10 +28,11 @@ from kybern.admin.fleet import (
 from kybern.admin.fleet.credentials import is_job, laptop_token
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
-from kybern.admin.fleet.shell import BusyError, HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import BusyError, HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections, Destination, UnreachableError
 from kybern.admin.host.calls import Invitation
 from kybern.admin.host.status_report import ClusterStatus
+from kybern.admin.reporting import Report
 from kybern.bootstrap.cluster_file import Ports
 from kybern.errors import UserError
 from kybern.struct import replace

@@ -9,9 +9,10 @@ from collections.abc import Callable, Collection, Sequence
 
 from kybern import reasons
 from kybern.admin.fleet.package import Wheel
-from kybern.admin.fleet.shell import PYTHON, HostError, Report, Shell, showing_progress
+from kybern.admin.fleet.shell import PYTHON, HostError, Shell, showing_progress
 from kybern.admin.host.paths import UPGRADE_SNAPSHOTS
 from kybern.admin.host.status_report import ClusterStatus, describe_outages
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 from kybern.findings import Severity
 from kybern.pki import utc_now

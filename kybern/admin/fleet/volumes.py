@@ -15,7 +15,8 @@ import msgspec
 
 from kybern.admin.fleet import masters
 from kybern.admin.fleet.inventory import Inventory
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.shell import HostError, Shell
+from kybern.admin.reporting import Report
 from kybern.api.helpers import replication
 from kybern.api.helpers.claims_at_stake import describe_volume
 from kybern.api.helpers.pods import node_affinity

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from datetime import timedelta
@@ -16,6 +15,7 @@ from kybern.admin.host.calls import Invitation
 from kybern.admin.host.cluster_status import credentials
 from kybern.admin.host.discovery import JOIN_PORT, fingerprint
 from kybern.admin.host.masters import grpc_addresses
+from kybern.admin.retrying import retried
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.administration import JOINING_PATH, JoinTarget, too_old
@@ -35,8 +35,7 @@ if TYPE_CHECKING:
 # A master's own keys work over gRPC, and a kubeconfig over REST.
 AdminClient: TypeAlias = "GrpcClient | ObjectsClient"
 
-# A second apart.
-_MAX_RETRIES = 20
+_NAMESPACE_TIMEOUT = 20.0
 _START_TIMEOUT = 180.0
 # A token for masters opens the whole cluster to whoever has it.
 NODE_TOKEN_TTL = timedelta(hours=24)
@@ -54,18 +53,8 @@ async def wait_for_master(folder: Path) -> None:
     Raises:
         UserError: when it refuses, or does not answer in time.
     """
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + _START_TIMEOUT
     async with api_client(folder) as client:
-        while True:
-            try:
-                await client.list(resources.NAMESPACES)
-            except StatusError as error:
-                if error.code < 500 or loop.time() > deadline:
-                    raise
-                await asyncio.sleep(1)
-            else:
-                return
+        await retried(lambda: client.list(resources.NAMESPACES), patience=_START_TIMEOUT, every=1)
 
 
 async def store_token(folder: Path, join_token: Token) -> None:
@@ -75,16 +64,13 @@ async def store_token(folder: Path, join_token: Token) -> None:
         UserError: when no master answers.
     """
     async with api_client(folder) as client:
-        for retries_left in range(_MAX_RETRIES, -1, -1):
-            try:
-                await client.create(resources.SECRETS, tokens.to_secret(join_token), tokens.NAMESPACE)
-            except StatusError as error:
-                # A new cluster may not have created its namespaces yet.
-                if error.reason != Reason.NOT_FOUND or not retries_left:
-                    raise
-                await asyncio.sleep(1)
-            else:
-                return
+        await retried(
+            lambda: client.create(resources.SECRETS, tokens.to_secret(join_token), tokens.NAMESPACE),
+            patience=_NAMESPACE_TIMEOUT,
+            # A new cluster may not have created its namespaces yet.
+            when=lambda error: error.reason == Reason.NOT_FOUND,
+            every=1,
+        )
 
 
 def join_command(folder: Path, join_token: Token) -> str:

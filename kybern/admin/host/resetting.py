@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,6 +14,7 @@ import msgspec
 
 from kybern.admin.host import cleanup, volumes
 from kybern.admin.host.systemd import service_manager
+from kybern.admin.reporting import Report
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.bootstrap import membership
@@ -56,9 +57,7 @@ def _admin(layout: Layout) -> Tls | None:
     return layout.tls("admin", "ca") if layout.key("admin").exists() else None
 
 
-async def drain_node(
-    node: NodeConfig, doomed: Sequence[Path], report: Callable[[str], None], *, comes_back: bool
-) -> str:
+async def drain_node(node: NodeConfig, doomed: Sequence[Path], report: Report, *, comes_back: bool) -> str:
     """Drain this node if that can help its pods; returns what was done. `doomed` are the volumes' folders to delete.
 
     Raises:
@@ -102,7 +101,7 @@ def reset_host(
     layout: Layout,
     node: NodeConfig | None,
     strays: Sequence[Path],
-    report: Callable[[str], None],
+    report: Report,
     *,
     keep_data: bool,
     keep_volumes: bool,
@@ -149,9 +148,7 @@ def reset_host(
             report(line)
 
 
-def _remove(
-    folder: Path, paths: list[Path], kept: Path | None, trash: Path, report: Callable[[str], None]
-) -> Iterator[str]:
+def _remove(folder: Path, paths: list[Path], kept: Path | None, trash: Path, report: Report) -> Iterator[str]:
     """Remove what Kybern created in a folder and report it; yields what could not be removed."""
     existed, failed = folder.exists(), False
     for path in paths:
@@ -178,7 +175,7 @@ def _remove(
         report(f"{folder}: {'removed' if existed else 'was not there'}")
 
 
-def _next_steps(layout: Layout, node: NodeConfig | None, report: Callable[[str], None]) -> Iterator[str]:
+def _next_steps(layout: Layout, node: NodeConfig | None, report: Report) -> Iterator[str]:
     """What is left to do on the masters that stay.
 
     A node may not delete its own Node object, or it could come back without the taints that keep pods off it. A host

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,8 @@ import yaml
 from kybern.admin.host.identity import default_address
 from kybern.admin.host.masters import grpc_addresses
 from kybern.admin.host.systemd import uses_units
+from kybern.admin.reporting import Report
+from kybern.admin.waiting import until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.types import Service
@@ -38,7 +40,7 @@ def without_node_ports(document: dict[str, Any]) -> dict[str, Any]:
     return {**document, "spec": {**document["spec"], "type": "ClusterIP", "ports": ports}}
 
 
-def beside_neighbours(layout: Layout, cluster: Cluster, given: Sequence[str], report: Callable[[str], None]) -> Cluster:
+def beside_neighbours(layout: Layout, cluster: Cluster, given: Sequence[str], report: Report) -> Cluster:
     """The settings of a new cluster that begins on this node, so that the machine's own containers keep working.
 
     `given` are the user's `NAME=VALUE` pairs, which stay as they are.
@@ -59,9 +61,7 @@ def beside_neighbours(layout: Layout, cluster: Cluster, given: Sequence[str], re
     return replace(cluster, vxlan_port=port)
 
 
-def configure_machine(
-    layout: Layout, name: str, address: str, options: NodeOptions, report: Callable[[str], None]
-) -> None:
+def configure_machine(layout: Layout, name: str, address: str, options: NodeOptions, report: Report) -> None:
     """Make this machine a master, unless it is one, and a node."""
     now = utc_now()
     if not (layout.folder / "cluster.yaml").exists():
@@ -80,11 +80,13 @@ async def deploy_example(folder: Path) -> tuple[Service, str]:
         for document in yaml.safe_load_all(package_data.example().read_text()):
             await _create(client, without_node_ports(document))
         service = msgspec.json.decode(await client.get(resources.SERVICES, "hello", "default"), type=Service)
-        deadline = asyncio.get_running_loop().time() + _EXAMPLE_TIMEOUT
-        while asyncio.get_running_loop().time() < deadline:
-            if (answer := await asyncio.to_thread(_get, service.spec.cluster_ip)).startswith("hello"):
-                return service, answer
-            await asyncio.sleep(0.2)
+
+        async def greeting() -> str | None:
+            answer = await asyncio.to_thread(_get, service.spec.cluster_ip)
+            return answer if answer.startswith("hello") else None
+
+        if answer := await until(greeting, timeout=_EXAMPLE_TIMEOUT):
+            return service, answer
         pods = await client.list(resources.PODS, "default", labels="app=hello")
     finally:
         await client.close()

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from kybern.admin.host.cluster_status import credentials
 from kybern.admin.host.masters import grpc_addresses
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.admin.reporting import Report
 from kybern.api.errors import StatusError
 from kybern.bootstrap import health_checks, membership
 from kybern.bootstrap.bundles import load_config, read_cluster
@@ -37,7 +38,7 @@ def list_nodes() -> list[tuple[str, str]]:
 
 
 @asynccontextmanager
-async def while_drained(name: str, report: Callable[[str], None]) -> AsyncIterator[None]:
+async def while_drained(name: str, report: Report) -> AsyncIterator[None]:
     """Drain a node for the duration of the block. A node that was already cordoned stays cordoned."""
     node = load_config(CONFIG_DIR / "node.yaml", NodeConfig)
     masters = grpc_addresses(CONFIG_DIR)

@@ -6,10 +6,11 @@ import secrets
 
 from kybern.admin.fleet import maintenance, masters, upgrading
 from kybern.admin.fleet.inventory import Inventory
-from kybern.admin.fleet.shell import Report, on_all
+from kybern.admin.fleet.shell import on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.keys import encryption_files, remote
 from kybern.admin.keys.encryption_files import EncryptionState
+from kybern.admin.reporting import Report
 
 
 async def encrypt(wanted: Inventory, connections: Connections, report: Report, *, rotate: bool) -> None:

@@ -14,13 +14,14 @@ from dataclasses import dataclass
 
 from kybern.admin.fleet import credentials, kubeconfig, lock, maintenance, masters, up
 from kybern.admin.fleet.maintenance import Fleet
-from kybern.admin.fleet.shell import HostError, Report, Shell, on_all
+from kybern.admin.fleet.shell import HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.keys import encrypting, lock_out_record, remote, replacing_cas, ssh_keys
 from kybern.admin.keys.encryption_files import EncryptionState
 from kybern.admin.keys.held_backups import Held
 from kybern.admin.keys.lock_out_record import COMMAND, LockOut, Stage
 from kybern.admin.keys.ssh_keys import Found
+from kybern.admin.reporting import Report
 from kybern.bootstrap import ca_replacement
 from kybern.bootstrap.certificates import ADMIN_USER
 from kybern.errors import UserError

@@ -17,6 +17,7 @@ from kybern.admin.host.join_tokens import AdminClient, api_client
 from kybern.admin.host.systemd import Systemd
 from kybern.admin.keys import ca_files, encryption_files, held_backups, stored_credentials
 from kybern.admin.keys.encryption_files import EncryptionState
+from kybern.admin.waiting import until
 from kybern.bootstrap import ca_replacement
 from kybern.bootstrap.ca_replacement import Replacement, Stage
 from kybern.bootstrap.membership import local_master_name
@@ -114,12 +115,16 @@ async def _restart(folder: Path, daemons: Sequence[str]) -> None:
 
 
 async def _until_masters_serve(folder: Path, excused: Collection[str] = ()) -> None:
-    deadline = asyncio.get_running_loop().time() + _SERVING_TIMEOUT
-    while problems := [
-        row.description
-        for row in (await gather_status(folder)).daemons
-        if row.kind in ("store", "master") and row.name not in excused and row.state != "Serving"
-    ]:
-        if asyncio.get_running_loop().time() > deadline:
-            raise UserError(f"not serving after {_SERVING_TIMEOUT:.0f} s: {'; '.join(problems)}")
-        await asyncio.sleep(_POLL_INTERVAL)
+    problems: list[str] = []
+
+    async def all_serve() -> bool:
+        nonlocal problems
+        problems = [
+            row.description
+            for row in (await gather_status(folder)).daemons
+            if row.kind in ("store", "master") and row.name not in excused and row.state != "Serving"
+        ]
+        return not problems
+
+    if not await until(all_serve, timeout=_SERVING_TIMEOUT, every=_POLL_INTERVAL):
+        raise UserError(f"not serving after {_SERVING_TIMEOUT:.0f} s: {'; '.join(problems)}")

@@ -10,10 +10,11 @@ from typing import TypeVar
 from kybern.admin.fleet import calling
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import Report, Shell
+from kybern.admin.fleet.shell import Shell
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.keys.on_master import Step
+from kybern.admin.reporting import Report
 from kybern.bootstrap.certificates import Files
 from kybern.bootstrap.cluster_file import Layout
 from kybern.config.loading import parse

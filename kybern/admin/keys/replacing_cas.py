@@ -15,10 +15,11 @@ from typing import cast
 from kybern.admin.fleet import kubeconfig, maintenance, masters, up, upgrading
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import Report, Shell, on_all
+from kybern.admin.fleet.shell import Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.status_report import NODES_UNKNOWN, ClusterStatus
 from kybern.admin.keys import lock_out_record, remote
+from kybern.admin.reporting import Report
 from kybern.bootstrap.bundles import CA_FILE
 from kybern.bootstrap.ca_replacement import COMMAND, Replacement, Stage
 from kybern.bootstrap.certificates import Files

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Protocol
-
 import msgspec
 
 from kybern.api import wellknown
@@ -11,16 +9,6 @@ from kybern.api.errors import StatusError
 from kybern.api.resources import NODES, Resource
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document
-
-
-class Output(Protocol):
-    """Where an export or import tells the user what it does."""
-
-    def line(self, text: str) -> None:
-        """Report a step."""
-
-    def progress(self, title: str, done: int = 0, total: int = 0) -> None:
-        """Show what takes time, until the next line. `done` and `total` are bytes."""
 
 
 async def is_kybern(api: ObjectsClient) -> bool:

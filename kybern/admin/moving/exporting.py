@@ -17,9 +17,9 @@ from pathlib import Path
 from kybern import atomic_file
 from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.moving import folder, layout, objects, stopping
-from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.folder import Archive, Image, Index
 from kybern.admin.moving.sources import Origin, Snapshot
+from kybern.admin.reporting import Output
 from kybern.admin.volumes import targets
 from kybern.admin.volumes.exports import Receiver
 from kybern.admin.volumes.partial import prefix_of

@@ -18,9 +18,9 @@ import msgspec
 from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.backups.restoring import namespace_plan
 from kybern.admin.moving import access, classes, discovery, folder, objects, restrictions, stopping, tar_pods
-from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.folder import Archive, Index
 from kybern.admin.moving.objects import CLAIMS
+from kybern.admin.reporting import Notice, Output
 from kybern.admin.volumes import archives
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import resources, wellknown
@@ -342,7 +342,7 @@ class Importer:
         """Fill a claim as `kybern volume import` does."""
 
         def tell(text: str) -> None:
-            (self._output.line if "warning: " in text else self._output.progress)(text)
+            (self._output.line if isinstance(text, Notice) else self._output.progress)(text)
 
         requests = VolumeRequests(self._api, self._namespace, tell, manager=_MANAGER)
         # The request of an interrupted run takes its claim with it, unless it has succeeded.

@@ -20,7 +20,7 @@ from kybern.admin.backups.restoring.namespace import find_backup
 from kybern.admin.backups.restoring.namespace_plan import Choice
 from kybern.admin.backups.restoring.source import Source, describe
 from kybern.admin.moving import discovery, objects, tar_pods
-from kybern.admin.moving.discovery import Output
+from kybern.admin.reporting import Output
 from kybern.admin.volumes import archives, exports, targets
 from kybern.admin.volumes.exports import NoExportsError, Receiver
 from kybern.api import resources

@@ -7,8 +7,8 @@ import contextlib
 from collections.abc import Sequence
 
 from kybern.admin.moving import discovery, objects
-from kybern.admin.moving.discovery import Output
-from kybern.admin.moving.tar_pods import POLL_INTERVAL
+from kybern.admin.reporting import Output
+from kybern.admin.waiting import Watched, until
 from kybern.api.resources import PODS
 from kybern.backups.cluster_state import Stored
 from kybern.client.objects import ObjectsClient
@@ -77,16 +77,22 @@ async def stop(api: ObjectsClient, namespace: str, own: Sequence[Stored], output
         return [objects.stored(PODS, each) for each in await discovery.documents(api, PODS, namespace)]
 
     left: list[str] = []
+
+    async def have_ended() -> bool:
+        nonlocal left
+        left = [
+            pod.name
+            for pod in await pods()
+            if pod.controller.get("kind") in ("ReplicaSet", "StatefulSet")
+            and objects.claims_of(pod.spec)
+            and not pod.finished
+        ]
+        if left:
+            output.progress(f"waiting for {several(left)} to end")
+        return not left
+
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_TIMEOUT):
-            while left := [
-                pod.name
-                for pod in await pods()
-                if pod.controller.get("kind") in ("ReplicaSet", "StatefulSet")
-                and objects.claims_of(pod.spec)
-                and not pod.finished
-            ]:
-                output.progress(f"waiting for {several(left)} to end")
-                await asyncio.sleep(POLL_INTERVAL)
+            await until(have_ended, Watched(api, PODS, namespace))
             return objects.writers(await pods(), {one.name for one in own if one.plural == objects.CLAIMS})
     raise UserError(f"{several(left)} did not end within {_TIMEOUT:g} s", "if an operator runs them, stop it first")

@@ -12,13 +12,16 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
+from kybern.admin import reporting
 from kybern.admin.moving import discovery
-from kybern.admin.moving.discovery import Output
 from kybern.admin.moving.objects import POD_PREFIX
+from kybern.admin.reporting import Output
 from kybern.admin.volumes.exports import Receiver
+from kybern.admin.waiting import HOPELESS, Watched, until
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.helpers.pods.pod_security import LABEL_PREFIX
@@ -32,7 +35,6 @@ from kybern.formats.tar import ATTRIBUTES, PACK, UNPACK
 from kybern.formatting import kubectl, sentence
 
 IMAGE = "docker.io/library/debian:13-slim"
-POLL_INTERVAL = 0.5
 _ROOT = "/claims"
 _START_TIMEOUT = 300.0
 # The pod of a command that was killed ends by itself.
@@ -41,7 +43,6 @@ _CHUNK_BYTES = 256 << 10
 _MAX_ERROR_BYTES = 1000
 # The exit codes with which runtimes report a program that is missing or cannot be run.
 _CANNOT_RUN = (126, 127, 128)
-_HOPELESS = ("ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName", "CreateContainerConfigError")
 
 
 class _MarkedOutput:
@@ -233,35 +234,45 @@ async def running(
         try:
             await _remove(api, namespace, name)
         except (StatusError, UserError) as error:
-            output.line(f"warning: pod {name} is left in namespace {namespace}: {error}")
+            output.line(reporting.warning(f"pod {name} is left in namespace {namespace}: {error}"))
 
 
 async def _start(api: ObjectsClient, namespace: str, pod: Document) -> None:
     name, why = pod["metadata"]["name"], "the namespace has no service account `default`"
+
+    async def outcome() -> Literal["running", "failed"] | None:
+        nonlocal why
+        if (live := await discovery.find(api, PODS, name, namespace)) is None:
+            return "failed"
+        if (status := live.get("status") or {}).get("phase") == "Running":
+            return "running"
+        waiting = [state for c in status.get("containerStatuses") or () if (state := c["state"].get("waiting"))]
+        said = (each.get("message") or each.get("reason") for each in (*waiting, *status.get("conditions", ())))
+        why = next(filter(None, said), "it is pending")
+        has_ended = status.get("phase") in ("Failed", "Succeeded")
+        return "failed" if has_ended or any(state.get("reason") in HOPELESS for state in waiting) else None
+
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_START_TIMEOUT):
-            while await discovery.find(api, SERVICE_ACCOUNTS, "default", namespace) is None:  # noqa: ASYNC110
-                await asyncio.sleep(POLL_INTERVAL)
+            account = Watched(api, SERVICE_ACCOUNTS, namespace, "default")
+            await until(lambda: discovery.find(api, SERVICE_ACCOUNTS, "default", namespace), account)
             await api.create(PODS, pod, namespace)
-            while (live := await discovery.find(api, PODS, name, namespace)) is not None:
-                if (status := live.get("status") or {}).get("phase") == "Running":
-                    return
-                waiting = [state for c in status.get("containerStatuses") or () if (state := c["state"].get("waiting"))]
-                said = (each.get("message") or each.get("reason") for each in (*waiting, *status.get("conditions", ())))
-                why = next(filter(None, said), "it is pending")
-                if status.get("phase") in ("Failed", "Succeeded") or any(w.get("reason") in _HOPELESS for w in waiting):
-                    break
-                await asyncio.sleep(POLL_INTERVAL)
+            if await until(outcome, Watched(api, PODS, namespace, name)) == "running":
+                return
     raise UserError(f"the pod that copies the files does not start: {why}", "--image names another image with GNU tar")
 
 
 async def _remove(api: ObjectsClient, namespace: str, name: str) -> None:
     """Delete a pod, and wait until its claims are free for the next."""
+
+    async def is_gone() -> bool:
+        live = await discovery.find(api, PODS, name, namespace)
+        if live is not None and "deletionTimestamp" not in live["metadata"]:
+            await api.delete(PODS, name, namespace)
+        return live is None
+
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_START_TIMEOUT):
-            while (live := await discovery.find(api, PODS, name, namespace)) is not None:
-                if "deletionTimestamp" not in live["metadata"]:
-                    await api.delete(PODS, name, namespace)
-                await asyncio.sleep(POLL_INTERVAL)
+            await until(is_gone, Watched(api, PODS, namespace, name))
             return
     raise UserError(f"pod {name} does not end")

@@ -14,6 +14,7 @@ import msgspec
 from kybern import pki
 from kybern.admin.users import accounts, dashboard
 from kybern.admin.users.accounts import ignoring
+from kybern.admin.waiting import until
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import makers
 from kybern.api.helpers.credentials import (
@@ -37,8 +38,9 @@ from kybern.formatting import several
 Connect = Callable[[], ObjectsClient]
 
 _CONFIRMATION_TIMEOUT = 30.0
-# Certificates are dated to the second. After this wait, a new certificate is younger than the revocation.
 _POLL_INTERVAL = 1.0
+# Certificates are dated to the second. After this wait, a new certificate is younger than the revocation.
+_DATE_RESOLUTION = 1.0
 
 
 async def revoke_shared_key(connect: Connect) -> list[str]:
@@ -150,20 +152,21 @@ async def _revoke(connect: Connect, keys: Sequence[str], status: RevocationStatu
 
 async def _confirmed(connect: Connect, revocations: Mapping[str, str], status: RevocationStatus) -> RevocationStatus:
     """Wait until every master that answers enforces the revocations."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + _CONFIRMATION_TIMEOUT
-    while True:
-        await asyncio.sleep(_POLL_INTERVAL)
+
+    async def is_in_force() -> bool:
+        nonlocal status
         # The caller's own key may be revoked, and not yet replaced.
         with contextlib.suppress(StatusError):
             status = await _status(connect()) or status
-        if not (pending := not_enforcing(status, revocations)):
-            return status
-        if loop.time() > deadline:
-            raise UserError(
-                f"the revocation is stored, but is not in force on {', '.join(pending)}",
-                "`kybern status` says what is wrong there; then run this again",
-            )
+        return not not_enforcing(status, revocations)
+
+    await asyncio.sleep(_DATE_RESOLUTION)
+    if not await until(is_in_force, timeout=_CONFIRMATION_TIMEOUT, every=_POLL_INTERVAL):
+        raise UserError(
+            f"the revocation is stored, but is not in force on {', '.join(not_enforcing(status, revocations))}",
+            "`kybern status` says what is wrong there; then run this again",
+        )
+    return status
 
 
 def not_enforcing(status: RevocationStatus, revocations: Mapping[str, str]) -> list[str]:

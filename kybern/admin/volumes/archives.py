@@ -20,6 +20,7 @@ from typing import IO
 
 from typing_extensions import override
 
+from kybern.admin.reporting import Report
 from kybern.errors import UserError
 from kybern.formats.tar import ATTRIBUTES, PACK, PIECE_BYTES, widen
 
@@ -56,7 +57,7 @@ class Rereadable(Iterator[bytes]):
             self._pieces.close()
 
 
-def opened(source: str, warn: Callable[[str], None]) -> Iterator[bytes]:
+def opened(source: str, warn: Report) -> Iterator[bytes]:
     """As `pieces`, with the first piece read already. A directory or a regular file is `Rereadable`."""
     archive, path = Rereadable(lambda: pieces(source, warn, _REPEATABLE)), Path(source)
     archive.check()
@@ -65,7 +66,7 @@ def opened(source: str, warn: Callable[[str], None]) -> Iterator[bytes]:
     return itertools.chain(archive) if is_stream else archive
 
 
-def pieces(source: str, warn: Callable[[str], None], options: Sequence[str] = ()) -> Generator[bytes, None, None]:
+def pieces(source: str, warn: Report, options: Sequence[str] = ()) -> Generator[bytes, None, None]:
     """The archive of a directory, a file or `-` for standard input. It ends without an error only if it is whole.
 
     `options` are for GNU tar, if that packs a directory. Blocks.
@@ -108,7 +109,7 @@ def size_of(source: str) -> int | None:
     return None
 
 
-def packed(path: Path, warn: Callable[[str], None]) -> Generator[bytes, None, None]:
+def packed(path: Path, warn: Report) -> Generator[bytes, None, None]:
     """As `pieces`, but a file is put into an archive under its name, whatever the file holds."""
     with _packed(path, warn, _REPEATABLE) as stream:
         yield from iter(lambda: stream.read(PIECE_BYTES), b"")
@@ -156,7 +157,7 @@ def _pack_command(options: Sequence[str]) -> list[str]:
 
 
 @contextlib.contextmanager
-def _packed(path: Path, warn: Callable[[str], None], options: Sequence[str]) -> Iterator[IO[bytes]]:
+def _packed(path: Path, warn: Report, options: Sequence[str]) -> Iterator[IO[bytes]]:
     """The output of tar. Unlike Python's tarfile it keeps holes and attributes, and notices files that change."""
     directory, members = (path, ["."]) if path.is_dir() else (path.parent, ["--dereference", f"./{path.name}"])
     with tempfile.TemporaryFile() as said:

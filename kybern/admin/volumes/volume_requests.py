@@ -17,9 +17,11 @@ from typing import Any, TypeVar
 import msgspec
 
 from kybern.admin import reporting
-from kybern.admin.reporting import Notice
+from kybern.admin.reporting import Notice, Report
 from kybern.admin.requests import POLL_INTERVAL, Requests
+from kybern.admin.retrying import retried
 from kybern.admin.volumes.archives import Rereadable
+from kybern.admin.waiting import Watched, until
 from kybern.api import resources, wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_backups, volume_transfers
@@ -82,7 +84,7 @@ class VolumeRequests:
         self,
         api: ObjectsClient,
         namespace: str,
-        tell: Callable[[str], None],
+        tell: Report,
         *,
         manager: str = "",
         max_wait: float = math.inf,
@@ -144,16 +146,8 @@ class VolumeRequests:
             document = msgspec.json.decode(await self.api.read(PERSISTENT_VOLUMES, volume)) if volume else None
             if document is None or _NODE_OF(document) != name:
                 raise UserError(f"--fence: the volume of claim {claim} is not on node {name}")
-        while True:
-            try:
-                await self._mark_out_of_service(name)
-            except StatusError as error:
-                # The node controller writes to a node that it has just found lost.
-                if error.reason != Reason.CONFLICT:
-                    raise
-                await asyncio.sleep(POLL_INTERVAL)
-            else:
-                return
+        # The node controller writes to a node that it has just found lost.
+        await _despite([Reason.CONFLICT], lambda: self._mark_out_of_service(name))
 
     async def _mark_out_of_service(self, name: str) -> None:
         try:
@@ -232,21 +226,33 @@ class VolumeRequests:
                     raise
 
         look = self._follower(made, archive, progress)
-        results = await self._requests.carry_out(submit(), look, lambda: self._withdraw(made))
+        results = await self._requests.carry_out(submit(), look, lambda: self._withdraw(made), self._watched(*wanted))
         with contextlib.suppress(StatusError):
             await self._discard(made)
         return results
 
     async def settle(self, name: str, seconds: float) -> None:
         """Wait until a claim that another command has created has its data or is gone. That command may have died."""
-        deadline = asyncio.get_running_loop().time() + seconds
-        while (claim := await self.find(name)) is not None and PROVISIONAL in claim.metadata.annotations:
-            if asyncio.get_running_loop().time() > deadline:
-                self._check_idle(claim)
-                raise UserError(f"claim {name} still waits for its data", f"kybern why pvc/{name} -n {self.namespace}")
+
+        async def provisional() -> StorageObject | None:
+            claim = await self.find(name)
+            return claim if claim is not None and PROVISIONAL in claim.metadata.annotations else None
+
+        async def is_settled() -> bool:
+            if await provisional() is None:
+                return True
             with contextlib.suppress(StatusError):
                 await self._discard([name])
-            await asyncio.sleep(POLL_INTERVAL)
+            return False
+
+        if await until(is_settled, self._watched(name), timeout=seconds, every=POLL_INTERVAL):
+            return
+        if (claim := await provisional()) is not None:
+            self._check_idle(claim)
+            raise UserError(f"claim {name} still waits for its data", f"kybern why pvc/{name} -n {self.namespace}")
+
+    def _watched(self, *names: str) -> Watched:
+        return Watched(self.api, PERSISTENT_VOLUME_CLAIMS, self.namespace, names[0] if len(names) == 1 else "")
 
     def _check_idle(self, claim: StorageObject | None) -> None:
         if claim is not None and (other := volume_transfers.request_of(claim.metadata.annotations)) is not None:
@@ -254,24 +260,19 @@ class VolumeRequests:
             raise UserError(f"the {other.action} of claim {claim.name} is still in progress", hint)
 
     async def _submit(self, name: str, request: Request, document: Document | None, notes: Mapping[str, str]) -> None:
-        while True:
-            try:
-                if document is not None and await self.find(name) is None:
-                    await self._create(document, request, notes)
-                else:
-                    claim = await self.claim(name)
-                    # An earlier try may have arrived although its answer has not.
-                    if _is_pending(claim, request) or _result_for(claim, request) is not None:
-                        return
-                    self._check_idle(claim)
-                    own = msgspec.structs.replace(request, claim_uid=claim.uid)
-                    await self._annotate(claim, {REQUEST: volume_backups.encode(own), **notes})
-            except StatusError as error:
-                if error.reason not in (Reason.CONFLICT, Reason.ALREADY_EXISTS):
-                    raise
-                await asyncio.sleep(POLL_INTERVAL)
-            else:
+        async def write() -> None:
+            if document is not None and await self.find(name) is None:
+                await self._create(document, request, notes)
                 return
+            claim = await self.claim(name)
+            # An earlier try may have arrived although its answer has not.
+            if _is_pending(claim, request) or _result_for(claim, request) is not None:
+                return
+            self._check_idle(claim)
+            own = msgspec.structs.replace(request, claim_uid=claim.uid)
+            await self._annotate(claim, {REQUEST: volume_backups.encode(own), **notes})
+
+        await _despite([Reason.CONFLICT, Reason.ALREADY_EXISTS], write)
 
     async def _create(self, document: Document, request: Request, notes: Mapping[str, str]) -> None:
         """Create a claim with its hold and its request in one write.
@@ -301,15 +302,24 @@ class VolumeRequests:
                         raise
         deadline = asyncio.get_running_loop().time() + _CANCEL_TIMEOUT
         for name, request in made.items():
-            while (result := _result_for(await self.find(name), request)) is not None and result.phase == "Running":
-                if asyncio.get_running_loop().time() > deadline:
-                    break
-                await asyncio.sleep(POLL_INTERVAL)
+            result = await self._last_result(name, request, deadline - asyncio.get_running_loop().time())
             if result is not None and result.phase == "Succeeded":
                 self._tell(f"{name}: too late to cancel: {result.message}")
             elif await self.find(name) is not None:
                 self._tell(f"{name}: cancelled")
         await self._discard(made)
+
+    async def _last_result(self, name: str, request: Request, seconds: float) -> Result | None:
+        """The result of a cancelled request once it no longer runs, or as it is after `seconds`."""
+        result: Result | None = None
+
+        async def has_ended() -> bool:
+            nonlocal result
+            result = _result_for(await self.find(name), request)
+            return result is None or result.phase != "Running"
+
+        await until(has_ended, self._watched(name), timeout=seconds, every=POLL_INTERVAL)
+        return result
 
     async def _discard(self, made: Iterable[str]) -> None:
         """Delete the claims that were created for nothing. The cluster does that too, but later."""
@@ -499,6 +509,11 @@ def in_background(work: Callable[[], T]) -> asyncio.Future[T]:
 def _next_piece(pieces: Iterator[bytes]) -> asyncio.Future[bytes]:
     """The next piece of an archive, which is empty at the end."""
     return in_background(lambda: next(pieces, b""))
+
+
+async def _despite(reasons: Sequence[str], write: Callable[[], Awaitable[None]]) -> None:
+    """Repeat a write for as long as it loses a race with other writers."""
+    await retried(write, patience=math.inf, when=lambda error: error.reason in reasons)
 
 
 def _is_pending(claim: StorageObject, request: Request) -> bool:

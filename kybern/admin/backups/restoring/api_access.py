@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 
 from kybern.admin.backups.restoring import progress
+from kybern.admin.retrying import retried
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import recovery
@@ -27,19 +27,10 @@ async def api_answers(api: ObjectsClient) -> bool:
 
 async def wait_for_record(api: ObjectsClient) -> recovery.Recovery:
     """Wait until the restored master's API answers, and return the cluster's record of its restore."""
-    deadline = asyncio.get_running_loop().time() + _READY_TIMEOUT
-    while True:
-        try:
-            if (record := await progress.read_record(api)) is None:
-                raise UserError(
-                    f"this cluster's ConfigMap kube-system/{recovery.RECOVERY} is gone: nothing to continue"
-                )
-        except StatusError as error:
-            if error.code < 500 or asyncio.get_running_loop().time() > deadline:
-                raise
-            await asyncio.sleep(1)
-        else:
-            return record
+    record = await retried(lambda: progress.read_record(api), patience=_READY_TIMEOUT, every=1)
+    if record is None:
+        raise UserError(f"this cluster's ConfigMap kube-system/{recovery.RECOVERY} is gone: nothing to continue")
+    return record
 
 
 async def read_system_secret(api: ObjectsClient, name: str) -> dict[str, bytes]:

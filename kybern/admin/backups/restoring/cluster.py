@@ -17,7 +17,9 @@ from pathlib import Path
 import msgspec
 
 from kybern import command
-from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
+from kybern.admin import reporting
+from kybern.admin.backups.restoring.source import Source, describe, keyring_of
+from kybern.admin.reporting import Report
 from kybern.admin.users.restored import carry_revocations_over, notes_on_credentials
 from kybern.api import resources
 from kybern.api.helpers.backups import recovery, volume_backups
@@ -78,7 +80,7 @@ def is_prepared(layout: Layout) -> bool:
     return False
 
 
-async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) -> None:
+async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Report) -> None:
     """Write this machine's configuration and store from a cluster backup, so that it can start as the first master.
 
     The backup's id begins with `prefix`; an empty prefix means the newest backup.
@@ -90,7 +92,7 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
     backup = (await source.states(prefix))[0]
     tell(f"Restoring {describe(backup)}.")
     for warning in backup.warnings:
-        tell(f"warning: {warning}")
+        tell(reporting.warning(warning))
     state, now = await source.read(backup), utc_now()
     cluster = NewCluster(state.keys, keyring_of(state), now)
     if prefix:
@@ -124,7 +126,7 @@ async def prepare(source: Source, prefix: str, master: FirstMaster, tell: Tell) 
     tell(f"{master.layout.folder}: restored {len(cluster.objects)} objects, with {master.name} as the first master.")
 
 
-async def add_later_revocations(source: Source, backup: Backup, cluster: NewCluster, tell: Tell) -> None:
+async def add_later_revocations(source: Source, backup: Backup, cluster: NewCluster, tell: Report) -> None:
     """Keep out whoever was removed after a backup, as far as the same cluster's newest backup knows.
 
     Damage to that may be why an older one was chosen, so a failure is only a warning.
@@ -136,7 +138,11 @@ async def add_later_revocations(source: Source, backup: Backup, cluster: NewClus
         state = await source.read(newest)
         carry_revocations_over(NewCluster(state.keys, keyring_of(state), cluster.now), cluster)
     except (BackupError, UserError, StartupError) as error:
-        tell(f"warning: later removals of users are not known, since backup {newest.short_id} cannot be read: {error}")
+        tell(
+            reporting.warning(
+                f"later removals of users are not known, since backup {newest.short_id} cannot be read: {error}"
+            )
+        )
 
 
 def _networks_of(address: str) -> list[IPv4Network]:
@@ -152,7 +158,7 @@ def _networks_of(address: str) -> list[IPv4Network]:
 
 
 def _store_drill_settings(
-    cluster: NewCluster, base: Cluster, source: Source, networks: list[IPv4Network], tell: Tell
+    cluster: NewCluster, base: Cluster, source: Source, networks: list[IPv4Network], tell: Report
 ) -> tuple[Cluster, dict[str, object]]:
     """Put the drill's settings, and the destination's password and credentials, into the restored state.
 

@@ -7,7 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from kybern.admin.backups.restoring.source import Source, Tell
+from kybern.admin import reporting
+from kybern.admin.backups.restoring.source import Source
+from kybern.admin.reporting import Report
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.backups import archives, namespace_objects
@@ -79,14 +81,14 @@ def retagged(saved: Iterable[PushedImage], objects: Iterable[Stored], present: S
 
 
 async def push_missing(
-    api: Api, source: Source, state: SavedState, backup: Backup, objects: Sequence[Stored], tell: Tell
+    api: Api, source: Source, state: SavedState, backup: Backup, objects: Sequence[Stored], tell: Report
 ) -> list[str]:
     """Push the backup's images that these objects use and the cluster lacks. Return a message for each failure."""
     if not any(key.startswith(IMAGES_KEYS) for key in state.keys):
         return []
     failures, present = [], await push.list_images(api)
     for name in retagged(pushed_in(state), objects, present):
-        tell(f"warning: image {name} differs from the backup, and is used as it is")
+        tell(reporting.warning(f"image {name} differs from the backup, and is used as it is"))
     for name, image in wanted(pushed_in(state), objects, present).items():
         try:
             await _push(api, source, backup.tags.get(IMAGES_TAG, ""), name, image)

@@ -11,9 +11,12 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
+from kybern.admin import reporting
 from kybern.admin.backups.restoring import images, namespace_plan
 from kybern.admin.backups.restoring.namespace_plan import Choice, Live, Plan
-from kybern.admin.backups.restoring.source import Source, Tell, describe, keyring_of
+from kybern.admin.backups.restoring.source import Source, describe, keyring_of
+from kybern.admin.reporting import Report
+from kybern.admin.retrying import is_transient
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import volume_binding
@@ -58,7 +61,7 @@ class _Outcome:
     uids: dict[str, str] = field(default_factory=dict)
 
 
-async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell) -> list[str]:
+async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Report) -> list[str]:
     """Recreate a namespace's objects and images from a backup, and return a message for each failure.
 
     The claims get a hold, and the masters then restore their data.
@@ -70,7 +73,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
     backup, state, objects, saved, undeleted = await find_backup(source, choice)
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
     for warning in backup.warnings:
-        tell(f"warning: {warning}")
+        tell(reporting.warning(warning))
     live = await _look(api, choice.target, namespace_objects.chosen(objects, choice.namespace))
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
     own = list(plan.objects)
@@ -115,7 +118,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Tell
     return [*failures, *outcome.failed.values()]
 
 
-def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Tell) -> None:
+def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Report) -> None:
     """Report how many objects were restored, and which were left as they are."""
     created = sum(bool(stored.namespace) for stored in outcome.created.values())
     tell(f"namespace {choice.target}: {count(created, 'object')} restored")
@@ -126,9 +129,9 @@ def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited]
     for stored in existing:
         is_asked_for = any(namespace_plan.is_named(stored, word) for word in choice.only)
         if is_asked_for and stored.plural != "persistentvolumeclaims":
-            tell(f"warning: {stored} keeps its present content; to get that of the backup, delete it first")
+            tell(reporting.warning(f"{stored} keeps its present content; to get that of the backup, delete it first"))
     if outcome.differing:
-        tell(f"warning: these differ from the backup, and are used as they are: {_listed(outcome.differing)}")
+        tell(reporting.warning(f"these differ from the backup, and are used as they are: {_listed(outcome.differing)}"))
     for claim in (stored for stored in outcome.existing if Key(stored.namespace, stored.name) in awaited):
         if claim.plural == "persistentvolumeclaims":
             line = f"kybern backup volume restore {claim.name} -n {choice.target} --overwrite"
@@ -149,7 +152,7 @@ def _retained_volumes(facts: Facts, claims: Iterable[Stored], awaited: Container
     }
 
 
-async def _give_back(api: ObjectsClient, facts: Facts, retained: Mapping[str, str], tell: Tell) -> None:
+async def _give_back(api: ObjectsClient, facts: Facts, retained: Mapping[str, str], tell: Report) -> None:
     """Bind retained volumes to their restored claims. A volume that still names the deleted claim binds to no other."""
     claims = (await api.list(PERSISTENT_VOLUME_CLAIMS, facts.namespace)).items if retained else ()
     for claim in (decode(item, StorageObject) for item in claims):
@@ -274,7 +277,7 @@ class _Restorer:
         choice: Choice,
         awaited: dict[Key, Awaited],
         retained: Mapping[str, str],
-        tell: Tell,
+        tell: Report,
     ) -> None:
         self._api = api
         self._by_uid = {stored.metadata.get("uid"): stored for stored in objects}
@@ -346,7 +349,7 @@ class _Restorer:
                     self._outcome.failed[stored.key] = f"{stored}: {error}"
                 except StatusError as error:
                     self._outcome.failed[stored.key] = f"{stored}: {error.message}"
-                    again += [stored] if error.code in (404, 429) or error.code >= 500 else []
+                    again += [stored] if error.code == 404 or is_transient(error) else []
             if not (objects := again):
                 return
 
@@ -368,7 +371,7 @@ class _Restorer:
             live = document["metadata"]
             uid = live["uid"]
             if "deletionTimestamp" in live:
-                self._tell(f"warning: {stored} is being deleted, and can be restored only once it is gone")
+                self._tell(reporting.warning(f"{stored} is being deleted, and can be restored only once it is gone"))
             if not stored.namespace and namespace_objects.differs(stored, document):
                 self._outcome.differing.append(stored)
             if namespace_objects.lacks_relations(live, self._backup):

@@ -6,7 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from kybern.admin.backups.restoring.source import Tell
+from kybern.admin import reporting
+from kybern.admin.reporting import Report
+from kybern.admin.retrying import retried
+from kybern.admin.waiting import until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import recovery, volume_transfers
@@ -18,8 +21,7 @@ from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 
 _POLL_INTERVAL = 1.0
-# Seconds for which the API may be away, and for which all that is left may fail, before the command gives up.
-_API_TIMEOUT = 120.0
+# Seconds for which all that is left may fail before the command gives up.
 _FAILURE_TIMEOUT = 45.0
 _IMAGES = "pushed images"
 
@@ -75,7 +77,7 @@ async def read_record(api: ObjectsClient) -> Recovery | None:
     return recovery.recovery_of(decode(stored, ConfigMap).data)
 
 
-async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
+async def follow(api: ObjectsClient, namespace: str, tell: Report) -> None:
     """Report the progress of a restore until a namespace's claims have their data.
 
     An empty namespace means all claims and the pushed images.
@@ -85,44 +87,47 @@ async def follow(api: ObjectsClient, namespace: str, tell: Tell) -> None:
         StatusError: when the API stays away.
     """
     now = asyncio.get_running_loop().time
-    answered = progressed_at = now()
+    progressed_at = now()
     printed: dict[str, set[str]] = {}
-    while True:
-        try:
-            record = None if namespace else await read_record(api)
-            listed = await api.list(PERSISTENT_VOLUME_CLAIMS, namespace)
-            claims = [decode(item, StorageObject) for item in listed.items]
-            ready = sum(decode(item, Node).ready for item in (await api.list(resources.NODES)).items)
-        except StatusError as error:
-            if (error.code < 500 and error.code != 429) or now() - answered > _API_TIMEOUT:
-                raise
-        else:
-            answered, progress = now(), progress_of(record, claims, ready, set(printed))
-            for name, line in progress.lines.items():
-                # Every further attempt goes through the same steps.
-                if line not in printed.setdefault(name, set()):
-                    printed[name].add(line)
-                    tell(f"{name}: {line}")
-                    progressed_at = now()
-            if not progress.waiting:
-                tell_of_held(claims, tell)
-                if progress.failing:
-                    raise UserError("not all pushed images are back")
-                return
-            if progress.waiting <= progress.failing and now() - progressed_at > _FAILURE_TIMEOUT:
-                tell_of_held(claims, tell)
-                raise UserError(
-                    f"not restored yet: {', '.join(sorted(progress.failing))}",
-                    "the masters keep trying, also when a node joins; type the command again to follow them",
-                )
-        await asyncio.sleep(_POLL_INTERVAL)
+
+    async def read() -> tuple[list[StorageObject], RestoreProgress]:
+        record = None if namespace else await read_record(api)
+        listed = await api.list(PERSISTENT_VOLUME_CLAIMS, namespace)
+        claims = [decode(item, StorageObject) for item in listed.items]
+        ready = sum(decode(item, Node).ready for item in (await api.list(resources.NODES)).items)
+        return claims, progress_of(record, claims, ready, set(printed))
+
+    async def is_done() -> bool:
+        nonlocal progressed_at
+        claims, progress = await retried(read, every=_POLL_INTERVAL)
+        for name, line in progress.lines.items():
+            # Every further attempt goes through the same steps.
+            if line not in printed.setdefault(name, set()):
+                printed[name].add(line)
+                tell(f"{name}: {line}")
+                progressed_at = now()
+        if not progress.waiting:
+            tell_of_held(claims, tell)
+            if progress.failing:
+                raise UserError("not all pushed images are back")
+            return True
+        if progress.waiting <= progress.failing and now() - progressed_at > _FAILURE_TIMEOUT:
+            tell_of_held(claims, tell)
+            raise UserError(
+                f"not restored yet: {', '.join(sorted(progress.failing))}",
+                "the masters keep trying, also when a node joins; type the command again to follow them",
+            )
+        return False
+
+    # With a watch, each step of each claim would cost a list of all claims and nodes.
+    await until(is_done, every=_POLL_INTERVAL)
 
 
-def tell_of_held(claims: Sequence[StorageObject], tell: Tell) -> None:
+def tell_of_held(claims: Sequence[StorageObject], tell: Report) -> None:
     """Warn of each claim that has a hold but no backup to restore, with the command that releases it."""
     for claim in claims:
         values = claim.metadata.annotations
         if VOLUME_HOLD in values and recovery.AWAITED not in values:
             how = "use it as it is" if claim.spec.get("volumeName") else "start with an empty volume"
-            tell(f"warning: the pods of claim {claim.key} wait, because {values[VOLUME_HOLD]}. To {how}:")
+            tell(reporting.warning(f"the pods of claim {claim.key} wait, because {values[VOLUME_HOLD]}. To {how}:"))
             tell(f"  kubectl annotate pvc {claim.name} -n {claim.namespace} {VOLUME_HOLD}-")

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
+from kybern.admin import reporting
 from kybern.admin.backups.restoring import namespace_plan
+from kybern.admin.reporting import Report
 from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import Backup
@@ -26,8 +28,6 @@ from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.key import Key
 from kybern.linux import memory_file
-
-Tell = Callable[[str], None]
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,7 @@ class Source:
         return await cluster_state.read_state(restic, backup.id)
 
     async def awaited(
-        self, claims: Iterable[Stored], state: Backup | None, tell: Tell, objects: Iterable[Stored]
+        self, claims: Iterable[Stored], state: Backup | None, tell: Report, objects: Iterable[Stored]
     ) -> dict[Key, Awaited]:
         """Choose the volume backup for each claim that has backups, and report any warnings.
 
@@ -92,7 +92,7 @@ class Source:
             except NoRepositoryError:
                 backups = []
             except BackupError as error:
-                tell(f"warning: the backups of namespace {namespace} cannot be listed: {error}")
+                tell(reporting.warning(f"the backups of namespace {namespace} cannot be listed: {error}"))
                 awaited |= {
                     Key(namespace, claim.name): _last_known(claim) for claim in own if claim.spec.get("volumeName")
                 }
@@ -104,9 +104,9 @@ class Source:
                     chosen.append(backup)
                     awaited[Key(namespace, claim.name)] = Awaited(backup.id, backup.claim)
                 if warning := saved_claims.warning_for(claim, backup, backups, state):
-                    tell(f"warning: {warning}")
+                    tell(reporting.warning(warning))
             for warning in consistency.restore_warnings(chosen, backups):
-                tell(f"warning: in namespace {namespace}, {warning}")
+                tell(reporting.warning(f"in namespace {namespace}, {warning}"))
         return awaited
 
 

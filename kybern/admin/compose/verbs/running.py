@@ -29,7 +29,7 @@ from kybern.admin.compose.verbs.containers import containers, replicas
 from kybern.admin.compose.verbs.local_paths import LocalPath
 from kybern.admin.reporting import Notice, Unchanged, warning
 from kybern.admin.retrying import RetryingClient
-from kybern.admin.waiting import until
+from kybern.admin.waiting import HOPELESS, until
 from kybern.api.errors import StatusError
 from kybern.api.helpers.pods.image_facts import ImageStart
 from kybern.api.syntax import names
@@ -40,8 +40,8 @@ from kybern.errors import UserError
 
 GATE = ("sh", "-c", 'read -r _ && exec "$@"', "sh")
 _SHELL_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-# Reasons for which a container waits, and that more waiting does not cure.
-_HOPELESS = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName", "CreateContainerConfigError")
+# Somebody waits at a terminal, so the first failed pull counts too.
+_HOPELESS = (*HOPELESS, "ErrImagePull")
 _CANNOT_START = ("CreateContainerError", "RunContainerError", "StartError", "ContainerCannotRun")
 _START_TIMEOUT = 600.0
 _END_TIMEOUT = 60.0

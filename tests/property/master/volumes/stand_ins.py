@@ -127,7 +127,6 @@ def in_place(seed, on_removal):
         "kybern.admin.volumes.archives.size_of": lambda source: sum(json.loads(Path(source).read_bytes()).values()),
         "kybern.admin.volumes.volume_requests.in_background": _in_executor,
         "kybern.cli.commands.volume.in_background": _in_executor,
-        "kybern.admin.requests._MIN_POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
         "kybern.admin.waiting.POLL_INTERVAL": _COMMAND_POLL_INTERVAL,
         "kybern.admin.compose.images.inspection.Inspector.inspect": _inspect,

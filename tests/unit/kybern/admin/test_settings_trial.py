@@ -15,6 +15,10 @@ BACKUPS = {"volume_backup": {"destination": "/new", "credentials_secret": "keys"
 ALERTS = {"alerts": {"secret": "alerts"}}
 
 
+def api_without_watches():
+    return mock.AsyncMock(get=mock.AsyncMock(side_effect=errors.bad_request("no lists")))
+
+
 def state(destination, secret, message=""):
     since, problem = datetime(2026, 1, 1, tzinfo=UTC), "Unusable" if message else ""
     status = Status(destination, "never", since, message=message, credentials_secret=secret)
@@ -23,13 +27,13 @@ def state(destination, secret, message=""):
 
 
 def test_only_the_verdict_on_the_new_destination_and_secret_counts():
-    api = mock.AsyncMock()
+    api = api_without_watches()
     api.ask.side_effect = [state("/old", "keys"), state("/new", "old"), state("/new", "keys", "wrong key")]
     assert run_virtual(try_changes(api, {}, BACKUPS)) == ["backups do not work yet: wrong key"]
 
 
 def test_the_verdict_of_a_leader_that_names_no_secret_counts():
-    api = mock.AsyncMock()
+    api = api_without_watches()
     api.ask.return_value = state("/new", "")
     assert run_virtual(try_changes(api, {}, BACKUPS)) == []
 
@@ -40,7 +44,7 @@ def test_a_cluster_without_a_verdict_is_no_error():
             raise errors.bad_request("no Secret")
         return state("/old", "")
 
-    api = mock.AsyncMock()
+    api = api_without_watches()
     api.ask.side_effect = ask
     backups, alerts = run_virtual(try_changes(api, {}, BACKUPS | ALERTS))
     assert "still trying" in backups
@@ -48,7 +52,7 @@ def test_a_cluster_without_a_verdict_is_no_error():
 
 
 def test_receivers_get_a_test_message_only_when_they_are_new():
-    api = mock.AsyncMock()
+    api = api_without_watches()
     api.ask.return_value = b'{"master": "m1", "problems": {"mail": "no login", "phone": ""}}'
     assert run_virtual(try_changes(api, ALERTS | BACKUPS, ALERTS | BACKUPS)) == []
     assert run_virtual(try_changes(api, ALERTS | BACKUPS, {})) == []

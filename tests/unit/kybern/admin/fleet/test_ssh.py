@@ -10,8 +10,9 @@ import pytest
 
 from kybern.admin.fleet import facts, kubeconfig, maintenance, masters, ssh, up
 from kybern.admin.fleet.inventory import Host, Inventory
-from kybern.admin.fleet.shell import HostError, Report, Shell
+from kybern.admin.fleet.shell import HostError, Shell
 from kybern.admin.fleet.ssh import Destination, Login
+from kybern.admin.reporting import Report
 from kybern.cli.commands.cluster_reboot import reboot
 from kybern.errors import UserError
 from tests.waiting import eventually_async

@@ -1,0 +1,126 @@
+"""The one way to wait, on virtual time, and that commands have no other."""
+
+import ast
+import asyncio
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern import admin
+from kybern.admin.waiting import POLL_INTERVAL, Watched, until
+from kybern.api.errors import Reason, StatusError, unavailable
+from kybern.api.resources import PODS
+from tests.virtual_time import virtual
+
+# The sleeps that `until` and `retried` cannot replace.
+SLEEPS = {
+    "backups/restoring/namespace.py": "a number of rounds over many objects, however long each takes",
+    "compose/cluster/lock.py": "renews a lease",
+    "host/systemd.py": "waits for a process in blocking code",
+    "keys/replacing_cas.py": "nothing shows whether pods have read their files",
+    "store/scratch_store.py": "waits for a process in blocking code",
+    "users/revoking.py": "lets the second of a revocation pass",
+}
+
+
+def test_commands_wait_with_until_or_retried_and_do_not_sleep():
+    root = Path(admin.__file__).parent
+    sleeps = Counter(
+        str(file.relative_to(root))
+        for file in root.rglob("*.py")
+        if "sleep" in (text := file.read_text())
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Call)
+        and ast.unparse(node.func).rpartition(".")[2] == "sleep"
+        and ast.unparse(node) != "asyncio.sleep(0)"
+    )
+    del sleeps["waiting.py"], sleeps["retrying.py"]
+    assert dict(sleeps) == dict.fromkeys(SLEEPS, 1)
+
+
+class Pod:
+    """A pod that is ready after some seconds, and its API, whose first watches end with `failures`."""
+
+    def __init__(self, seconds, *failures):
+        loop = asyncio.get_running_loop()
+        self._began, self._ready, self._failures = loop.time(), asyncio.Event(), list(failures)
+        loop.call_later(seconds, self._ready.set)
+        self.looks, self.watches, self.is_watched = list[float](), 0, False
+        api: Any = self
+        self.watched = Watched(api, PODS, "shop", "web")
+
+    async def look(self):
+        self.looks.append(round(asyncio.get_running_loop().time() - self._began, 2))
+        return "ready" if self._ready.is_set() else ""
+
+    async def get(self, *_):
+        return {"metadata": {"resourceVersion": "1"}}
+
+    async def stream(self, *_):
+        self.watches += 1
+        if self._failures:
+            raise self._failures.pop()
+        self.is_watched = True
+        try:
+            await self._ready.wait()
+            yield b"{}\n"
+            await asyncio.Event().wait()
+        finally:
+            self.is_watched = False
+
+
+@pytest.mark.parametrize(("seconds", "result"), [(4.5, "ready"), (6, None)])
+@virtual
+async def test_the_last_look_is_at_the_timeout(seconds, result):
+    pod = Pod(seconds)
+    assert await until(pod.look, timeout=5, every=2) == result
+    assert pod.looks == [0, 2, 4, 5]
+
+
+@virtual
+async def test_a_wait_that_is_over_at_once_needs_no_watch():
+    pod = Pod(0)
+    await asyncio.sleep(1)
+    assert await until(pod.look, pod.watched) == "ready"
+    assert (pod.looks, pod.watches) == ([1], 0)
+
+
+@virtual
+async def test_a_watch_wakes_the_waiter_and_ends_with_the_wait():
+    pod = Pod(3.1)
+    await until(pod.look, pod.watched)
+    assert (pod.looks, pod.is_watched) == ([0, 0.05, 3.1], False)
+
+
+@virtual
+async def test_a_broken_watch_is_opened_again():
+    pod = Pod(3.1, unavailable("away"))
+    await until(pod.look, pod.watched)
+    assert (pod.looks[-1], pod.watches) == (3.1, 2)
+
+
+@virtual
+async def test_a_role_that_may_not_watch_polls():
+    pod = Pod(3.1, StatusError(403, Reason.FORBIDDEN, "no"))
+    await until(pod.look, pod.watched)
+    assert pod.looks[-1] <= 3.1 + POLL_INTERVAL
+    assert pod.watches == 1
+
+
+@virtual
+async def test_a_cancelled_task_can_wait_while_it_cleans_up():
+    pod, results = Pod(3), []
+
+    async def command():
+        try:
+            await until(pod.look, pod.watched)
+        finally:
+            results.append(await until(pod.look))
+
+    task = asyncio.create_task(command())
+    await asyncio.sleep(1)
+    task.cancel()
+    await asyncio.wait([task])
+    assert (results, task.cancelled(), pod.is_watched) == (["ready"], True, False)

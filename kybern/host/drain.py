@@ -63,7 +63,7 @@ async def cordon(client: Client, node: str, *, on: bool = True) -> bool:
     return True
 
 
-async def evict(client: Client, node: str, report: Callable[[str], None]) -> int:
+async def evict(client: Client, node: str, report: Callable[[str], object]) -> int:
     """Have the masters evict a cordoned node's pods, and wait until they are gone; returns their number.
 
     Raises:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 
 from kybern.admin.compose import building, naming
+from kybern.admin.compose.applying import docker_hostnames
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.observing import Goal
 from kybern.admin.compose.applying.options import ApplyOptions, Recreate
@@ -16,7 +17,7 @@ from kybern.admin.compose.cluster.objects import CLAIM, images_of, references
 from kybern.admin.compose.cluster.rollout import Rollout
 from kybern.admin.compose.cluster.state import State, being_deleted, read_state
 from kybern.admin.compose.converting import convert
-from kybern.admin.compose.drafting import docker_hostnames, keeping, renames
+from kybern.admin.compose.drafting import keeping, renames
 from kybern.admin.compose.drafting.draft import Draft, Scope
 from kybern.admin.compose.images import docker_images, pinning, registry_images
 from kybern.admin.compose.images.docker_images import LocalImage

@@ -36,6 +36,7 @@ EXAMPLES = {
     "compose up": ["-d", "--wait web", "--rollback", "--dry-run"],
     "compose down": ["", "--volumes"],
     "compose ps": ["", "--all --format json"],
+    "compose history": ["", "7"],
     "compose logs": ["-f web", "--since 1h"],
     "compose exec": ["web sh", "-T db pg_dump shop", "-u www-data web php occ status"],
     "compose run": ["--rm web ./manage.py migrate", "--rm --no-deps --entrypoint sh web"],

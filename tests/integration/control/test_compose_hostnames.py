@@ -6,8 +6,8 @@ import pytest
 from msgspec import structs
 
 from kybern.admin.compose.apply import ApplyOptions
+from kybern.admin.compose.applying import docker_hostnames
 from kybern.admin.compose.cluster.state import read_state, record_object
-from kybern.admin.compose.drafting import docker_hostnames
 from kybern.admin.compose.storage import local_docker
 from kybern.api.kinds.apps import STATEFUL_SETS
 from tests.integration.control.compose_shop import open_shop

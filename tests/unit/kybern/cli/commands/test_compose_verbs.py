@@ -56,7 +56,7 @@ def test_the_printed_file_is_the_same_project(capsys):
         ("run -p 80:80 web", "not to one-off pods"),
         ("run --rm -v /dev/null:/x web ls -v", "is no file or folder"),
         ("run -d -v .:/x web", "nobody would copy it back"),
-        ("--dry-run down", "works only with `up`"),
+        ("--dry-run pull", "has no --dry-run"),
         ("stop wbe", "did you mean web?"),
         ("cp a b", "SERVICE:PATH"),
     ],

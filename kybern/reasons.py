@@ -645,6 +645,8 @@ REBOOT_WINDOW_UNUSABLE = _reason("RebootWindowUnusable")
 
 # ## Other objects
 
+# A command that was changing a Compose project has ended halfway. The finding names the command that finishes it.
+DEPLOY_CUT_OFF = _reason("DeployCutOff")
 # A deletion does not finish. If a foreground or orphaning deletion is 30 s late, the event `DeletionBlocked` and the
 # finding name the dependent or the error that holds it.
 FINALIZER_HOLDS = _reason("FinalizerHolds", MINOR)

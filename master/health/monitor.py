@@ -36,7 +36,7 @@ from kybern.sites import Sample, Site
 from kybern.struct import replace
 from master import control_plane_status
 from master.apiserver.server import ApiServer
-from master.health import nodes, restores, volumes
+from master.health import deploys, nodes, restores, volumes
 from master.health.agents import Agents, Answers
 from master.health.digest import Digest
 from master.health.drains import DrainCheck
@@ -108,6 +108,7 @@ class HealthMonitor:
         self._claims = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._volumes = Digest(lambda entry: decode(entry.raw, AnyObject))
         self._replicated = Digest(volumes.replicated)
+        self._journals = Digest(deploys.unfinished)
         self._backups = _CachedValue(self._backup_findings, clock)
         self._reading = asyncio.Lock()
         self._objects = ObjectChecks(server.cacher, server.registry, clock, self.requests)
@@ -257,7 +258,7 @@ class HealthMonitor:
         return replace(finding, object=self._objects.workload_of(finding.object))
 
     async def _check_objects(self) -> None:
-        """Check the API objects, the nodes' settings, backups and drains, and keep the result in `_outcome`."""
+        """Check the API objects, the nodes' settings, backups, deploys and drains. The result is in `_outcome`."""
         if not self._server.ready():
             # In a cache that has stopped, everything would look overdue. The control plane's findings say why.
             return
@@ -266,9 +267,15 @@ class HealthMonitor:
         outcome, differing = await asyncio.gather(
             self._objects.check(down, self.agents), self._check_node_settings(facts)
         )
-        outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users()]
+        outcome.findings += [*differing, *await self._backups.get(), *self._expiring_users(), *await self._cut_off()]
         outcome.findings += await self._drains.findings([node.name for node in facts if node.cordoned and node.ready])
         self._outcome = outcome
+
+    async def _cut_off(self) -> list[Finding]:
+        """Return a warning for each Compose project that a command has left half changed."""
+        await self._journals.refresh(self._server.cacher.of(resources.CONFIG_MAPS).entries)
+        now = self._clock.now()
+        return [finding for journal in self._journals.kept.values() if (finding := journal.at(now))]
 
     def _expiring_users(self) -> list[Finding]:
         """Return a warning for each user whose kubeconfig is about to expire."""

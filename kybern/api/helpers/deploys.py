@@ -90,6 +90,19 @@ class Deploy(Frozen, omit_defaults=True):
     revision: int = 0
 
 
+class _Write(Frozen):
+    time: Moment | None = None
+
+
+class _Metadata(Frozen, rename="camel"):
+    managed_fields: tuple[_Write, ...] = ()
+
+
+class _Stored(Frozen):
+    metadata: _Metadata = _Metadata()
+    data: dict[str, str] = msgspec.field(default_factory=dict)
+
+
 class Journal(Frozen):
     """The ConfigMap's content."""
 
@@ -105,6 +118,16 @@ class Journal(Frozen):
         items = _decoded(data.get("deploys", ""), list[msgspec.Raw]) or []
         deploys = filter(None, (_decoded(bytes(item), Deploy) for item in items[-MAX_DEPLOYS:]))
         return cls(_decoded(data.get("lock", ""), Holder), tuple(deploys), tuple(data.get("notes", "").split()))
+
+    @classmethod
+    def by_server_clock(cls, config_map: bytes) -> Journal:
+        """Read a ConfigMap's JSON. The lock counts as renewed at the last write, as the API server has timed it."""
+        stored = _decoded(config_map, _Stored) or _Stored()
+        journal = cls.of(stored.data)
+        times = [write.time for write in stored.metadata.managed_fields if write.time]
+        if journal.holder is None or not times:
+            return journal
+        return replace(journal, holder=replace(journal.holder, renewed=max(times)))
 
     @property
     def data(self) -> dict[str, str]:
@@ -146,8 +169,13 @@ class Journal(Frozen):
 
     def at(self, now: datetime, margin: float = LOCK_SECONDS) -> Journal:
         """The journal for a reader, whose clock may be `margin` seconds ahead of the holder's."""
-        is_held = self.holder is not None and (now - self.holder.renewed).total_seconds() < LOCK_SECONDS + margin
+        is_held = self.holder is not None and is_fresh(self.holder.renewed, now, margin)
         return self if is_held else self.abandoned()
+
+
+def is_fresh(renewed: datetime, now: datetime, margin: float = LOCK_SECONDS) -> bool:
+    """Whether a lock that was last renewed then still holds. `margin` is as for `Journal.at`."""
+    return (now - renewed).total_seconds() < LOCK_SECONDS + margin
 
 
 def name_for(project: str) -> str:

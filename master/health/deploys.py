@@ -1,0 +1,58 @@
+"""Reports the Compose commands that were cut off. It reads the projects' journals, which tenants can write."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from kybern import reasons
+from kybern.api.helpers import deploys
+from kybern.api.helpers.deploys import Deploy, Journal
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.findings import Finding, Next, Ref, Severity
+from kybern.formatting import argument, command_line, printable, sentence
+from master.storage.entry import Entry
+
+_MAX_COMMAND_LENGTH = 2000
+
+
+@dataclass(frozen=True, slots=True)
+class Unfinished:
+    """What a journal gives to report. A lock expires without any write, so both cases are kept."""
+
+    # When the lock was last renewed, if it has a holder.
+    renewed: datetime | None
+    while_held: Finding | None
+    once_abandoned: Finding | None
+
+    def at(self, now: datetime) -> Finding | None:
+        """The finding at this time."""
+        return self.while_held if self.renewed and deploys.is_fresh(self.renewed, now) else self.once_abandoned
+
+
+def unfinished(entry: Entry) -> Unfinished | None:
+    """None for a ConfigMap that is no journal, and for a journal whose commands have all ended."""
+    project = entry.labels.get(LABEL_COMPOSE_PROJECT)
+    if not project or entry.name != deploys.name_for(project):
+        return None
+    journal = Journal.by_server_clock(entry.raw)
+    held, abandoned = (
+        _finding(deploy, project, entry.namespace) if deploy else None
+        for deploy in (journal.unfinished, journal.abandoned().unfinished)
+    )
+    renewed = journal.holder.renewed if journal.holder else None
+    return Unfinished(renewed, held, abandoned) if held or abandoned else None
+
+
+def _finding(deploy: Deploy, project: str, namespace: str) -> Finding:
+    command, user = deploy.command, printable(sentence(deploy.user, 80))
+    cause = f"`{command.verb}` by {user} was cut off, so the Compose project {project} may be half changed."
+    text = "Finish it"
+    if command.has_file:
+        text += " in the project's folder, with the same -f, --profile and --env-file options"
+    words = command.words(argument(project), argument(namespace))
+    # A part of a command would do something else than the whole.
+    fits = len(str(command)) <= _MAX_COMMAND_LENGTH
+    step = Next(text, command_line(*words)) if fits else Next("Type the same command again")
+    about = Ref("ConfigMap", deploys.name_for(project), namespace)
+    return Finding(reasons.DEPLOY_CUT_OFF, cause, step, about, severity=Severity.WARNING)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from datetime import datetime
 
 import msgspec
 
@@ -26,11 +27,15 @@ from master.auth.users import ACCOUNT_PREFIX, APISERVER
 from master.control_plane_status import CONTROL_PLANE
 from master.health.monitor import HealthMonitor
 from master.interface import Authenticator, Handlers, User
-from master.rest.summaries import applications, cluster, stakes, volumes
+from master.rest.summaries import applications, cluster, deploys, stakes, volumes
 from master.rest.summaries.reader import Reader
 from master.rest.summaries.workloads import Workload
 
 _WORKLOADS = (DEPLOYMENTS, STATEFUL_SETS, DAEMON_SETS, CRON_JOBS, JOBS)
+_WITH_OWN_PARAMETERS: Mapping[str, Callable[[Reader, Mapping[str, str], datetime], Awaitable[object]]] = {
+    "deploys": deploys.answer,
+    "stakes": stakes.answer,
+}
 
 
 class SummaryHandler:
@@ -66,8 +71,8 @@ class SummaryHandler:
         """
         offload.set_tenant(user.name)
         reader = Reader(self._handlers, user)
-        if name == "stakes":
-            items = await stakes.answer(reader, query, self._clock.now())
+        if name in _WITH_OWN_PARAMETERS:
+            items = await _WITH_OWN_PARAMETERS[name](reader, query, self._clock.now())
             return msgspec.json.encode({"items": items, "unseen": reader.unseen})
         if name not in self._summaries:
             raise errors.no_such_path()

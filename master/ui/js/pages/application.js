@@ -1,5 +1,6 @@
-// One application: what is wrong with it, its services, volumes and recent changes, and the logs of all its pods.
+// One application: what is wrong with it, its services, volumes, deploys and recent changes, and the logs of all its pods.
 import { html, useEffect, useState } from "../../vendor/preact.js";
+import { Deploys } from "../about/deploys.js";
 import { Requests } from "../about/usage.js";
 import { Volumes } from "../about/volumes.js";
 import { useAllowed } from "../access.js";
@@ -59,6 +60,7 @@ function Known({ application, summary, volumes }) {
       <${Card} title="Services"><${ListsNote} lists=${lists} />
         <${Services} application=${application} workloads=${workloads} verdicts=${verdicts} use=${use} /><//>
       ${volumes.length > 0 && html`<${Card} title="Volumes"><${Volumes} namespace=${namespace} summary=${summary} volumes=${volumes} /><//>`}
+      ${kind === "Compose" && html`<${Deploys} namespace=${namespace} project=${name} version=${version} />`}
       ${workloads.length > 0 && html`<${Changes} objects=${workloads.map((row) => row.object).filter((object) => ROLLED.has(object.kind))} />`}`}`;
 }
 

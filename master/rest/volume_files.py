@@ -1,14 +1,14 @@
-"""`/kybern/v1/volumefiles`: has a claim's node list the files of a small volume, or write one of them."""
+"""`/kybern/v1/volumefiles`: has a claim's node list a small volume's files, write one, or take a fingerprint."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
 from kybern.api import errors, resources
-from kybern.api.helpers.backups.volume_files import NOT_BUILT_IN, UNUSED
+from kybern.api.helpers.backups.volume_files import FINGERPRINT, NOT_BUILT_IN, UNUSED
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.syntax import names
 from kybern.api.types import Node, decode
@@ -30,6 +30,15 @@ class _Listing(msgspec.Struct, forbid_unknown_fields=True):
 
     def step(self, _data: bytes) -> pb.VolumeRequest:
         return pb.VolumeRequest(step=pb.VolumeRequest.LIST_FILES)
+
+
+class _Fingerprinting(_Listing):
+    """The parameters of a GET that asks for the fingerprint."""
+
+    fingerprint: Literal["true"]
+
+    def step(self, _data: bytes) -> pb.VolumeRequest:
+        return pb.VolumeRequest(step=pb.VolumeRequest.FINGERPRINT)
 
 
 class _Writing(_Listing):
@@ -65,11 +74,12 @@ class VolumeFileHandler:
         self._dialer = dialer
 
     async def handle(self, user: User, method: str, query: Mapping[str, str], data: bytes) -> bytes:
-        """The digests by path for GET, as JSON; none for PUT. Raises StatusError."""
+        """The digests by path or the fingerprint for GET, as JSON; none for PUT. Raises StatusError."""
         from master.controllers.backups import agents  # noqa: PLC0415
 
+        reading = _Fingerprinting if FINGERPRINT in query else _Listing
         try:
-            asked = msgspec.convert(dict(query), _Writing if method == "PUT" else _Listing, strict=False)
+            asked = msgspec.convert(dict(query), _Writing if method == "PUT" else reading, strict=False)
         except (msgspec.ValidationError, UnicodeError) as error:
             raise errors.bad_request(f"the parameters are not valid: {error}") from error
         if names.label(asked.namespace) or names.subdomain(asked.claim):
@@ -79,7 +89,15 @@ class VolumeFileHandler:
         node, directory = await locate(self._client, asked.namespace, asked.claim)
         step = asked.step(data)
         step.directory.CopyFrom(directory)
-        return msgspec.json.encode(dict((await agents.over_grpc(self._dialer)(node, step)).files))
+        ask = agents.over_grpc(self._dialer)
+        if not isinstance(asked, _Fingerprinting):
+            return msgspec.json.encode(dict((await ask(node, step)).files))
+        try:
+            fingerprint = (await ask(node, step)).fingerprint
+        except errors.StatusError:
+            # A command would repeat a failed request for minutes, although it can deploy without the answer.
+            fingerprint = ""
+        return msgspec.json.encode({FINGERPRINT: fingerprint})
 
 
 async def locate(client: Client, namespace: str, name: str) -> tuple[Node, pb.VolumeDirectory]:

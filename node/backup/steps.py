@@ -29,7 +29,7 @@ from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.volume_steps import Send
 from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
-from node.backup import STATE, cache, contents, directories, single_files
+from node.backup import STATE, cache, contents, directories, fingerprints, single_files
 from node.backup.imports import Imports
 from node.backup.kept_imports import KeptImports, Owner
 from node.backup.packing import Packer
@@ -87,7 +87,7 @@ class VolumeSteps:
             step.INSPECT: self._inspect, step.BACK_UP: self._back_up, step.RESTORE: self._restore,
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
             step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
-            step.LIST_FILES: self._list_files, step.WRITE_FILE: self._write_file,
+            step.LIST_FILES: self._list_files, step.WRITE_FILE: self._write_file, step.FINGERPRINT: self._fingerprint,
         }  # fmt: skip
         self._trash_steps = trash = TrashSteps(keeper) if keeper else None
         if trash is not None:
@@ -291,6 +291,10 @@ class VolumeSteps:
     async def _list_files(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
         """Return the path and the digest of each file in a small volume."""
         return pb.VolumeResponse(files=await self._within(request, single_files.digests, writable=False))
+
+    async def _fingerprint(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Return a text that changes whenever a volume's files do."""
+        return pb.VolumeResponse(fingerprint=await self._within(request, fingerprints.fingerprint, writable=False))
 
     async def _write_file(self, request: pb.VolumeRequest) -> None:
         """Write one piece of an uploaded file into a volume."""

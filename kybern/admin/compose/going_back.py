@@ -19,7 +19,8 @@ from kybern.admin.compose.drafting import container_data
 from kybern.admin.compose.images import pinning, registry_images
 from kybern.admin.compose.images.inspection import Inspector
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.plans import failure, guards
+from kybern.admin.compose.operations.fingerprints import DataChangedError, read_fingerprints
+from kybern.admin.compose.plans import failure, guards, untouched
 from kybern.admin.compose.plans.rollback import choose_target, is_restored, plan_rollback
 from kybern.admin.compose.session import Session
 from kybern.api.errors import StatusError
@@ -27,8 +28,8 @@ from kybern.api.types import Pod
 from kybern.errors import UserError
 
 
-async def roll_back(session: Session, options: ApplyOptions) -> None:
-    """Return to an earlier apply. Raises UserError and StatusError."""
+async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Proof | None = None) -> None:
+    """Return to an earlier apply; with a `proof`, only if that holds. Raises UserError and StatusError."""
     client = session.client
     inspector = Inspector(client, options.timeout, session.progress)
     state, _ = await asyncio.gather(read_state(client), inspector.read_nodes())
@@ -51,7 +52,7 @@ async def roll_back(session: Session, options: ApplyOptions) -> None:
             await _pull_images(inspector, goal)
         backups = await data_backups.find(client, target.entry.backups.claims, session.line)
         await data_backups.check_others(client, backups, session.line)
-    plan = plan_rollback(goal, seen, target, backups, session.next_number(state))
+    plan = plan_rollback(goal, seen, target, backups, session.next_number(state), proof)
     session.notes(plan.notes)
     await session.execute(plan, state)
 
@@ -62,10 +63,14 @@ async def after_failure(session: Session, goal: Goal, error: RolloutError, *, is
     history = state.history
     if history.previous.revision is None or history.current.has(history.previous.revision):
         return ""
+    proof = None
     if not history.current.has_succeeded:
         pods = [msgspec.convert(document, Pod) for document in await session.client.labelled("Pod")]
         if touched := failure.touched_data(goal, state, pods):
-            return failure.ways_back(touched, history)
+            proof = untouched.proof_for(goal, state, pods, session.fingerprints) if is_asked else None
+            # The rollback compares again. This first look keeps it from stopping services in vain.
+            if proof is None or await read_fingerprints(session.client, proof.fingerprints) != proof.fingerprints:
+                return failure.ways_back(touched, history)
     if history.current.has_succeeded or not is_asked:
         return "--rollback returns to the previous apply"
     session.line(f"{error}: going back to the previous apply")
@@ -73,8 +78,11 @@ async def after_failure(session: Session, goal: Goal, error: RolloutError, *, is
     options = ApplyOptions(force=asked.force, timeout=asked.timeout, wait=True, like_up=asked.like_up, backup=False)
     session.command, session.commit = options.command(is_rollback=True), ""
     try:
-        await roll_back(session, options)
+        await roll_back(session, options, proof)
     except (UserError, StatusError) as second:
+        if proof is not None and isinstance(second, DataChangedError):
+            stopped = "".join(f"{name} stays stopped; " for _, name in proof.to_stop)
+            return stopped + failure.ways_back(sorted(proof.fingerprints), history)
         return f"going back has failed too ({second}), and --rollback tries it again"
     return "the project is back at the previous apply"
 

@@ -52,6 +52,8 @@ class Session:
         self.command = command
         # As `Deploy.commit`.
         self.commit = ""
+        # As `Context.fingerprints`.
+        self.fingerprints: dict[str, str] = {}
         self._output = output
         self._timeout = timeout
         self._dry_run = dry_run
@@ -106,7 +108,7 @@ class Session:
                 self.line(line)
             return
         await self._begin(plan, state)
-        context = Context(self.client, self, self._timeout, self.uploads, state.history)
+        context = Context(self.client, self, self._timeout, self.uploads, state.history, fingerprints=self.fingerprints)
         gave_way = False
         try:
             for operation in plan.operations:

@@ -22,6 +22,7 @@ from kybern.admin.compose.operations.records import NoteBackups, Return, SetPhas
 from kybern.admin.compose.plans import guards, lifecycle, way_back
 from kybern.admin.compose.plans.objects import change_objects, last_wait, remove_unused_copies
 from kybern.admin.compose.plans.sequence import Operations
+from kybern.admin.compose.plans.untouched import Proof
 from kybern.admin.compose.plans.up import copy_data, image_changes, record_of
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.deploys import Journal
@@ -78,14 +79,19 @@ def is_restored(state: State, target: Target) -> bool:
     return target.entry.backups.phase == "restored" and is_quiet
 
 
-def plan_rollback(goal: Goal, seen: Observed, target: Target, backups: Mapping[str, Backup], number: int) -> Plan:
+def plan_rollback(
+    goal: Goal, seen: Observed, target: Target, backups: Mapping[str, Backup], number: int, proof: Proof | None = None
+) -> Plan:
     """The plan of the deploy with this number. `backups` are those to restore. Raises BlockedError."""
     state, options = goal.state, goal.options
     demands = guards.check(goal, seen)
     operations = Operations(state)
     noted = target.entry.backups
     names = several(sorted(noted.claims))
-    if backups:
+    if proof is not None:
+        operations.add(*proof.operations(state))
+        demands.stopped = {name_of(each.workload) for each in operations.all if isinstance(each, Stop)}
+    elif backups:
         demands.stopped = _restore(operations, state, target, backups)
     elif options.restore:
         operations.tell(f"The data in {names} has been restored already, and stays as it is.")

@@ -23,7 +23,7 @@ from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.data import Fill, NoteFiles, SendFiles
 from kybern.admin.compose.operations.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
-from kybern.admin.compose.plans import guards, way_back
+from kybern.admin.compose.plans import guards, untouched, way_back
 from kybern.admin.compose.plans.guards import Demands
 from kybern.admin.compose.plans.objects import change_objects, last_wait, remove_unused_copies
 from kybern.admin.compose.plans.sequence import Operations
@@ -51,6 +51,9 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     rules = max(record.rules, older_versions.rules_needed(left, record) if draft.converts_anew(left) else 0)
     record = structs.replace(record, rules=rules, run_images=record.run_images | tools)
     record = copy_data(operations, goal, seen, record)
+    watched = going_back_by_themselves(draft.project, goal.options)
+    if (goal.options.atomic or watched) and not scope.idle:
+        operations.add(*untouched.before_update(goal, updated, operations.history))
 
     # Between `down` and `up`, the way back must stay that to the whole project. Nor does a `run` finish an apply.
     is_recorded = not (scope.idle and (state.history.current.is_down or operations.history.unfinished))
@@ -60,7 +63,6 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
             operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
     operations.add(*change_objects(goal, seen, demands, operations.history.previous))
     operations.store("the services have them now", record)
-    watched = going_back_by_themselves(draft.project, goal.options)
     # The command that has changed them may have been cut off before it could go back.
     at_stake = watched if state.history.unfinished and not scope.idle else watched & demands.changed_workloads
     may_go_back = goal.options.atomic or bool(at_stake)

@@ -7,7 +7,7 @@ import msgspec
 
 from kybern.api import errors, resources
 from kybern.api.defaults import apply_defaults
-from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.backups import volume_backups, volume_files, volume_transfers
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.client.fake import _merge
@@ -70,6 +70,9 @@ class Rest(ObjectsClient):
             return await self._backups.list(_ADMINISTRATOR, query)
         if path == volume_transfers.IMPORT_PATH:
             return await self._imports.receive(_ADMINISTRATOR, query, body or b"")
+        if path == volume_files.FILES_PATH and volume_files.FINGERPRINT in query:
+            # A node would judge by real file times, which a seed does not repeat.
+            return msgspec.json.encode({volume_files.FINGERPRINT: ""})
         if path.endswith("/selfsubjectaccessreviews"):
             return b'{"status": {"allowed": true}}'
         if path in _DISCOVERY:

@@ -20,9 +20,10 @@ from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.operations.base import Tell
 from kybern.admin.compose.operations.data import BackUp
+from kybern.admin.compose.operations.fingerprints import TakeFingerprints
 from kybern.admin.compose.operations.objects import Apply, Delete
 from kybern.admin.compose.operations.records import HistoryChange, StoreRecord
-from kybern.admin.compose.plans import failure
+from kybern.admin.compose.plans import failure, untouched
 from kybern.admin.compose.plans.down import DownOptions, plan_down, plan_removal
 from kybern.admin.compose.plans.lifecycle import plan_restart
 from kybern.admin.compose.plans.up import plan_up
@@ -146,6 +147,38 @@ def test_an_image_that_has_run_may_have_migrated_what_it_depends_on(shop, images
     status = {"containerStatuses": [{"name": "web", "restartCount": restarts}]}
     pod = msgspec.convert(shop.owned["Deployment", "web"]["spec"]["template"] | {"status": status}, Pod)
     assert failure.touched_data(shop.goal, shop.state, [pod]) == touched
+
+
+def site(version, **fields):
+    return {"image": f"web:{version}", "volumes": ["y:/uploads"], **fields}
+
+
+def fingerprinted(shop, **services):
+    operations = shop.plan(services, atomic=True).operations
+    shop.store(operations[:-1])
+    return [claim for each in operations if isinstance(each, TakeFingerprints) for claim in each.claims]
+
+
+@pytest.mark.parametrize(
+    ("fields", "claims"), [({}, ["y"]), ({"depends_on": ["db"]}, []), ({"volumes": ["x:/shared"]}, [])]
+)
+def test_fingerprints_are_for_a_first_attempt_and_claims_without_other_writers(shop, fields, claims):
+    shop.up(db=DB, web=site(1, **fields))
+    assert fingerprinted(shop, db=DB, web=site(2, **fields)) == claims
+    assert not fingerprinted(shop, db=DB, web=site(3, **fields))
+
+
+@pytest.mark.parametrize(("versions", "stopped"), [("22", ["web"]), ("112", []), ("12", None)])
+def test_the_proof_stops_new_pods_and_never_an_old_one(shop, versions, stopped):
+    shop.up(web=site(1, scale=2))
+    templates = {"1": shop.state.workloads[0]["spec"]["template"]}
+    fingerprinted(shop, web=site(2, scale=2))
+    templates["2"] = shop.state.workloads[0]["spec"]["template"]
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    pods = [msgspec.convert(templates[version] | {"status": status}, Pod) for version in versions]
+    proof = untouched.proof_for(shop.goal, shop.state, pods, {"y": "before"})
+    assert (proof and [name for _, name in proof.to_stop]) == stopped
+    assert untouched.proof_for(shop.goal, shop.state, pods, {}) is None
 
 
 @pytest.mark.parametrize("is_whole", [True, False])

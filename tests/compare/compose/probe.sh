@@ -22,7 +22,10 @@ if [ "$1" = reach ]; then
     fact resolver $(timeout 3 nslookup -type=a "$NAME." 127.0.0.11 | grep -m1 -o '^Name')
     # Whether the first service's name has an address that is not the service's own.
     if own=$(timeout 3 wget -qO- "http://$1/cgi-bin/addresses") && [ -n "$own" ]; then
-        timeout 3 nslookup -type=a "${1%:*}." 127.0.0.11 | grep -qwF "$own" || fact two-addresses yes
+        # A lookup that gets no answer in time says nothing about the address.
+        if answer=$(timeout 3 nslookup -type=a "${1%:*}." 127.0.0.11); then
+            echo "$answer" | grep -qwF "$own" || fact two-addresses yes
+        fi
     fi
     fact hook $(cat /dev/shm/hook)
     wait

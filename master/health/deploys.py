@@ -47,12 +47,13 @@ def unfinished(entry: Entry) -> Unfinished | None:
 def _finding(deploy: Deploy, project: str, namespace: str) -> Finding:
     command, user = deploy.command, printable(sentence(deploy.user, 80))
     cause = f"`{command.verb}` by {user} was cut off, so the Compose project {project} may be half changed."
-    text = "Finish it"
+    is_harmless = {"--volumes", "--with-data"}.isdisjoint(command.arguments)
+    text = "Finish it" if is_harmless else "It gives up data. If that is still wanted, finish it"
     if command.has_file:
         text += " in the project's folder, with the same -f, --profile and --env-file options"
     words = command.words(argument(project), argument(namespace))
     # A part of a command would do something else than the whole.
-    fits = len(str(command)) <= _MAX_COMMAND_LENGTH
+    fits = len(str(command)) <= _MAX_COMMAND_LENGTH and command.has_known_options
     step = Next(text, command_line(*words)) if fits else Next("Type the same command again")
     about = Ref("ConfigMap", deploys.name_for(project), namespace)
     return Finding(reasons.DEPLOY_CUT_OFF, cause, step, about, severity=Severity.WARNING)

@@ -23,6 +23,13 @@ ROLE = "journal"
 MAX_DEPLOYS = 30
 # The seconds after which a lock that is not renewed has expired.
 LOCK_SECONDS = 20.0
+# All that `Command.arguments` may have. Others, such as -n and --context, would lead to another project.
+_OPTIONS = frozenset({
+    "-d", "--all-data", "--atomic", "--build", "--copy-again", "--force-conflicts", "--host-folders-on", "--https",
+    "--leave-behind", "--mount", "--no-backup", "--no-build", "--no-data", "--no-deps", "--no-recreate",
+    "--no-route-labels", "--no-start", "--remove-orphans", "--rename", "--rollback", "--route-labels", "--scale",
+    "--set-aside", "--share", "--skip-mount", "--stop", "--to", "--volume-size", "--volumes", "--with-data",
+})  # fmt: skip
 
 
 class Result(StrEnum):
@@ -49,8 +56,13 @@ class Command(Frozen, omit_defaults=True):
     def __str__(self) -> str:
         return " ".join((self.verb, *self.arguments))
 
+    @property
+    def has_known_options(self) -> bool:
+        """Whether it may be shown as a command to paste. A tenant can write it, and an administrator may read it."""
+        return all(word.partition("=")[0] in _OPTIONS for word in self.arguments if word.startswith("-"))
+
     def words(self, project: str, namespace: str) -> list[str]:
-        """The whole command line. No argument after a verb selects a project, so a forged one reaches no other."""
+        """The whole command line. See `has_known_options`."""
         words = ["kybern", "compose", "-p", project]
         if namespace != project:
             words += ["-n", namespace]
@@ -142,12 +154,16 @@ class Journal(Frozen):
     def unfinished(self) -> Deploy | None:
         """The last deploy that was cut off, unless a later one has taken its place."""
         later: list[Command] = []
+        is_started = False
         for deploy in reversed(self.deploys):
-            if deploy.result is Result.CUT_OFF and deploy.command not in later:
+            # Whoever has started all services again has called a stop off, and a restore would cost their new rows.
+            stops = deploy.command.verb in ("stop", "restart") or "--with-data" in deploy.command.arguments
+            if deploy.result is Result.CUT_OFF and deploy.command not in later and not (stops and is_started):
                 return deploy
             if deploy.command.is_whole:
                 return None
             later.append(deploy.command)
+            is_started |= str(deploy.command) == "start" and deploy.result is Result.SUCCEEDED
         return None
 
     def with_deploy(self, deploy: Deploy) -> Journal:

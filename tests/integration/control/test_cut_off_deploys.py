@@ -56,3 +56,14 @@ async def test_a_forged_journal_stays_text_and_a_damaged_one_hides_nothing():
         assert len(quoted.cause) < 300
         assert not long.next.command
         assert not (await cluster.monitor.report(TENANT)).findings
+
+
+@pytest.mark.parametrize("words", [(), ("-n", "victim"), ("-nvictim",), ("--namespace=victim",), ("--context=other",)])
+@virtual
+async def test_the_named_command_stays_in_its_namespace_and_says_that_it_deletes(words):
+    async with checked() as cluster:
+        deploy = Deploy(1, cluster.world.clock.now(), "anna", Command("down", ("--volumes", *words)), Result.CUT_OFF)
+        await cluster.client.create(CONFIG_MAPS, config_map(Journal(None, (deploy,)).data), NAMESPACE)
+        await asyncio.sleep(4)
+        (finding,) = await cluster.monitor.findings()
+        assert (bool(finding.next.command), "gives up data" in finding.next.text) == (not words, not words)

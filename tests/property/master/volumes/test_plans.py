@@ -174,6 +174,7 @@ def play(seed, folder, fault=""):
 async def finish(owner, line, connection):
     """Type what the finding names. Without one, the command has done nothing or all."""
     if cut_off := (await read_journal(owner.client))[0].abandoned().unfinished:
+        assert cut_off.command.has_known_options
         await owner.type(" ".join(cut_off.command.words(PROJECT, PROJECT)[2:]))
         assert not (await read_journal(owner.client))[0].abandoned().unfinished
     elif "--rollback" not in line or not connection.executed:

@@ -28,6 +28,11 @@ def is_transient(error: StatusError) -> bool:
     return error.code >= 500 or error.code == 429
 
 
+def is_store_full(error: StatusError) -> bool:
+    """Whether a request has failed because nothing can be added until somebody makes room."""
+    return any(cause.reason == "StoreFull" for cause in error.causes)
+
+
 async def retried(
     call: Callable[[], Awaitable[T]],
     report: Report = lambda _: None,
@@ -82,7 +87,10 @@ class RetryingClient(ObjectsClient):
         patience = API_TIMEOUT if self._is_reachable and is_about_objects else _BRIEF
         try:
             answer = await retried(
-                lambda: self._api.ask(method, path, query, body, media_type, seconds), self._report, patience
+                lambda: self._api.ask(method, path, query, body, media_type, seconds),
+                self._report,
+                patience,
+                when=lambda error: is_transient(error) and not is_store_full(error),
             )
         except StatusError as error:
             if is_about_objects and is_transient(error):

@@ -16,6 +16,7 @@ from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.ownership import ROLE, field_manager
 from kybern.admin.reporting import Notice, Report
+from kybern.admin.retrying import is_store_full
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import deploys
@@ -65,7 +66,7 @@ class Lock:
         return self.journal.holder is not None and self.journal.holder.id == self.holder.id
 
     async def acquire(self) -> bool:
-        """Wait for the lock, and take it. Returns False without a namespace, or without the right to write it."""
+        """Wait for the lock, and take it. Returns False without a namespace, the right, or the room for it."""
         # A lock that this command had may have gone with a namespace that was being deleted.
         await self.release()
         self.holder, self.refusal = replace(self.holder, user=await _user_name(self._client)), ""
@@ -87,9 +88,11 @@ class Lock:
         try:
             await waiting.until(take, self._client.watching(("ConfigMap", self._name)), every=1)
         except StatusError as error:
-            if error.reason not in (Reason.NOT_FOUND, Reason.FORBIDDEN):
+            # `down` is how one makes room in a full store.
+            if error.reason == Reason.FORBIDDEN or is_store_full(error):
+                self.refusal = error.message
+            elif error.reason != Reason.NOT_FOUND:
                 raise
-            self.refusal = error.message if error.reason == Reason.FORBIDDEN else ""
         else:
             self._renewing = asyncio.create_task(self._keep_renewing())
         return self.is_held

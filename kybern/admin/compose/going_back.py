@@ -8,7 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from kybern.admin.compose.applying import data_backups
-from kybern.admin.compose.applying.observing import Goal, observe
+from kybern.admin.compose.applying.observing import Goal, has_recovered, observe
 from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, format_name, images_of
@@ -43,6 +43,9 @@ async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Pr
     converted = container_data.protect(converted, state, force=options.force, uninspected=weight)
     goal = Goal(converted, state, state.mounted(), options, unwanted=state.last_manifests)
     seen = await observe(client, goal)
+    # The return to the previous apply undoes the last one. Any other is an update, which must not skip it.
+    if not target.slot:
+        seen = replace(seen, has_recovered=await has_recovered(client, state))
     backups = {}
     if options.restore:
         seen = replace(seen, facts=stopping.without(seen.facts, await stopping.one_offs(client)))

@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
-import sys
 from pathlib import Path
 
 import pytest
 
-import kybern
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.cluster.rollout import pending
+from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.cli.util.compose_project import user_errors
 from tests.integration.control.compose_shop import Shop, open_shop
-from tests.lab.machines.earlier import export
+from tests.integration.releases.clients import OLDER, UP, client_of, type_as
 
 pytestmark = pytest.mark.slow
 
@@ -71,24 +68,11 @@ secrets: {token: {file: token}}
 FILES = {"db.env": "LANG=C\n", "db.conf": "port=1\n", "token": "t", "site/index.html": "hello", "compose.yaml": FILE}
 
 
-async def apply_as(release: Path, shop: Shop) -> tuple[int | None, str]:
-    arguments = ["apply", "--compose", str(shop.folder / "compose.yaml"), "--kubeconfig", str(shop.kubeconfig)]
-    process = await asyncio.create_subprocess_exec(
-        str(Path(sys.executable).with_name("kybern")),
-        *arguments,
-        env={**os.environ, "PYTHONPATH": str(release), "PYTHONSAFEPATH": "1"},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output, _ = await process.communicate()
-    return process.returncode, " ".join(output.decode().split())
-
-
-async def up(shop: Shop) -> None:
+async def up(shop: Shop, *, like_up: bool = True) -> None:
     shop.said = ""
     with user_errors():
         project = load(LoadOptions([shop.folder / "compose.yaml"]))
-        await Applier(shop.client, ApplyOptions(like_up=True), shop).apply(project, ConvertOptions())
+        await Applier(shop.client, ApplyOptions(like_up=like_up), shop).apply(project, ConvertOptions())
 
 
 async def what_runs(shop: Shop) -> dict[str, object]:
@@ -97,35 +81,42 @@ async def what_runs(shop: Shop) -> dict[str, object]:
     return {each["metadata"]["name"]: (each["metadata"]["uid"], each["spec"]["template"]) for each in workloads}
 
 
-# The last one is no release. It has the rules from just before the project began to record them.
-@pytest.mark.parametrize("commit", ["603144f2", "fe3da8da", "6c783d3c"])
+# 6c783d3c is no release. It has the rules from just before the project began to record them.
+@pytest.mark.parametrize(
+    ("commit", "verb", "like_up"),
+    [
+        *((commit, OLDER, True) for commit in ("603144f2", "fe3da8da", "6c783d3c", "a597210c")),
+        ("392f42b6", OLDER, False),
+        ("392f42b6", UP, True),
+    ],
+)
 async def test_an_unchanged_project_stays_as_it_runs(
-    commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    commit: str, verb: str, like_up: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (release := tmp_path / "release").mkdir()
-    export(commit, release)
-    shutil.copytree(Path(kybern.__file__).parent / "pb", release / "kybern" / "pb", dirs_exist_ok=True)
+    release = client_of(commit, tmp_path)
     (tmp_path / "site").mkdir()
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)
     async with open_shop(tmp_path, monkeypatch) as shop:
-        code, said = await apply_as(release, shop)
+        code, said = await type_as(release, shop, verb)
         assert code == 0, said
         while any(map(pending, await shop.client.labelled("Job"))):  # noqa: ASYNC110
             await asyncio.sleep(0.2)
         before = await what_runs(shop)
         assert len(before) == 9
         for _ in range(2):
-            await up(shop)
+            await up(shop, like_up=like_up)
             assert await what_runs(shop) == before, shop.said
             assert "started again" not in shop.said
+            # An entry of its own would push the release's way back out of the history.
+            assert (await read_state(shop.client)).history.previous.revision is None, shop.said
 
         (tmp_path / "db.env").write_text("LANG=de\n")
-        await up(shop)
+        await up(shop, like_up=like_up)
         after = await what_runs(shop)
         assert [service for service in before if after[service] != before[service]] == ["db"], shop.said
-        # The first release reads no record.
-        if commit != "603144f2":
-            code, said = await apply_as(release, shop)
+        # The first release reads no record, and 0.4.0 converts this service in the same way.
+        if commit in ("fe3da8da", "6c783d3c"):
+            code, said = await type_as(release, shop, verb)
             assert (code, "a newer kybern has applied the project" in said) == (1, True), said
             assert await what_runs(shop) == after

@@ -139,6 +139,9 @@ async def has_recovered(client: ProjectClient, state: State) -> bool:
     """
     if (revision := state.history.unfinished) is None:
         return False
+    previous = state.history.previous.revision
+    # With new images, a wrong no would cost rows. So an edit by hand counts only against an apply that has none.
+    is_edit = previous is not None and not other_images(revision.documents, previous)
     for document in revision.documents:
         present = state.owned.get(name_of(document))
         if present is None or other_images([present], revision):
@@ -146,7 +149,11 @@ async def has_recovered(client: ProjectClient, state: State) -> bool:
         if stopping.is_stopped(present) and not stopping.is_stopped(document):
             return False
         # An apply that was cut off may have left the old service, which is healthy too.
-        if not is_part(document["spec"]["template"]["metadata"], present["spec"]["template"]["metadata"]):
+        wanted, stored = document["spec"]["template"], present["spec"]["template"]
+        if not is_part(wanted["metadata"], stored["metadata"]):
+            return False
+        before = (each["spec"]["template"] for each in state.history.previous.workloads if is_edit)
+        if not is_part(wanted, stored) and any(is_part(template, stored) for template in before):
             return False
     try:
         names = list(map(name_of, revision.documents))

@@ -39,7 +39,7 @@ class Backups(msgspec.Struct, frozen=True, omit_defaults=True):
     # Their ids, by claim.
     claims: dict[str, str] = {}
     # `used`: a one-off command may have run a newer image on the claims since.
-    # `returned`: a rollback has come back to the revision without them.
+    # `returned`: a rollback has come back to the revision without them, or has begun to leave it.
     # `restored`: the claims have got them back, and no newer image has run since.
     phase: Phase = ""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -25,6 +26,8 @@ class BackUp(Operation):
 
     claims: Sequence[str]
     is_required: bool
+    # Whether a repair waits for it, so that it is given up after the limit of a wait.
+    is_urgent: bool = False
     effect = Effect.RECORD
 
     def describe(self) -> str:
@@ -32,9 +35,16 @@ class BackUp(Operation):
 
     async def run(self, context: Context) -> None:
         names, report = several(self.claims), context.output.line
+        if self.is_urgent:
+            context.output.progress(f"backing up {names}, which --no-backup skips")
         try:
-            context.backups |= await data_backups.back_up(context.client, self.claims, context.timeout, report)
+            async with asyncio.timeout(context.timeout if self.is_urgent else None):
+                context.backups |= await data_backups.back_up(context.client, self.claims, context.timeout, report)
             return
+        except TimeoutError:
+            if self.is_required:
+                raise
+            cause = f"its backup has not ended after {context.timeout:g} s"
         except BackupFailedError as error:
             if self.is_required and not error.is_impossible:
                 raise

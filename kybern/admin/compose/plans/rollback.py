@@ -85,7 +85,7 @@ def plan_rollback(
     """The plan of the deploy with this number. `backups` are those to restore. Raises BlockedError."""
     state, options = goal.state, goal.options
     demands = guards.check(goal, seen)
-    operations = Operations(state)
+    operations = Operations(state, has_recovered=seen.has_recovered)
     noted = target.entry.backups
     names = several(sorted(noted.claims))
     if proof is not None:
@@ -103,9 +103,11 @@ def plan_rollback(
 
     entry = target.entry.in_phase("restored" if options.restore or noted.phase == "restored" else "returned")
     keeps_images = versions_of(entry.workloads) == versions_of(state.history.current.workloads)
-    way = state.history.current.way_back if keeps_images else ""
+    way = state.history.current.way_back if keeps_images or entry.way_back == state.history.current.way_back else ""
     entry = replace(entry, number=entry.number or number, way_back=way)
-    returning = Return("for a further --rollback", entry, keeps_backups=_is_update(goal, target))
+    returning = Return(
+        "for a further --rollback", entry, keeps_backups=_is_update(goal, target, operations.history.current)
+    )
     stays = state.history.current.has(target.revision)
     final = operations.history if stays else returning.after(operations.history)
     operations.add(*change_objects(goal, seen, demands, final.previous))
@@ -140,9 +142,8 @@ def _restore(operations: Operations, state: State, target: Target, backups: Mapp
     return {name_of(each.workload) for each in stops if isinstance(each, Stop)}
 
 
-def _is_update(goal: Goal, target: Target) -> bool:
+def _is_update(goal: Goal, target: Target, current: Entry) -> bool:
     """Whether a rollback brings images to data that fits the present ones, and so needs a way back of its own."""
-    current = goal.state.history.current
     if goal.options.restore or not goal.options.backup or target.entry.backups.claims or not current.has_succeeded:
         return False
     has_other_images = versions_of(current.workloads) != versions_of(target.entry.workloads)
@@ -154,11 +155,18 @@ def _back_up(operations: Operations, goal: Goal, target: Target) -> None:
     before = goal.state.record.last_images | versions_of(goal.state.workloads)
     services = [name for name, image in versions_of(target.revision.documents).items() if before.get(name) != image]
     if goal.options.backup:
-        operations.add(*way_back.back_up(goal.converted, services, goal.state, is_required=False))
-    if _is_update(goal, target):
+        operations.add(*way_back.back_up(goal.converted, services, goal.state, is_required=False, is_urgent=True))
+    if _is_update(goal, target, operations.history.current):
         noted = goal.state.history.current.backups
-        kept = noted.claims if noted.phase in ("used", "returned") else {}
-        operations.add(NoteBackups("for --rollback --with-data", CURRENT, Backups(kept, "used")))
+        if noted.phase == "used" or way_back.has_left_current(goal.state):
+            kept = noted
+        elif noted.phase == "returned" and not goal.options.to:
+            kept = noted
+            operations.tell(f"--rollback --with-data takes {several(sorted(kept.claims))} back to before the update.")
+        else:
+            # If this rollback is given up, the project is as after a return, and the next update replaces the backups.
+            kept = Backups({}, "returned")
+        operations.add(NoteBackups("for --rollback --with-data", CURRENT, kept))
 
 
 def _pins_of(revision: Revision) -> dict[str, str]:

@@ -13,7 +13,8 @@ from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.applying.reach import newcomers, updated_services, versions_of
 from kybern.admin.compose.cluster.history import PREVIOUS, WAY_BACK
-from kybern.admin.compose.cluster.revisions import Revision
+from kybern.admin.compose.cluster.objects import POLICY, name_of
+from kybern.admin.compose.cluster.revisions import Revision, Stamp
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.definitions import fields_of
@@ -23,6 +24,7 @@ from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.data import Fill, NoteFiles, SendFiles
 from kybern.admin.compose.operations.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
+from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plans import guards, untouched, way_back
 from kybern.admin.compose.plans.guards import Demands
 from kybern.admin.compose.plans.objects import change_objects, last_wait, remove_unused_copies
@@ -39,7 +41,8 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     revision = Revision.of(replace(left, record=structs.replace(left.record, images=pins)))
     repeats = state.history.current.has(revision)
     operations = Operations(state, has_recovered=seen.has_recovered and not repeats)
-    amends = operations.history.current.has_succeeded and not _changes_services(goal, demands)
+    stamps = draft.stamps(left)
+    amends = operations.history.current.has_succeeded and not _changes_services(goal, demands, stamps)
 
     new = newcomers(draft, converted)
     updated = updated_services(draft, converted) | (new.keys() - scope.idle)
@@ -58,7 +61,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     # Between `down` and `up`, the way back must stay that to the whole project. Nor does a `run` finish an apply.
     is_recorded = not (scope.idle and (state.history.current.is_down or operations.history.unfinished))
     if is_recorded:
-        operations.note(Begin("for --rollback", revision, draft.stamps(left), number, amends, bool(updated)))
+        operations.note(Begin("for --rollback", revision, stamps, number, amends, bool(updated)))
         if not operations.history.current.packed:
             operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
     operations.add(*change_objects(goal, seen, demands, operations.history.previous))
@@ -75,11 +78,24 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     return Plan(operations.all, demands.notes, applied, image_changes(state, revision), is_verified=waits)
 
 
-def _changes_services(goal: Goal, demands: Demands) -> bool:
+def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp]) -> bool:
     """Whether the apply changes anything that a rollback would undo. For a `run`, only workloads count."""
     if goal.scope.idle:
         return bool(demands.changed_workloads)
-    return bool(goal.removals.outdated) or any(step.changes for step in demands.steps.values())
+    changed = {name for name, step in demands.steps.items() if step.changes}
+    current = goal.state.history.current
+    is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
+    # Legacy (0.4.0): newer rules change these objects of an unchanged file, which must not cost its way back.
+    if not current.number and not is_edited:
+        changed -= {name_of(each) for each in goal.converted.shared if _only_connects(each)}
+    return bool(goal.removals.outdated or changed)
+
+
+def _only_connects(document: Document) -> bool:
+    """Whether an object lets services find or reach each other, and publishes nothing."""
+    if document["kind"] == "Service":
+        return bool(document["spec"].get("type", "ClusterIP") == "ClusterIP")
+    return bool(document["kind"] == POLICY)
 
 
 def _protect_data(

@@ -31,6 +31,7 @@ def back_up(
     state: State,
     *,
     is_required: bool,
+    is_urgent: bool = False,
     done: Collection[str] = (),
 ) -> Iterator[Operation]:
     """Back up what these services' next images can change, unless that is `done`, and name what cannot be."""
@@ -38,13 +39,19 @@ def back_up(
     for name, why in reach.unprotected.items():
         yield Tell("", warning(f"the volume {name} is not backed up before the update: {why}"))
     if claims := [claim for claim in reach.claims if claim not in done]:
-        yield BackUp(f"another image for {several(sorted(services))}", claims, is_required)
+        yield BackUp(f"another image for {several(sorted(services))}", claims, is_required, is_urgent)
 
 
 def before_update(operations: Operations, draft: Draft, goal: Goal, updated: set[str]) -> None:
     """Back the data up, and note that for the last apply that has succeeded."""
     history, options = operations.history, goal.options
     base = history.entries[history.base]
+    covered = goal.scope.covered(goal.converted)
+    if base.revision is not None and has_left_current(goal.state) and not other_images(covered, base.revision):
+        # This undoes a rollback that has not ended, so the backups from before that stay the way back.
+        if options.backup:
+            operations.add(*back_up(goal.converted, updated, goal.state, is_required=False))
+        return
     kept = _kept_backups(history, goal.state)
     wanted = set(within_reach(goal.converted, updated, goal.state).claims)
     was_used = base.backups.phase == "used"
@@ -79,6 +86,14 @@ def before_edit(operations: Operations, state: State) -> None:
     has_backups = bool(history.previous.backups.claims) and history.data_source == PREVIOUS
     if history.current.has_succeeded and is_update and has_backups:
         operations.note(KeepWayBack("no image changes"))
+
+
+def has_left_current(state: State) -> bool:
+    """Whether a rollback has noted its backups and brought other images, and has then failed or was cut off."""
+    current = state.history.current
+    if current.revision is None or current.backups.phase != "returned":
+        return False
+    return bool(other_images(state.workloads, current.revision).intersection(images_of(current.workloads)))
 
 
 def _kept_backups(history: History, state: State) -> dict[str, str]:

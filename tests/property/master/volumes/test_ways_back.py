@@ -1,0 +1,144 @@
+"""Which backup `--rollback --with-data` takes after other rollbacks, and after commands that have not ended well."""
+
+import asyncio
+from unittest import mock
+
+import pytest
+
+from kybern.admin.compose.cluster.lock import read_journal
+from kybern.admin.compose.cluster.objects import images_of
+from kybern.admin.compose.cluster.rollout import RolloutError
+from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.operations.data import Restore
+from kybern.admin.compose.operations.objects import Apply
+from kybern.admin.compose.operations.pods import AwaitHealthy, RequireStopped
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from tests.property.master.volumes import scenario
+from tests.property.master.volumes.mixtures import COMPOSE
+from tests.property.master.volumes.test_plans import Killed, Owner, _folder  # noqa: F401 - a fixture
+
+
+def failing_at(operation, error):
+    return mock.patch.object(operation, "run", side_effect=error)
+
+
+async def deploy(owner, *versions):
+    for version in versions:
+        owner.edit(version)
+        await owner.type("up --wait")
+
+
+async def write(owner):
+    """All rows, after the services have written further ones."""
+    await asyncio.sleep(15)
+    for machine in owner.rig.machines.values():
+        owner.rig.commit_on(machine)
+    return owner.rows()
+
+
+async def image(owner):
+    return images_of((await read_state(owner.client)).workloads)["db"]
+
+
+@pytest.mark.parametrize("earlier", ["rollback", "timeout"])
+def test_the_way_back_from_a_numbered_rollback_is_from_just_before_it(tmp_path, earlier):
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2)
+        if earlier == "rollback":
+            await deploy(owner, 3, 4)
+            await owner.type("up --rollback --wait")
+        else:
+            with failing_at(AwaitHealthy, RolloutError("too slow", None, "")):
+                await deploy(owner, 3)
+        before = await write(owner)
+        await owner.type("up --rollback --to 1 --wait")
+        await owner.type("up --rollback --with-data --wait")
+        assert (before - owner.rows(), await image(owner)) == (set(), "postgres:3")
+
+    scenario.play(0, script, COMPOSE)
+
+
+@pytest.mark.parametrize("operation", [Apply, AwaitHealthy])
+@pytest.mark.parametrize("is_updated", [True, False])
+def test_a_rollback_that_was_given_up_is_the_way_back_only_until_the_next_image(tmp_path, operation, is_updated):
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2, 3)
+        before = await write(owner)
+        with failing_at(operation, RolloutError("too old", None, "")):
+            await owner.type("up --rollback --to 1 --wait")
+        await deploy(owner, 3)
+        if is_updated:
+            before = await write(owner)
+            await deploy(owner, 4)
+        await owner.type("up --rollback --with-data --wait")
+        assert (before - owner.rows(), await image(owner)) == (set(), "postgres:3")
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_the_rollback_of_an_added_service_keeps_the_way_back(tmp_path):
+    async def script(rig, _shop):
+        owner, file = Owner(rig, tmp_path), tmp_path / "compose.yaml"
+        await deploy(owner, 1, 2)
+        file.write_text(file.read_text().replace('"services": {', '"services": {"other": {"image": "other"}, '))
+        for line in ("up --wait", "up --rollback --wait", "up --rollback --with-data"):
+            await owner.type(line)
+        assert await image(owner) == "postgres:1"
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_an_edit_that_was_never_applied_is_no_way_back(tmp_path):
+    async def script(rig, _shop):
+        owner, file = Owner(rig, tmp_path), tmp_path / "compose.yaml"
+        await deploy(owner, 1)
+        file.write_text(file.read_text().replace('"restart"', '"command": "untried", "restart"'))
+        with failing_at(Apply, Killed):
+            await owner.type("up --wait")
+        await deploy(owner, 2)
+        await owner.type("up --rollback")
+        assert "untried" not in str((await read_state(owner.client)).workloads)
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_backup_that_hangs_does_not_hold_up_a_rollback(tmp_path):
+    async def hang(*_arguments, **_options):
+        await asyncio.Event().wait()
+
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2)
+        with mock.patch.object(VolumeRequests, "back_up", hang):
+            await asyncio.wait_for(owner.type("up --rollback --wait-timeout 10"), 100)
+        assert await image(owner) == "postgres:1"
+
+    scenario.play(0, script, COMPOSE)
+
+
+@pytest.mark.parametrize(("line", "operation"), [("stop", RequireStopped), ("up --rollback --with-data", Restore)])
+def test_nobody_is_told_to_finish_what_start_has_called_off(tmp_path, line, operation):
+    async def script(rig, _shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2)
+        with failing_at(operation, Killed):
+            await owner.type(line)
+        assert (await read_journal(owner.client))[0].unfinished
+        await owner.type("start")
+        assert not (await read_journal(owner.client))[0].unfinished
+
+    scenario.play(0, script, COMPOSE)
+
+
+def test_a_rollback_needs_no_backup_from_a_lost_node(tmp_path):
+    async def script(rig, shop):
+        owner = Owner(rig, tmp_path)
+        await deploy(owner, 1, 2)
+        await rig.power_off(next(name for name, machine in rig.machines.items() if machine.containers))
+        await owner.type("up --rollback")
+        assert await image(owner) == "postgres:1"
+        await shop.bring_all_back()
+
+    scenario.play(0, script, COMPOSE)

@@ -62,7 +62,7 @@ class Applier:
             except RolloutError as error:
                 is_asked = options.atomic or error.service in going_back_by_themselves(project, options)
                 if advice := await going_back.after_failure(session, goal, error, is_asked=is_asked):
-                    error.hint += f"; {advice}"
+                    error.hint = "; ".join(filter(None, (error.hint, advice)))
                 raise
             return goal.converted
 

@@ -87,6 +87,7 @@ async def after_failure(session: Session, goal: Goal, error: RolloutError, *, is
             stopped = "".join(f"{name} stays stopped; " for _, name in proof.to_stop)
             return stopped + failure.ways_back(sorted(proof.fingerprints), history)
         return f"going back has failed too ({second}), and --rollback tries it again"
+    error.forget_pods()
     return "the project is back at the previous apply"
 
 

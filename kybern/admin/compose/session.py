@@ -71,6 +71,10 @@ class Session:
     async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         if isinstance(error, RolloutError):
             await self._end(Result.FAILED)
+        journal = self.lock.journal
+        is_interrupted = isinstance(error, asyncio.CancelledError) and not self._dry_run
+        if is_interrupted and journal.abandoned().unfinished not in (None, journal.unfinished):
+            self.line(warning(f"{self.client.project} may be half changed; `kybern status` says how to finish"))
         with suppress(StatusError, TimeoutError):
             async with asyncio.timeout(_RELEASE_TIMEOUT):
                 await self.lock.release(forget=self._has_ended_project)

@@ -7,6 +7,7 @@ import copy
 import re
 import shlex
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
@@ -30,6 +31,7 @@ from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_labelled
+from kybern.api import quantity
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path
 
@@ -130,10 +132,18 @@ def _is_settled(document: Document, state: State) -> bool:
 def is_part(wanted: object, stored: object) -> bool:
     """Whether a stored value has all that a manifest asks for. The API adds defaults, and drops empty values."""
     if isinstance(wanted, dict) and isinstance(stored, dict):
-        return all(is_part(value, stored.get(key)) for key, value in wanted.items())
+        return all(is_part(_as_stored(key, value), stored.get(key)) for key, value in wanted.items())
     if isinstance(wanted, list) and isinstance(stored, list):
         return len(wanted) == len(stored) and all(map(is_part, wanted, stored))
     return wanted is None or wanted == stored or (not wanted and stored is None)
+
+
+def _as_stored(key: str, value: object) -> object:
+    """The API rewrites quantities, so that 1000m becomes 1."""
+    if key in ("limits", "requests") and isinstance(value, dict):
+        with suppress(ValueError):
+            return {name: quantity.canonical(amount) for name, amount in value.items()}
+    return value
 
 
 async def _step(client: ProjectClient, document: Document, state: State, *, force: bool) -> Step | str:

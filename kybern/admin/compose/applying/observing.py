@@ -153,7 +153,8 @@ async def has_recovered(client: ProjectClient, state: State) -> bool:
         if not is_part(wanted["metadata"], stored["metadata"]):
             return False
         before = (each["spec"]["template"] for each in state.history.previous.workloads if is_edit)
-        if not is_part(wanted, stored) and any(is_part(template, stored) for template in before):
+        # An edit that only removes a field is part of the old template too.
+        if any(is_part(old, stored) and not (is_part(wanted, stored) and is_part(old, wanted)) for old in before):
             return False
     try:
         names = list(map(name_of, revision.documents))

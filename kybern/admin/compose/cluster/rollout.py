@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
 
-from kybern import reasons
+from kybern import reasons, struct
 from kybern.admin import waiting
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, format_name, name_of
 from kybern.admin.compose.ownership import Document
@@ -16,7 +17,7 @@ from kybern.api.errors import StatusError
 from kybern.api.types import Pod
 from kybern.errors import UserError
 from kybern.explain.model import Explanation, State
-from kybern.findings import Finding
+from kybern.findings import Finding, Next
 
 _EXPLAIN_INTERVAL = 3.0
 # By a finding's reason, the seconds after which waiting longer is of no use. Many services crash a few times while
@@ -40,6 +41,15 @@ class RolloutError(UserError):
         super().__init__(message, hint)
         self.service = service
         self.finding = finding
+
+    def forget_pods(self) -> None:
+        """Take the failed pods out of the advice, once a rollback has removed them. Nodes keep their logs."""
+        self.hint = ""
+        if (finding := self.finding) is None or (about := finding.object) is None:
+            return
+        if finding.next.command.startswith(f"kubectl -n {about.namespace} logs "):
+            command = shlex.join(["kybern", "logs", str(about), "-n", about.namespace, "--since", "1h"])
+            self.finding = struct.replace(finding, next=Next(finding.next.text, command))
 
 
 def has_failed(workload: Document) -> bool:

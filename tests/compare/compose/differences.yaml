@@ -122,7 +122,7 @@
 - subject: Names with `network_mode` `host` or `none`
   compose: Such a service resolves no service's name, and its own name does not resolve.
   kybern: The names resolve. With `none`, the service still reaches no other pod.
-  line: '\.(\w+)\.reaches\.(p\d+_)?\1: "yes" != ""'
+  line: '\.(\w+)\.(reaches\.(p\d+_)?\1|sees\.own-name): "yes" != ""'
   service: '"network_mode": "none"'
 
 - subject: Names with `network_mode` `host` or `none`

@@ -135,7 +135,7 @@ def test_health_checks_come_early_after_a_start(tmp_path: Path, age: int, least:
     async def steps(node: Bench) -> None:
         start(node, {})
         node.prober.bad.add("main")
-        ask(node, {}, readinessProbe={"exec": {"command": ["true"]}, "periodSeconds": 120})
+        ask(node, {}, container(readinessProbe={"exec": {"command": ["true"]}, "periodSeconds": 120}))
         await node.running("p")
         await asyncio.sleep(age)
         node.prober.bad.clear()

@@ -15,7 +15,7 @@ from kybern.admin.compose.operations.pods import AwaitHealthy, RequireStopped
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.mixtures import COMPOSE
-from tests.property.master.volumes.test_plans import Killed, Owner, _folder  # noqa: F401 - a fixture
+from tests.property.master.volumes.typed_commands import Killed, Owner, _folder  # noqa: F401 - a fixture
 
 
 def failing_at(operation, error):

@@ -27,6 +27,9 @@ async def test_two_clients_share_one_way_back(
             if version:
                 db = f"{{image: 'db:{version}', restart: always, volumes: ['d:/d']}}"
                 (tmp_path / "compose.yaml").write_text(f"name: shop\nservices: {{db: {db}}}\nvolumes: {{d: }}")
+            # Nothing in this cluster answers the request for a backup.
+            if client == PRESENT or line == UP:
+                line += " --no-backup"
             code, said = await type_as(client, shop, line)
             assert code == 0, said
             return images_of((await read_state(shop.client)).workloads).get("db")

@@ -22,7 +22,7 @@ from kybern.admin.compose.operations.base import Tell
 from kybern.admin.compose.operations.data import BackUp
 from kybern.admin.compose.operations.fingerprints import TakeFingerprints
 from kybern.admin.compose.operations.objects import Apply, Delete
-from kybern.admin.compose.operations.records import HistoryChange, StoreRecord
+from kybern.admin.compose.operations.records import HistoryChange, NoteBackups, StoreRecord
 from kybern.admin.compose.plans import failure, untouched
 from kybern.admin.compose.plans.down import DownOptions, plan_down, plan_removal
 from kybern.admin.compose.plans.lifecycle import plan_restart
@@ -120,7 +120,11 @@ def test_an_update_and_its_repetition(shop):
 
 def test_a_new_service_with_a_new_image_gets_a_backup_of_what_it_depends_on(shop):
     shop.up(db=DB)
-    assert backed_up(shop.plan({"db": DB, "migrate": WEB})) == ["x"]
+    plan = shop.plan({"db": DB, "migrate": WEB})
+    assert backed_up(plan) == ["x"]
+    # It is an update, so its backup is required and becomes the way back.
+    backup, noting = plan.operations[:2]
+    assert (backup.is_required, type(noting)) == (True, NoteBackups)
     assert not backed_up(shop.plan({"db": DB, "other": {"image": "other"}}))
 
 

@@ -87,6 +87,7 @@ nav:
       - Restore a volume: restore.md
       - Undelete a volume: undelete.md
       - Export a volume: export.md
+      - Staging copy, rename, second disk: moving-data.md
       - Disaster recovery: recovery.md
   - Troubleshooting:
       - Why is it failing?: troubleshooting.md

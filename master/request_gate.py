@@ -63,7 +63,7 @@ FIELDS: Mapping[type[Record], Mapping[str, Rule]] = {
         claim=["id", "claim_uid", "overwrite"],
         # `init` replaces one repository. Only `take-over` makes the cluster the owner of an emptied destination.
         namespace=["action", "backup", "source", "group", "init"],
-        node=["node", "storage_class"],
+        node=["node", "storage_class", "to_class"],
         grant=["grant"],
     ),
     transfers.Hints: _rows(Who.TENANT, claim=["id"], node=["size", "node"]),
@@ -94,6 +94,7 @@ ANNOTATIONS: Mapping[str, Rule] = {
     ),
     # The controller concludes from the last backup whose the destination is, and `kybern backup run` from a result.
     **_rows(Who.ADMINISTRATOR, cluster=[volume_backups.LAST_BACKUP, volume_backups.UNFINISHED, transfers.RESULT]),
+    **_rows(Who.ADMINISTRATOR, claim=[transfers.MOVED_TO_CLASS]),
     **_rows(Who.SERVER, claim=[transfers.REQUEST_REVISION], node=[transfers.REQUEST_TENANT]),
 }  # fmt: skip
 

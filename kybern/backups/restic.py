@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import os
+import re
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -35,6 +36,7 @@ _INCOMPLETE = 3
 _NO_REPOSITORY = 10
 _LOCKED = 11
 _WRONG_PASSWORD = 12
+_BLOCK_BYTES = 4096
 _MAX_ERROR_LENGTH = 500
 _MAX_STDERR_BYTES = 4 << 20
 _MAX_STATUS_BYTES = 64 << 10
@@ -146,6 +148,8 @@ class _Message(msgspec.Struct):
     message: str = ""
     snapshot_id: str = ""
     item: str = ""
+    path: str = ""
+    size: int = 0
     total_files_processed: int = 0
     total_bytes_processed: int = 0
     total_bytes: int = 0
@@ -261,10 +265,12 @@ class Restic:
         return replace(saved, unreadable=unreadable)
 
     async def restore(
-        self, snapshot: str, target: Confinement, progress: Callable[[Progress], None] | None = None
+        self, snapshot: str, target: Confinement, progress: Callable[[Progress], None] | None = None, *, only: str = ""
     ) -> None:
-        """Write a snapshot's files below `target`, at their absolute paths. restic checks each part's hash."""
-        options = ("--json" if progress else "--quiet", "--sparse", f"--target={target.path}")
+        """Write a snapshot's files, or `only` one path, below `target` at their absolute paths. Hashes are checked."""
+        options = ["--json" if progress else "--quiet", "--sparse", f"--target={target.path}"]
+        # restic takes a pattern.
+        options += ["--include=" + re.sub(r"[\\*?\[\]]", r"\\\g<0>", only)] if only else []
         try:
             # Without a lock: a drill must not write, and the lock of a lost machine must not hold a restore up.
             await self.run("restore", *options, "--", snapshot, lock=False, inside=target, progress=progress)
@@ -272,6 +278,17 @@ class Restic:
             if any(words in str(error) for words in _DAMAGED):
                 raise BackupError(f"{error}; the backup may be damaged, which `kybern backup check` tells") from error
             raise
+
+    async def room_for(self, snapshot: str, path: str) -> int | None:
+        """The bytes that a file or folder of a snapshot takes at most, or None if the snapshot lacks it."""
+        # The list of a large folder would not fit into memory.
+        reading, writing = os.pipe()
+        room = asyncio.get_running_loop().run_in_executor(None, _room_in, reading, path)
+        try:
+            await self.run("ls", "--json", "--recursive", "--", snapshot, path, lock=False, stdout=writing)
+        finally:
+            os.close(writing)
+        return await room
 
     async def _checked(self, arguments: Sequence[str], timeout: float | None, options: Options) -> tuple[str, str]:
         """Run restic with a timeout, and return stdout and stderr. Raise BackupError unless restic succeeds."""
@@ -359,6 +376,13 @@ class Restic:
             words = ["-F", "/dev/null", "-E", _path_of(ssh_log), *(f"-o {setting}" for setting in settings)]
             return [f"--option=sftp.args={' '.join(words)}"]
         return [f"--cacert={path(repository.ca)}"] if repository.ca else []
+
+
+def _room_in(listing: int, path: str) -> int | None:
+    """Add up what `restic ls` lists at and below a path, and close the descriptor. Blocks."""
+    with os.fdopen(listing, encoding="utf-8", errors="replace") as lines:
+        entries = (entry for line in lines for entry in _messages(line) if f"{entry.path}/".startswith(f"{path}/"))
+        return sum(entry.size + _BLOCK_BYTES for entry in entries) or None
 
 
 def _path_of(file: IO[bytes]) -> str:

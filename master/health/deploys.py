@@ -49,6 +49,9 @@ def _finding(deploy: Deploy, project: str, namespace: str) -> Finding:
     cause = f"`{command.verb}` by {user} was cut off, so the Compose project {project} may be half changed."
     is_harmless = {"--volumes", "--with-data"}.isdisjoint(command.arguments)
     text = "Finish it" if is_harmless else "It gives up data. If that is still wanted, finish it"
+    # A tenant can write the journal, and would get the data of whichever project it names.
+    if any(word.startswith(("--copy-from", "--rename-from")) for word in command.arguments):
+        text = "It gives this namespace the data of another project. Only if you have typed it yourself, finish it"
     if command.has_file:
         text += " in the project's folder, with the same -f, --profile and --env-file options"
     words = command.words(argument(project), argument(namespace))

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from kybern.api import errors, resources
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups.volume_exports import KEEPALIVE_INTERVAL, Note, frame_of, header_of
+from kybern.api.helpers.backups.volume_exports import KEEPALIVE_INTERVAL, Note, frame_of, header_of, is_inner_path
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.syntax import names
 from kybern.api.types import Node, Pod, decode
@@ -47,6 +47,7 @@ class _Asked(msgspec.Struct, forbid_unknown_fields=True):
     namespace: str
     claim: str
     backup: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?$")] = ""
+    only: str = ""
     # Only tells whether the export would begin.
     check: Literal["", "true"] = ""
 
@@ -158,7 +159,8 @@ class ExportHandler:
             # No key is sent to a node that lacks the repository.
             if node.ready and (not is_directory(repository.location) or await routes.sees(node, repository.location)):
                 step = pb.VolumeRequest(
-                    step=pb.VolumeRequest.EXPORT_BACKUP,
+                    step=pb.VolumeRequest.EXPORT_PART if asked.only else pb.VolumeRequest.EXPORT_BACKUP,
+                    part=asked.only,
                     repository=await destination.node_access(repository),
                     directory=directory,
                     backup=backup.id,
@@ -221,6 +223,8 @@ def _parse(query: Mapping[str, str]) -> _Asked:
         raise errors.bad_request(f"the parameters are not valid: {error}") from error
     if names.label(asked.namespace) or names.subdomain(asked.claim):
         raise errors.bad_request("the parameters namespace and claim must be names")
+    if asked.only and not (asked.backup and is_inner_path(asked.only)):
+        raise errors.bad_request("the parameter only must be a path within a backup")
     return asked
 
 

@@ -110,7 +110,11 @@ class VolumeSteps:
         Raises:
             StatusError: 404 when there is no repository; otherwise with the reason in words for the user.
         """
-        exports = {pb.VolumeRequest.EXPORT: self._export, pb.VolumeRequest.EXPORT_BACKUP: self._export_backup}
+        exports = {
+            pb.VolumeRequest.EXPORT: self._export,
+            pb.VolumeRequest.EXPORT_BACKUP: self._export_backup,
+            pb.VolumeRequest.EXPORT_PART: self._export_backup,
+        }
         try:
             if send is not None and request.step in exports:
                 return await exports[request.step](request, Packer(send, request.held))
@@ -190,12 +194,17 @@ class VolumeSteps:
         snapshot = await snapshot_to_restore(restic, request)
         size = _number(snapshot.tags, SIZE)
         room = _number(snapshot.tags, ROOM) or size
+        if only := request.part and f"{snapshot.path}/{request.part}":
+            if (needed := await restic.room_for(snapshot.id, only)) is None:
+                raise BackupError(f"the backup has no {request.part!r}; give the path from the root of the volume")
+            # A part may be an empty folder, or a file with holes.
+            size, room = 0, min(needed, room)
         beside = _path(request) if request.directory.path else self._data_dir / STATE
         try:
             async with self.reader.scratch.copy_of(beside, contents.Contents(0, room=room)) as copy, copy.in_use():
                 await run_in_thread(copy.path.mkdir)
                 async with _confined(copy.path, writable=True) as target:
-                    await restic.restore(snapshot.id, target)
+                    await restic.restore(snapshot.id, target, only=only)
                     restored = await run_in_thread(lambda: directories.restored_in(target.path, snapshot.path, size))
                     await packer.pack(target, restored, room)
         except NoCopyError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 
@@ -13,6 +14,7 @@ from kybern.admin.compose import building, going_back
 from kybern.admin.compose.applying.observing import Goal, Observed, about_nodes, has_recovered, observe
 from kybern.admin.compose.applying.options import ApplyOptions, Recreate
 from kybern.admin.compose.checkout import commit_of
+from kybern.admin.compose.cluster import parents
 from kybern.admin.compose.cluster.objects import ProjectClient, name_of
 from kybern.admin.compose.cluster.rollout import RolloutError
 from kybern.admin.compose.cluster.state import read_state
@@ -43,13 +45,20 @@ class Applier:
 
     def __init__(self, client: ProjectClient, options: ApplyOptions, output: Output) -> None:
         self._options = options
+        self._client = client
         self._session = partial(Session, client, output, timeout=options.timeout, dry_run=options.dry_run)
 
     async def apply(self, project: Project, settings: ConvertOptions, namespace: str = "") -> ConvertedProject:
         """Make the cluster run the project, and return its final manifests. `namespace` is as for `convert`."""
         options = self._options
         all_notes = options.all_notes or not options.policy.is_brief
-        async with self._session(options.command(), all_notes=all_notes) as session:
+        async with self._session(options.command(), all_notes=all_notes) as session, AsyncExitStack() as stack:
+            if options.parent is not None:
+                await parents.check_access(session.client, options.parent)
+                if not options.parent.is_copy:
+                    old = parents.client_of(self._client, options.parent)
+                    other = Session(old, session, Command("up"), dry_run=options.dry_run)
+                    session.other_lock = (await stack.enter_async_context(other)).lock
             session.commit = await asyncio.to_thread(commit_of, project.folder)
             planned = None
             while planned is None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 
-from kybern.admin.compose import naming, notes
+from kybern.admin.compose import naming, notes, staging
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.https import sites
@@ -115,6 +115,8 @@ def convert(project: Project, settings: ConvertOptions | None = None, namespace:
     where = namespace or project.name
     settings, collected = settings or ConvertOptions(), Notes()
     project, routes = sites.plan(project, where, settings, collected)
+    if settings.mounted.record.original:
+        project = staging.kept_apart(project, where, collected)
     named = claim_names.of_volumes(project, settings.mounted)
     building = ProjectBuilder(project, where, settings, collected, labels, claims=named)
     for document in routes:

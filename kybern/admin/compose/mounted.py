@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -81,6 +81,28 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     has_files: bool = False
 
 
+class Parent(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """The project whose data this one has taken, as its new name or as a copy."""
+
+    project: str
+    namespace: str
+    is_copy: bool = False
+    # No service starts while the claims are `filling`. They are `filled` until all objects are applied.
+    phase: Literal["filling", "filled", ""] = ""
+    # The claims that have come from it.
+    claims: tuple[str, ...] = ()
+    # The host names that it had then.
+    hosts: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        return self.project if self.namespace == self.project else f"{self.namespace}/{self.project}"
+
+    @property
+    def option(self) -> str:
+        """The option of `up` that asks for it."""
+        return f"--{'copy' if self.is_copy else 'rename'}-from={self}"
+
+
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     """The decisions of a project's applies. A ConfigMap holds them."""
 
@@ -111,6 +133,12 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     last_mounts: dict[str, dict[str, str]] = {}
     # By service, the image that `run` has last given one that was never started.
     run_images: dict[str, str] = {}
+    parent: Parent | None = None
+
+    @property
+    def original(self) -> Parent | None:
+        """The project that this one is a copy of."""
+        return self.parent if self.parent is not None and self.parent.is_copy else None
 
     @property
     def claims(self) -> set[str]:
@@ -139,6 +167,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
             hostnames=self.hostnames | newer.hostnames,
             last_mounts=self.last_mounts,
             run_images=self.run_images,
+            parent=self.parent,
         )
 
 

@@ -12,7 +12,7 @@ from kybern.admin.compose.applying import docker_hostnames
 from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.observing import Goal
 from kybern.admin.compose.applying.options import ApplyOptions, Recreate
-from kybern.admin.compose.cluster import saved_records
+from kybern.admin.compose.cluster import parents, saved_records
 from kybern.admin.compose.cluster.objects import CLAIM, images_of, references
 from kybern.admin.compose.cluster.rollout import Rollout
 from kybern.admin.compose.cluster.state import State, being_deleted, read_state
@@ -26,6 +26,7 @@ from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.session import Session
+from kybern.admin.compose.storage.claim_names import compose_name
 from kybern.admin.reporting import warning
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api.errors import Reason, StatusError
@@ -47,6 +48,12 @@ class Preparer:
         state, _ = await asyncio.gather(self._settled_state(project, settings), self.inspector.read_nodes())
         state = await saved_records.recalled(client, state)
         state.require_known_rules()
+        inheritance = None
+        if options.parent is not None:
+            inheritance = await parents.read(client, state, options.parent, options.consent.leave_behind)
+            state = parents.as_filled(state, inheritance, compose_name(project))
+            if inheritance.parent.phase and not inheritance.parent.is_copy:
+                settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
         settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
         converted = convert(project, settings, namespace)
         choose = partial(keeping.chosen_services, project, converted, options.services)
@@ -61,12 +68,14 @@ class Preparer:
             registry_images.running_pins(client, state.workloads),
         )
         pins = Pins(dict(state.record.images), images_of(state.workloads), running, options.policy)
-        return Draft(project, settings, namespace, converted, state, scope, pins, digests)
+        return Draft(project, settings, namespace, converted, state, scope, pins, digests, inheritance)
 
     def goal(self, draft: Draft) -> Goal:
         """What to apply, as far as the draft knows its images."""
         converted = draft.result(force=self._options.force, uninspected=self.inspector.weight_of_failure)
-        return Goal(converted, draft.state, draft.settings.mounted, self._options, draft.scope)
+        return Goal(
+            converted, draft.state, draft.settings.mounted, self._options, draft.scope, inheritance=draft.inheritance
+        )
 
     async def find_images(self, draft: Draft, built: Mapping[str, str], copies: Sequence[Copy]) -> None:
         """Learn which image each service is to run, and what that declares. The namespace must exist."""

@@ -48,6 +48,8 @@ class Session:
     ) -> None:
         self.client = replace(client, api=RetryingClient(client.api, output.line))
         self.lock = Lock(self.client, command.verb, output.line)
+        # That of the old name, during a rename.
+        self.other_lock: Lock | None = None
         self.uploads = Uploads(self.client.api, output.line)
         self.command = command
         # As `Deploy.commit`.
@@ -116,7 +118,8 @@ class Session:
         gave_way = False
         try:
             for operation in plan.operations:
-                await self.lock.confirm()
+                for lock in filter(None, (self.lock, self.other_lock)):
+                    await lock.confirm()
                 if gave_way := operation.gives_way():
                     await self.lock.give_way()
                 await operation.run(context)

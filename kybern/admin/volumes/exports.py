@@ -29,8 +29,10 @@ class NoExportsError(UserError):
     """The API server has no route for exports."""
 
 
-async def read(api: Api, namespace: str, claim: str, backup: str = "", *, into: Target | None = None) -> Parts:
-    """The archive of a claim, or of its backup with this full id.
+async def read(
+    api: Api, namespace: str, claim: str, backup: str = "", *, into: Target | None = None, only: str = ""
+) -> Parts:
+    """The archive of a claim, or of its backup with this full id, or of `only` one path in that backup.
 
     The pieces that an interrupted export has left in the target `into` are only named, if they are still the same.
 
@@ -44,6 +46,7 @@ async def read(api: Api, namespace: str, claim: str, backup: str = "", *, into: 
     except OSError as error:
         raise UserError(printable(f"cannot write {into}: {error.strerror or error}")) from error
     query = {"namespace": namespace, "claim": claim, **({"backup": backup} if backup else {})}
+    query |= {"only": only} if only else {}
     async with contextlib.aclosing(_parts(api, query, held)) as parts:
         async for part in parts:
             yield part
@@ -66,6 +69,9 @@ async def _parts(api: Api, query: dict[str, str], held: bytes = b"") -> Parts:
         # Legacy (0.3.0): its masters export nothing. An object that is not found has a name.
         if error.code == 404 and not error.name:
             raise NoExportsError("this master is too old to export volumes", "upgrade the cluster") from error
+        # Legacy (0.4.0): its masters export only whole backups.
+        if "unknown field `only`" in error.message:
+            raise UserError("this master is too old for --only", "upgrade the cluster, or leave it out") from error
         raise
     except (ValueError, msgspec.DecodeError) as error:
         raise UserError(f"the master's answer cannot be read: {error}") from error

@@ -354,7 +354,7 @@ class VolumeRequests:
                     results[name] = msgspec.structs.replace(result, warnings=tuple(fresh))
                     continue
                 if not _is_pending(claim, request):
-                    results[name] = Result(request.id, "Failed", "it was cancelled")
+                    results[name] = Result(request.id, "Failed", _why_dropped(claim, request))
                     continue
                 for warning in fresh:
                     warned.add((name, warning))
@@ -519,6 +519,15 @@ async def _despite(reasons: Sequence[str], write: Callable[[], Awaitable[None]])
 def _is_pending(claim: StorageObject, request: Request) -> bool:
     pending = volume_transfers.request_of(claim.metadata.annotations)
     return pending is not None and pending.id == request.id
+
+
+def _why_dropped(claim: StorageObject, request: Request) -> str:
+    """Why a request has gone without a result of its own."""
+    result = volume_transfers.result_of(claim.metadata.annotations)
+    # Legacy (0.4.0): its masters cannot read a request with a class to move to, and so answer without its id.
+    if request.to_class and result is not None and not result.id:
+        return "the masters are too old to move a claim to another class; upgrade the cluster"
+    return "it was cancelled"
 
 
 def _result_for(claim: StorageObject | None, request: Request) -> Result | None:

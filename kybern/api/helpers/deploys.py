@@ -29,6 +29,7 @@ _OPTIONS = frozenset({
     "--leave-behind", "--mount", "--no-backup", "--no-build", "--no-data", "--no-deps", "--no-recreate",
     "--no-route-labels", "--no-start", "--remove-orphans", "--rename", "--rollback", "--route-labels", "--scale",
     "--set-aside", "--share", "--skip-mount", "--stop", "--to", "--volume-size", "--volumes", "--with-data",
+    "--copy-from", "--rename-from",
 })  # fmt: skip
 
 

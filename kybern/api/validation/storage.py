@@ -158,14 +158,17 @@ def claim_spec(spec: Mapping[str, Any], path: str, out: Causes) -> None:
 
 
 def claim_update(new: Mapping[str, Any], old: Mapping[str, Any], out: Causes) -> None:
-    """Reject changes to a claim other than binding or expanding it."""
+    """Reject changes to a claim other than binding, expanding or moving it."""
     now, then = copy_json(new.get("spec") or {}), copy_json(old.get("spec") or {})
     if not then.get("volumeName"):
         then.pop("volumeName", None)
         now.pop("volumeName", None)
+    moved_to = ((new.get("metadata") or {}).get("annotations") or {}).get(volume_transfers.MOVED_TO_CLASS)
     if "storageClassName" not in then:
         # A default class that came later is filled in.
         now.pop("storageClassName", None)
+    elif moved_to and moved_to == now.get("storageClassName"):
+        then["storageClassName"] = moved_to
     new_size, old_size = ((s.get("resources", {}).get("requests") or {}).pop("storage", "0") for s in (now, then))
     if (old.get("status") or {}).get("phase") == "Bound":
         removed = then.get("volumeAttributesClassName") and not now.get("volumeAttributesClassName")

@@ -94,6 +94,16 @@ def up(
     strict: StrictOption = False,
     force_conflicts: ForceOption = False,
     rename: RenameOption = None,
+    rename_from: Annotated[
+        str | None,
+        typer.Option(
+            metavar="PROJECT", help="The project's old name. That stops, and hands over its data, hosts and ports."
+        ),
+    ] = None,
+    copy_from: Annotated[
+        str | None,
+        typer.Option(metavar="PROJECT", help="Make this a staging copy of that project, or replace the copy's data."),
+    ] = None,
     leave_behind: LeaveBehindOption = None,
     share: ShareOption = None,
     copy_again: CopyAgainOption = None,
@@ -139,6 +149,7 @@ def up(
     # Imported here because it takes half a second.
     from kybern.admin.compose.apply import ApplyOptions, Recreate  # noqa: PLC0415
     from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
+    from kybern.admin.compose.cluster import parents  # noqa: PLC0415
     from kybern.admin.compose.drafting import renames  # noqa: PLC0415
     from kybern.admin.compose.verbs import attached, selecting  # noqa: PLC0415
     from kybern.cli.util import compose_logs, compose_project  # noqa: PLC0415
@@ -152,6 +163,14 @@ def up(
         "--renew-anon-volumes", renew, "--no-recreate, --no-start or --rollback", no_recreate or no_start or rollback
     )
     _exclusive("-o", output != "table", "services", bool(names))
+    _exclusive("--rename-from", rename_from is not None, "--copy-from", copy_from is not None)
+    parent = rename_from if copy_from is None else copy_from
+    _exclusive(
+        "--rename-from or --copy-from",
+        parent is not None,
+        "services, -o, -V, --rollback, --atomic, --no-start or --no-recreate",
+        any((names, output != "table", renew, rollback, atomic, no_start, no_recreate)),
+    )
     if is_detached and timeout is not None:
         typer.echo("warning: --timeout has no effect: replaced containers get their `stop_grace_period`", err=True)
     with compose_project.user_errors():
@@ -173,6 +192,7 @@ def up(
         pull="" if pull == "policy" else pull,
         like_up=True,
         to=to or 0,
+        parent=None if parent is None else parents.parse_flag(parent, is_copy=copy_from is not None),
         choices=[f"--scale={word}" for word in scale or ()],
     )
     options = with_way_back(options, rollback=rollback, with_data=with_data, atomic=atomic, no_backup=no_backup)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Annotated
 
 import msgspec
@@ -16,8 +16,9 @@ from kybern.admin.host.paths import CONFIG_DIR
 from kybern.admin.volumes import archives, exports, promotion, targets
 from kybern.admin.volumes.volume_requests import Undelete, VolumeRequests, in_background
 from kybern.api import quantity
-from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.backups import volume_backups, volume_exports, volume_transfers
 from kybern.api.helpers.backups.volume_trash import Item
+from kybern.api.helpers.volume_binding import class_of
 from kybern.api.syntax import names
 from kybern.claims.whereabouts import Copy, Place
 from kybern.cli.util import trash
@@ -50,25 +51,42 @@ _DEFAULT_SIZE = "1Gi"
 @volume.command("move")
 def move(
     claims: ClaimsArgument,
-    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node that gets the data.")],
+    to: Annotated[str, typer.Option("--to", metavar="NODE", help="The node that gets the data.")] = "",
+    storage_class: Annotated[
+        str, typer.Option("--class", help="The storage class that the claims get, such as that of another disk.")
+    ] = "",
     namespace: NamespaceOption = "",
     timeout: TimeoutOption = 0,
     kubeconfig: KubeconfigOption = None,
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Move claims to another node, through a backup. The pods that use them are stopped meanwhile.
+    """Move claims to another node, disk or class, through a backup. Their pods are stopped meanwhile.
 
     The originals are deleted only if all copies are equal to them. A move that fails or is interrupted leaves all the
     claims where they were.
     """
+    if not to and not storage_class:
+        raise typer.BadParameter("name a node with --to, a storage class with --class, or both")
 
     async def run(requests: VolumeRequests) -> None:
-        await requests.check_node(node_name("--to", to))
-        fields = {name: {"action": "move", "node": to} for name in await existing_claims(requests, claims)}
+        if to:
+            await requests.check_node(node_name("--to", to))
+        request = {"action": "move", "node": to, "to_class": storage_class and _class_name(storage_class)}
+        fields = dict.fromkeys(await existing_claims(requests, claims), request)
         print_results("move", await requests.run_together(fields))
+        for name in fields:
+            # A quota may have changed meanwhile, or an older master has completed the move.
+            if storage_class and class_of(await requests.claim(name)) != storage_class:
+                raise UserError(f"the files of {name} have moved, but it has its old class", "type the command again")
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout)
+
+
+def _class_name(word: str) -> str:
+    if names.subdomain(word):
+        raise UserError(f"--class: {word!r} is not the name of a storage class")
+    return word
 
 
 @volume.command("convert")
@@ -89,11 +107,8 @@ def convert(
     """
 
     async def run(requests: VolumeRequests) -> None:
-        if names.subdomain(storage_class):
-            raise UserError(f"--class: {storage_class!r} is not the name of a storage class")
-        fields = {
-            n: {"action": "convert", "storage_class": storage_class} for n in await existing_claims(requests, claims)
-        }
+        request = {"action": "convert", "storage_class": _class_name(storage_class)}
+        fields = dict.fromkeys(await existing_claims(requests, claims), request)
         print_results("conversion", await requests.run_together(fields))
 
     run_requests(run, namespace, kubeconfig, context, folder, timeout)
@@ -210,6 +225,12 @@ def export(
     backup_id: Annotated[
         str, typer.Option("--backup", metavar="ID", help="Read this backup of the claim; `latest` for the newest.")
     ] = "",
+    only: Annotated[
+        str | None,
+        typer.Option(
+            "--only", metavar="FILE", help="With --backup: just this file or folder, by its path in the volume."
+        ),
+    ] = None,
     from_trash: Annotated[
         bool, typer.Option("--from-trash", help="Read a deleted claim, which stays in the trash. For administrators.")
     ] = False,
@@ -227,6 +248,11 @@ def export(
     """
     if backup_id and from_trash:
         raise UserError("name either --backup or --from-trash")
+    part = "" if only is None else str(PurePosixPath(only.lstrip("/")))
+    if part and not backup_id:
+        raise UserError("--only is an option of --backup", "add --backup latest, or copy live files with `kubectl cp`")
+    if part and not volume_exports.is_inner_path(part):
+        raise UserError(f"--only: {only!r} is not the path of a file or folder within the volume")
     name = claim if from_trash else claim_name(claim)
     target = targets.at(destination)
     # A node sends an entry of the trash only from its beginning.
@@ -238,7 +264,7 @@ def export(
             parts = trash.exported(requests.api, trash.choose(listing.items, name, complete=not listing.warnings))
         else:
             backup = await _backup_of(requests, name, backup_id) if backup_id else ""
-            parts = exports.read(requests.api, requests.namespace, name, backup, into=target)
+            parts = exports.read(requests.api, requests.namespace, name, backup, into=target, only=part)
         try:
             with closing(ProgressLine()) as line, exports.Receiver(target, partial(line.progress, name)) as receiver:
                 await receiver.take_all(parts)

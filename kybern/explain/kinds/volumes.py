@@ -9,7 +9,13 @@ from kybern import reasons
 from kybern.api.helpers import default_classes, volume_faults
 from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.volume_faults import VolumeFault
-from kybern.api.kinds.core.volumes import ACCEPT_DATA_LOSS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
+from kybern.api.kinds.core.volumes import (
+    ACCEPT_DATA_LOSS,
+    PERSISTENT_VOLUME_CLAIMS,
+    PERSISTENT_VOLUMES,
+    STORAGE_PROVISIONER,
+    VOLUME_HOLD,
+)
 from kybern.api.kinds.storage import CSI_NODES, STORAGE_CLASSES
 from kybern.api.resources import PODS
 from kybern.api.types import Pod
@@ -22,7 +28,6 @@ from kybern.findings import Finding, Next, Ref, Severity
 from kybern.formatting import ago, argument, command_line, kubectl, ref, sentence, several
 
 _FIRST_CONSUMER = "WaitForFirstConsumer"
-_PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 # For a driver that is installed together with its first claims.
 _DRIVER_STARTS = timedelta(minutes=2)
 # The events of this many of a claim's pods are read.
@@ -242,7 +247,10 @@ def _pending(world: ClusterState, claim: AnyObject) -> Diagnosis:
         step = Next("See what the claim asks for", kubectl(claim.namespace, "describe", "pvc", claim.name))
         cause = f"No volume could be provided for the claim {claim.name}: {sentence(event.message)}."
         return broken(about, says, Finding(reasons.NOT_PROVISIONED, cause, step))
-    driver, created = claim.metadata.annotations.get(_PROVISIONER, ""), claim.metadata.creation_timestamp or world.now
+    driver, created = (
+        claim.metadata.annotations.get(STORAGE_PROVISIONER, ""),
+        claim.metadata.creation_timestamp or world.now,
+    )
     # Provisioners with a slash in their name are no CSI drivers, and register nowhere.
     if driver and "/" not in driver and world.now - created > _DRIVER_STARTS and nodes_with_driver(world, driver) == 0:
         return broken(about, says, driver_missing(driver, "any node", claim.namespace))

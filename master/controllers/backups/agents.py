@@ -124,6 +124,8 @@ async def export_from(
         # Legacy (0.3.0): its agents export nothing.
         if error.code() == grpc.StatusCode.UNIMPLEMENTED:
             raise AgentTooOldError(f"on node {node.name}: its agent is too old to export files: upgrade it") from error
+        if UNKNOWN_STEP in from_rpc(error).message:
+            raise AgentTooOldError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
         if error.code() == grpc.StatusCode.UNAVAILABLE:
             raise AgentUnavailableError(f"on node {node.name}: its agent does not answer") from error
         raise BackupError(f"on node {node.name}: {from_rpc(error).message}") from error

@@ -6,7 +6,7 @@ switches the other volumes too. Before it, any leader can abort the transfer by 
 are removed last, so no pod sees a mixture of old and new data.
 
 The nodes are asked before another leader's transfer is aborted, and before any directory is removed. Writes
-PersistentVolumes and the holds of claims.
+PersistentVolumes and the holds and classes of claims.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import (
     LEFTOVER_EVENT,
+    MOVED_TO_CLASS,
     PROVISIONAL,
     TRANSFER,
     Directory,
@@ -38,6 +39,8 @@ from kybern.api.kinds.core.volumes import (
     LOCAL_FINALIZER,
     PERSISTENT_VOLUME_CLAIMS,
     PERSISTENT_VOLUMES,
+    PROVISIONER,
+    STORAGE_PROVISIONER,
     VOLUME_HOLD,
     VOLUME_IDENTITY,
     VOLUME_NODE,
@@ -45,6 +48,7 @@ from kybern.api.kinds.core.volumes import (
 from kybern.api.types import Node, Pod, decode
 from kybern.backups.errors import BackupError
 from kybern.client.events import WARNING
+from kybern.client.interface import WriteOptions
 from kybern.document import Document
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
@@ -97,6 +101,7 @@ class Switching:
         self._events = backups.controller.events
         self._client = backups.controller.client
         self._nodes = backups.caches.nodes
+        self._classes = backups.caches.classes
         # For each volume, the target of the open transfer that this instance began. Controllers restart in each epoch
         # of the store, so the record of such a transfer cannot lag behind the nodes' disks.
         self._begun: dict[str, Directory] = {}
@@ -174,10 +179,35 @@ class Switching:
         }
         meta: Document = {"annotations": values}
         spec: Document = {**NO_SOURCE, **source_on(node, target.path), "nodeAffinity": affinity}
+        if transfer.storage_class:
+            spec["storageClassName"] = transfer.storage_class
+            # A move never shortens the life of data, so a volume that is retained stays so.
+            if (kind := self._classes.get(Key("", transfer.storage_class))) and kind.reclaim_policy == "Retain":
+                spec["persistentVolumeReclaimPolicy"] = "Retain"
         if transfer.new_for:
             spec["claimRef"] = {"uid": transfer.new_for}
             meta["finalizers"] = list(dict.fromkeys((*volume.metadata.finalizers, LOCAL_FINALIZER)))
         return {"metadata": meta, "spec": spec}
+
+    async def set_class(self, claim: Key, uid: str, name: str, *, dry_run: bool = False) -> None:
+        """Give a claim the class of its moved volume. Quotas and admission policies may refuse that."""
+        kind = self._classes.get(Key("", name))
+        values = {MOVED_TO_CLASS: name, STORAGE_PROVISIONER: kind.provisioner if kind else PROVISIONER}
+        patch = {"metadata": {"uid": uid, "annotations": values}, "spec": {"storageClassName": name}}
+        await self._client.patch(
+            PERSISTENT_VOLUME_CLAIMS, claim.name, patch, claim.namespace, options=WriteOptions(dry_run=dry_run)
+        )
+
+    async def _follow_class(self, volume: Item, name: str) -> None:
+        """As `set_class` after the commit, when a refusal must not keep the pods from starting."""
+        owner = volume.spec["claimRef"]
+        try:
+            with unless_gone():
+                await self.set_class(Key(owner["namespace"], owner["name"]), owner["uid"], name)
+        except StatusError as error:
+            if error.reason not in (Reason.FORBIDDEN, Reason.INVALID, Reason.BAD_REQUEST):
+                raise
+            self._events.record(volume, "MoveFailed", f"its claim keeps the old class: {error.message}", type=WARNING)
 
     async def end(self, name: str) -> bool:
         """Complete a volume's transfer if it is committed, or else abort it, and let pods start again.
@@ -246,6 +276,8 @@ class Switching:
         for member, transfer in members:
             owner = member.spec.get("claimRef") or {}
             if uid := transfer.new_for or owner.get("uid"):
+                if transfer.storage_class:
+                    await self._follow_class(member, transfer.storage_class)
                 meta = {"uid": uid, "annotations": {VOLUME_HOLD: None, PROVISIONAL: None}}
                 with unless_gone():
                     await self._client.patch(

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
 from kybern import reasons
-from kybern.api import resources
+from kybern.api import quantity, resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import OVER_QUOTA, REQUEST_TENANT, Directory, claim_document
@@ -135,3 +135,14 @@ async def check_class(client: Client, claim: Item, kind: Item) -> None:
                 f"quota {quota} limits the class {kind.name}, and would not count a converted claim; "
                 f"create a claim of that class, and restore into it with --from {claim.name}"
             )
+
+
+async def check_room_in(client: Client, claims: Sequence[Item], kind: Item) -> None:
+    """Refuse a move of claims that a quota has no room for in a class. A dry run sees only one claim at a time."""
+    needs = {"requests.storage": sum(map(requested, claims)), "persistentvolumeclaims": len(claims)}
+    for quota in (decode(item, Item) for item in (await client.list(RESOURCE_QUOTAS, claims[0].namespace)).items):
+        hard, used = quota.spec.get("hard") or {}, quota.status.get("used") or {}
+        for resource, amount in needs.items():
+            key = f"{kind.name}.storageclass.storage.k8s.io/{resource}"
+            if key in hard and quantity.whole(used.get(key, "0")) + amount > quantity.whole(hard[key]):
+                raise BackupError(f"quota {quota.name} limits {key} to {hard[key]}, which the move would exceed")

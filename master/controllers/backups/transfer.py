@@ -84,6 +84,9 @@ class _Part:
     record: Replication | None = None
     # The bytes that a quota allows an import.
     limit: int | None = None
+    # The class that a move gives the claim, and that class's folder for volumes.
+    new_class: str = ""
+    root: str = ""
     # Set by `_begin`.
     transfer: Transfer = field(init=False)
     warnings: list[str] = field(default_factory=list)
@@ -152,30 +155,56 @@ class Transfers:
         return [Outcome(f"imported on node {part.node.name}", tuple(part.warnings)) for part in parts]
 
     async def move(self, asked: Asked, progress: Progress) -> list[Outcome]:
-        """Move the claims' volumes to another node, by a backup and a restore while their pods are stopped."""
-        parts, homes = [], {}
+        """Move the claims' volumes to another node or class, by a backup and a restore while their pods are stopped."""
+        parts: list[_Part] = []
+        homes, converted = {}, []
         # All checks come first, so that a failure is found while the pods still run.
         for claim, request in asked:
             old, homes[claim.name] = self._backups.source(claim)
             if record := self._backups.replication(claim):
-                raise BackupError(
-                    f"claim {claim.name} is replicated on {record.primary} and {record.peer}, and follows its pods; "
-                    "drain a node to move them"
-                )
-            if not request.node:
-                raise BackupError("a move needs the node that gets the volume")
-            if request.node != old.node:
-                parts.append(_Part(claim, request, old, await self._choose_node(claim, request.node, old, ())))
+                if request.node or request.to_class != record.storage_class:
+                    way = "drain a node to move them" if request.node else "restore it into a claim of the other class"
+                    raise BackupError(
+                        f"claim {claim.name} is replicated on {record.primary} and {record.peer}, "
+                        f"and follows its pods; {way}"
+                    )
+                converted.append((claim, request.to_class))
+            elif not request.node and not request.to_class:
+                raise BackupError("a move needs the node that gets the volume, or its class")
+            elif request.node not in ("", old.node) or request.to_class not in ("", class_of(claim)):
+                parts.append(await self._plan_move(claim, request, old, parts))
                 await self._check_movable(parts[-1], homes[claim.name], old)
         if parts:
             await self._copy_all(parts, homes, "moved", progress)
-        moved = {
-            p.claim.name: Outcome(
-                f"moved from node {homes[p.claim.name].name} to node {p.node.name}", tuple(p.warnings)
-            )
-            for p in parts
+        # A conversion has left them the name of their old class.
+        for claim, name in converted:
+            await self._switching.set_class(claim.key, claim.uid, name)
+            await self._client.patch(PERSISTENT_VOLUMES, _volume_name(claim), {"spec": {"storageClassName": name}})
+        outcomes = {
+            claim.name: Outcome(f"has the class {own.to_class}" if own.to_class else f"is on node {own.node} already")
+            for claim, own in asked
         }
-        return [moved.get(claim.name) or Outcome(f"is on node {request.node} already") for claim, request in asked]
+        for part in parts:
+            way = (
+                f"to the class {part.new_class} on" if part.new_class else f"from node {homes[part.claim.name].name} to"
+            )
+            outcomes[part.claim.name] = Outcome(f"moved {way} node {part.node.name}", tuple(part.warnings))
+        return list(outcomes.values())
+
+    async def _plan_move(self, claim: Item, request: Request, old: Directory, earlier: Sequence[_Part]) -> _Part:
+        """Choose where a claim goes. Unless the request names a node, it stays beside its pods' other volumes."""
+        if request.to_class in ("", class_of(claim)):
+            return _Part(claim, request, old, await self._choose_node(claim, request.node, old, ()))
+        kind, root = self._class_for(claim, request.to_class)
+        await self._switching.set_class(claim.key, claim.uid, kind.name, dry_run=True)
+        await tenancy.check_room_in(self._client, [*(part.claim for part in earlier if part.new_class), claim], kind)
+        node = await self._choose_node(claim, request.node or old.node, old, (), kind=kind)
+        part = _Part(claim, request, old, node, new_class=kind.name, root=root)
+        if kind.provisioner == replication.PROVISIONER:
+            if node.name != old.node:
+                raise BackupError(f"a volume of the class {kind.name} follows its pods; leave out --to")
+            part.record = new_record(_volume_name(claim), claim, kind, node.name, root)
+        return part
 
     async def convert(self, asked: Asked, progress: Progress) -> list[Outcome]:
         """Convert the claims' local volumes to replicated volumes, copying the files as a move does."""
@@ -379,7 +408,14 @@ class Transfers:
         return None if planning.is_fenced(node) else node
 
     async def _choose_node(
-        self, claim: Item, named: str, old: Directory | None, earlier: Sequence[_Part], hinted: str = ""
+        self,
+        claim: Item,
+        named: str,
+        old: Directory | None,
+        earlier: Sequence[_Part],
+        hinted: str = "",
+        *,
+        kind: Item | None = None,
     ) -> Node:
         """Choose the node for a claim's new directory: rather one with its pods' other volumes, or else `hinted`."""
         caches, users = self._caches, self._caches.pods_of(claim.key)
@@ -401,7 +437,7 @@ class Transfers:
         waiting = (pod for pod in caches.pods.all() if not pod.spec.node_name)
         expected = {pod.uid: next(filter(None, map(home, claims_of(pod))), "") for pod in waiting}
         expected |= {pod.uid: node for key, node in chosen.items() for pod in caches.pods_of(key)}
-        kind = caches.classes.get(Key("", class_of(claim)))
+        kind = kind or caches.classes.get(Key("", class_of(claim)))
         closed = await tenancy.closed_nodes(self._controller, caches, claim, old)
         return placement.choose_node(
             caches.nodes.all(), caches.pods.all(), kind, users,
@@ -437,13 +473,15 @@ class Transfers:
             claim, name = part.claim, _volume_name(part.claim)
             path = part.old.path if part.old is not None else path_in((document or {})["spec"])
             folder = f"{name}_{claim.namespace}_{claim.name}"[: FILE_NAME_LENGTH - 9]
-            parent = part.record.mount_point if part.record is not None else PurePosixPath(path).parent
+            root = PurePosixPath(part.root) if part.root else PurePosixPath(path).parent
+            parent = part.record.mount_point if part.record is not None else root
             new_path = str(parent / f"{folder}_{volumes[name][:8]}")
             target = Directory(part.node.name, new_path, volumes[name])
             new_for, overwrites = claim.uid if document else "", part.request.action in ("restore", "import")
             part.transfer = Transfer(
-                part.request.id, target, volumes=volumes, new_for=new_for, overwrites=overwrites, limit=part.limit
-            )
+                part.request.id, target, volumes=volumes, new_for=new_for, overwrites=overwrites, limit=part.limit,
+                storage_class=part.new_class,
+            )  # fmt: skip
             hold = f"it is being {verb} {'to' if verb == 'moved' else 'on'} node {part.node.name}"
             if document is not None:
                 document["metadata"]["annotations"] |= {TRANSFER: encode(part.transfer), VOLUME_HOLD: hold}

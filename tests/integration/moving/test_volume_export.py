@@ -11,6 +11,7 @@ import os
 import tarfile
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -37,10 +38,12 @@ from tests.waiting import eventually_async
 pytestmark = pytest.mark.needs("namespaces")
 
 
-async def export(site: Site, path: Path, claim: str = "shop/data", *, bearer: str = "", backup: str = "") -> Note:
+async def export(
+    site: Site, path: Path, claim: str = "shop/data", *, bearer: str = "", backup: str = "", only: str = ""
+) -> Note:
     namespace, _, name = claim.partition("/")
     async with site.api(bearer) as api:
-        return await exports.receive(exports.read(api, namespace, name, backup), targets.at(path))
+        return await exports.receive(exports.read(api, namespace, name, backup, only=only), targets.at(path))
 
 
 @pytest.fixture
@@ -266,3 +269,30 @@ async def test_the_pauses_of_a_backup_and_an_export_take_turns(tmp_path: Path) -
 
     await asyncio.gather(pause("backup"), pause("export"))
     assert order == ["backup", "backup", "export", "export"]
+
+
+@pytest.mark.slow
+async def test_only_one_file_or_folder_of_a_backup_is_restored_and_sent(site: Site, volume: Path, out: Path) -> None:
+    for name in ("a/[1]*.txt", "a/1b.txt", "a/b/c", "a/b2", "z/a/b/c"):
+        (volume / name).parent.mkdir(parents=True, exist_ok=True)
+        (volume / name).write_text(name)
+    (volume / "link").symlink_to("a")
+    (volume / "empty").mkdir()
+    (backup,) = await site.back_up("shop", "data", "uid")
+    cases = {"a/[1]*.txt": {"a", "a/[1]*.txt"}, "a/b": {"a", "a/b", "a/b/c"}, "empty": {"empty"}}
+    for number, (only, expected) in enumerate(cases.items()):
+        await export(site, copy := out / str(number), backup=backup.id, only=only)
+        assert {str(path.relative_to(copy)) for path in copy.rglob("*")} == expected
+    assert (out / "1/a/b/c").read_text() == "a/b/c"
+    with pytest.raises(UserError, match="the backup has no 'link/b'"):
+        await export(site, out / "refused", backup=backup.id, only="link/b")
+    for only, backup_id in (("../a", backup.id), ("/a", backup.id), ("a", "")):
+        with pytest.raises(StatusError, match="a path within a backup"):
+            await export(site, out / "refused", backup=backup_id, only=only)
+    # An older agent hands the steps that it does not know to those of repositories.
+    run = site.steps.run
+    with (
+        mock.patch.object(site.steps, "run", lambda request, _send=None: run(request)),
+        pytest.raises(UserError, match="too old"),
+    ):
+        await export(site, out / "refused", backup=backup.id, only="a")

@@ -34,6 +34,7 @@ from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_lab
 from kybern.api import quantity
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path
+from kybern.formatting import kubectl
 
 _IMMUTABLE = re.compile("immutable|updates to statefulset spec|may not change once set")
 # Refusals that may end when this apply has removed or changed another object.
@@ -162,6 +163,8 @@ async def _step(client: ProjectClient, document: Document, state: State, *, forc
     if kind == "Namespace" and present is not None:
         # Its manifest has only the project's label, which it has.
         return Step(Action.KEEP)
+    if kind == CLAIM and present is not None and (problem := _other_class(document, present, client.namespace)):
+        return problem
     if kind in WORKLOADS:
         document = pinning.keeping_images(document, present, {})
     step = await _try(client, document, present, force=force or kind == CLAIM)
@@ -211,6 +214,17 @@ def _is_only_stopped(present: Document, error: StatusError) -> bool:
     )
 
 
+def _other_class(document: Document, present: Document, namespace: str) -> str:
+    """What to do if the file names another storage class than a claim has; empty if it does not."""
+    new, old = (each["spec"].get("storageClassName") for each in (document, present))
+    if not new or old in (None, new):
+        return ""
+    name, text = name_of(document)[1], f"it has the class {old or 'of no name'}, and the file names {new}"
+    if not present["spec"].get("volumeName"):
+        return f"{text}. It has no volume yet, so delete it first: `{kubectl(namespace, 'delete', 'pvc', name)}`"
+    return f"{text}. Move its data first: `kybern volume move {name} --class {new} -n {namespace}`"
+
+
 def _cannot_grow(claim: Document) -> str:
     size = claim["spec"]["resources"]["requests"]["storage"]
     text = f"its storage class does not let volumes grow. Leave `size` or --volume-size at {size}"
@@ -244,7 +258,7 @@ async def _pod_security(client: ProjectClient, workload: Document) -> str:
 
 
 async def _unknown_classes(client: ProjectClient, converted: ConvertedProject, state: State) -> list[Note]:
-    """A claim's class cannot be corrected later."""
+    """An apply cannot correct a claim's class later."""
     new = (each for each in converted.shared if each["kind"] == CLAIM and each["metadata"]["name"] not in state.claims)
     if not (asked := {claim["spec"].get("storageClassName") for claim in new} - {None}):
         return []

@@ -295,7 +295,7 @@ async def fill(
     document = claims.with_room_for(own or new_claim(copy.claim, ConvertOptions.volume_size), copy.size)
     manager = field_manager(client.project) if own else ""
     requests = VolumeRequests(client.api, client.namespace, only_notices(warn), manager=manager)
-    request = {"action": "import", "node": await _node_for(client, converted, document)}
+    request = {"action": "import", "node": await node_for(client, converted, document)}
     warnings: list[str] = []
     archive = archives.Rereadable(lambda: _archive(copy, warnings.append))
     try:
@@ -326,7 +326,7 @@ def _archive(copy: Copy, warn: Callable[[str], None]) -> Generator[bytes, None, 
         raise UserError(problems[0], _CONTINUE)
 
 
-async def _node_for(client: ProjectClient, converted: ConvertedProject, claim: Document) -> str:
+async def node_for(client: ProjectClient, converted: ConvertedProject, claim: Document) -> str:
     """A node that the claim's services may run on; empty if the cluster can choose. It does not know their pods yet."""
     name, neighbours = claim["metadata"]["name"], same_node_as(claim["metadata"].get("annotations", {}))
     users = (each.document for each in converted.workloads if claims_of(each.document) & {name, *neighbours})

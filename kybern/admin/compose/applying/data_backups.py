@@ -31,6 +31,7 @@ class BackupFailedError(UserError):
     def __init__(self, claim: str, cause: str) -> None:
         hint = "--no-backup updates without one"
         super().__init__(f"nothing was changed, because the volume {claim} cannot be backed up: {cause}", hint)
+        self.claim = claim
         self.cause = cause
         self.is_impossible = cause.startswith(NO_DESTINATION)
 
@@ -44,7 +45,7 @@ async def back_up(client: ProjectClient, claims: Sequence[str], timeout: float, 
     requests, moments, noted = VolumeRequests(client.api, client.namespace, lambda _: None), set[str](), {}
     for name in claims:
         try:
-            await _wait_until_idle(requests, name, timeout)
+            await wait_until_idle(requests, name, timeout)
             result = await requests.back_up(name, moments)
         except UserError as error:
             raise BackupFailedError(name, str(error)) from error
@@ -58,7 +59,7 @@ async def back_up(client: ProjectClient, claims: Sequence[str], timeout: float, 
     return noted
 
 
-async def _wait_until_idle(requests: VolumeRequests, name: str, timeout: float) -> None:
+async def wait_until_idle(requests: VolumeRequests, name: str, timeout: float) -> None:
     """The request of a command that was killed goes on."""
 
     async def is_idle() -> bool:
@@ -115,14 +116,17 @@ async def restore(client: ProjectClient, backups: Mapping[str, Backup], timeout:
     """
     requests = VolumeRequests(client.api, client.namespace, only_notices(report))
     for claim in backups:
-        await _wait_until_idle(requests, claim, timeout)
+        await wait_until_idle(requests, claim, timeout)
     fields = {claim: {"action": "restore", "backup": each.id, "overwrite": True} for claim, each in backups.items()}
     documents = {claim: volume_transfers.claim_document(claim, each) for claim, each in backups.items()}
-    for claim, result in (await requests.run_together(fields, documents)).items():
+    report_restores(await requests.run_together(fields, documents), report, STOPPED_HINT)
+
+
+def report_restores(results: Mapping[str, volume_transfers.Result], report: Report, hint: str) -> None:
+    """Say how the restores of a group have ended. Raises UserError if they have failed."""
+    for claim, result in results.items():
         if result.phase != "Succeeded":
-            raise UserError(
-                f"no volume was restored, because that has failed for {claim}: {result.message}", STOPPED_HINT
-            )
+            raise UserError(f"no volume was restored, because that has failed for {claim}: {result.message}", hint)
         report(f"volume {claim}: {result.message}")
         for text in result.warnings:
             report(warning(f"volume {claim}: {text}"))

@@ -105,6 +105,9 @@ def plan_deletion(
     keeps_data = bool(staying or folders or borrowed) and not everything
     kept = [*spared, *staying, *(following.record_name(name, claim) for _, claim in staying)]
     record = _after_down(state, state.workloads, deleted) if keeps_data else _remainder(record, deleted, spared)
+    if (original := mounted.record.original) is not None and not keeps_data and not everything:
+        # An emptied copy must not take the original's hosts either.
+        record = msgspec.structs.replace(record, parent=msgspec.structs.replace(original, phase=""))
     if keeps_data or record != Record():
         kept.append(record_name(name))
     option = _ALL_DATA if policy.deletes_like_compose else "--volumes"

@@ -14,6 +14,7 @@ import msgspec
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import RESOURCES, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.mounted import Parent
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.api.errors import Reason, StatusError
@@ -62,14 +63,14 @@ async def conflicts(
     if not ports and not ingresses:
         return []
     try:
-        others = await _read_others(client, {*removed, *map(name_of, manifests)})
+        others = await _read_others(client, {*removed, *map(name_of, manifests)}, state.record.parent)
     except StatusError as error:
         if error.reason != Reason.FORBIDDEN:
             raise
         return []
     blocks = Weight.DIFFERENCE if force else Weight.BLOCKS
     notes = [note for service, port in ports for note in _about_port(service, port, others, blocks)]
-    notes += [note for ingress in ingresses for note in _about_host(ingress, others, blocks)]
+    notes += [note for ingress in ingresses for note in _about_host(ingress, others, blocks, state.record.original)]
     return list(dict.fromkeys(notes))
 
 
@@ -81,10 +82,14 @@ def _new_ports(document: Document, state: State) -> Iterator[tuple[Service, Serv
         yield from ((service, port) for port in service.spec.ports if port.name not in known)
 
 
-async def _read_others(client: ProjectClient, own: Collection[ObjectName]) -> _Others:
+async def _read_others(client: ProjectClient, own: Collection[ObjectName], parent: Parent | None) -> _Others:
+    # The old name of a project gives its ports and hosts up during the rename.
+    old = (parent.namespace, parent.project) if parent and parent.phase and not parent.is_copy else None
+
     async def listed(view: type[T]) -> list[T]:
         kind = view.__name__
         objects = (msgspec.json.decode(item, type=view) for item in (await client.api.list(RESOURCES[kind])).items)
+        objects = (each for each in objects if (each.namespace, each.metadata.labels.get(naming.PROJECT)) != old)
         return [each for each in objects if each.namespace != client.namespace or (kind, each.name) not in own]
 
     stored = await ProjectClient(client.api, client.project, settings.NAMESPACE).find(("ConfigMap", settings.NAME))
@@ -131,7 +136,7 @@ def _is_the_proxys(port: ServicePort, others: _Others) -> bool:
     return stays and all(port.port in proxy_ports(node).values() for node in others.nodes)
 
 
-def _about_host(ingress: Ingress, others: _Others, blocks: Weight) -> Iterator[Note]:
+def _about_host(ingress: Ingress, others: _Others, blocks: Weight, original: Parent | None) -> Iterator[Note]:
     host = ingress.spec.rules[0].host
     holders = (others.holder(ServicePort(number)) for number in DEFAULT_PORTS.values())
     if not any(map(proxy_ports, others.nodes)) and (holder := next(filter(None, holders), None)):
@@ -148,7 +153,10 @@ def _about_host(ingress: Ingress, others: _Others, blocks: Weight) -> Iterator[N
         )
     for other in others.ingresses:
         if any(rule.host == host for rule in other.spec.rules):
-            yield Note("", "https", f"the Ingress {other.key} has rules for {host} too, and the older rules win")
+            weight = Weight.BLOCKS if original and original.namespace == other.namespace else Weight.DIFFERENCE
+            yield Note(
+                "", "https", f"the Ingress {other.key} has rules for {host} too, and the older rules win", weight
+            )
     if not others.settings.acme.email:
         yield Note("", "https", "certificates need one setting: `kybern config set acme.email=ADDRESS`", Weight.REMARK)
 

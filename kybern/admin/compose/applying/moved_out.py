@@ -8,9 +8,9 @@ from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
-from kybern.api.helpers.imports import MOVED_OUT
+from kybern.api.helpers.imports import MOVED_OUT, RENAMED_TO
 from kybern.claims.users import users_in
-from kybern.formatting import kubectl, several
+from kybern.formatting import kubectl, printable, several
 
 
 def stale_claims(state: State, workloads: Sequence[Document]) -> list[str]:
@@ -23,8 +23,14 @@ def stale_claims(state: State, workloads: Sequence[Document]) -> list[str]:
     return sorted(marked.intersection(user.claim for user in users_in(workloads, marked)))
 
 
-def warning(claims: Sequence[str]) -> str:
+def _new_name(state: State, claims: Sequence[str]) -> str:
+    return printable(state.claims[claims[0]]["metadata"]["annotations"].get(RENAMED_TO, ""))
+
+
+def warning(state: State, claims: Sequence[str]) -> str:
     """What is wrong with stale claims. Pure."""
+    if name := _new_name(state, claims):
+        return f"the project was renamed to {name}, and this copy of {several(claims)} lacks whatever was written since"
     return f"the cluster's copy of {several(claims)} lacks whatever was written under Docker since `move-out`"
 
 
@@ -35,11 +41,14 @@ def notes(state: State, claims: Sequence[str], namespace: str, *, with_data: boo
     if not (claims := sorted(set(claims).difference(stale_claims(state, running)))):
         return []
     if not with_data:
-        return [Note("", "volumes", warning(claims), Weight.DATA)]
+        return [Note("", "volumes", warning(state, claims), Weight.DATA)]
+    if _new_name(state, claims):
+        text = f"{warning(state, claims)}. Use the new name, or go on with this copy by adding --no-data"
+        return [Note("", "volumes", text, Weight.BLOCKS)]
     again = " ".join(f"--copy-again {claim}" for claim in claims)
     delete = kubectl(namespace, "delete", "pvc", *claims)
     text = (
-        f"{warning(claims)}. To go on with that copy, run `kybern compose up --no-data`. To move in again with "
-        f"Docker's data: `kybern compose down; {delete}; kybern compose up {again}`"
+        f"{warning(state, claims)}. To go on with that copy, run `kybern compose up --no-data`. To move in again "
+        f"with Docker's data: `kybern compose down; {delete}; kybern compose up {again}`"
     )
     return [Note("", "volumes", text, Weight.BLOCKS)]

@@ -18,6 +18,7 @@ from kybern.admin.compose.applying.reach import other_images
 from kybern.admin.compose.applying.removing import Removals
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, name_of, references
+from kybern.admin.compose.cluster.parents import Inheritance
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
@@ -48,6 +49,7 @@ class Goal:
     scope: Scope = field(default_factory=Scope)
     # The objects that go without --remove-orphans if the project no longer has them.
     unwanted: Collection[ObjectName] = ()
+    inheritance: Inheritance | None = None
 
     @cached_property
     def removals(self) -> Removals:
@@ -99,7 +101,10 @@ async def observe(client: ProjectClient, goal: Goal) -> Observed:
         try_out(client, converted, state, force=options.force, frees_some=frees_some, spared=goal.spared),
         asyncio.to_thread(copying.plan_copies, converted, state, with_data=options.with_data),
     )
-    updates, about_updates = await following.plan_updates(client, converted, state, with_data=options.with_data)
+    # The files of a claim that is yet to be filled cannot be compared with this computer's.
+    due = goal.inheritance.due if goal.inheritance else ()
+    settled = replace(converted, folders={claim: each for claim, each in converted.folders.items() if claim not in due})
+    updates, about_updates = await following.plan_updates(client, settled, state, with_data=options.with_data)
     notes += await exposure.conflicts(client, converted.shared, state, removals.outdated, force=options.force)
     notes += await sharing.obstacles(
         client, converted, state, copies, options.consent, with_data=options.with_data, policy=options.policy

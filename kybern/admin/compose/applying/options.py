@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.drafting.renames import Renames
+from kybern.admin.compose.mounted import Parent
 from kybern.admin.compose.policy import COMPOSE, OLDER, Policy
 from kybern.api.helpers.deploys import Command
 
@@ -61,6 +62,8 @@ class ApplyOptions:
     all_notes: bool = False
     # The options for mounts, hosts and builds, as they were typed.
     choices: Sequence[str] = ()
+    # The project whose data this one is to get.
+    parent: Parent | None = None
 
     @property
     def policy(self) -> Policy:
@@ -92,5 +95,6 @@ class ApplyOptions:
         }
         words = [flag for flag, is_given in flags.items() if is_given]
         words += [f"{option}={value}" for option, given in values.items() for value in given]
+        words += [self.parent.option] if self.parent else []
         is_whole = not self.services and not self.idle
         return Command("up", (*words, *self.choices, *self.services), has_file=not is_rollback, is_whole=is_whole)

@@ -98,6 +98,21 @@ def plan(
     return inherited, notes
 
 
+def from_parent(converted: ConvertedProject, state: State, parent: State) -> dict[ObjectName, Protection]:
+    """What each new Ingress takes over from the project whose data it is going to serve. Pure."""
+    ingresses = (stored for (kind, _), stored in parent.owned.items() if kind == "Ingress")
+    present = [_route(stored, added_to(stored, parent.project), {}) for stored in ingresses]
+    inherited = {}
+    for document in (each for each in converted.shared if each["kind"] == "Ingress"):
+        new = _route(document, Protection(), {})
+        sources = _predecessors(new, present, parent.owned)
+        # Where the routes of a service differ, the new one is rather closed than open.
+        sources = sources or [old for old in present if old.service == new.service and old.protection.annotations][:1]
+        if new.name not in state.owned and (protection := _inheritance(document, new.host, sources)):
+            inherited[new.name] = protection
+    return inherited
+
+
 def _route(ingress: Document, protection: Protection, renamed: Mapping[str, str]) -> _Route:
     # An apply writes one rule with one path, but somebody may have edited them.
     rule = (ingress["spec"].get("rules") or [{}])[0]

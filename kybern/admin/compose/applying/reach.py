@@ -19,11 +19,9 @@ from kybern.admin.compose.ownership import Document
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.volume_binding import StorageObject
-from kybern.api.kinds.core.volumes import PROVISIONER
+from kybern.api.kinds.core.volumes import PROVISIONER, STORAGE_PROVISIONER
 from kybern.claims.users import users_in
 from kybern.config.rules.volume_backup import NEVER
-
-_PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 
 
 @dataclass
@@ -77,7 +75,7 @@ def _why_left_out(claim: StorageObject, converted: ConvertedProject) -> str:
     if annotations.get(volume_backups.SCHEDULE) == NEVER:
         return f"its annotation {volume_backups.SCHEDULE} is {NEVER}"
     is_built_in = claim.spec.get("storageClassName") in ("local", "replicated")
-    if not is_built_in and annotations.get(_PROVISIONER) not in (PROVISIONER, replication.PROVISIONER):
+    if not is_built_in and annotations.get(STORAGE_PROVISIONER) not in (PROVISIONER, replication.PROVISIONER):
         return "its storage class is not one that Kybern backs up"
     return ""
 

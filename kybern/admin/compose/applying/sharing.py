@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import msgspec
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.applying import inheriting
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import Copy, docker_is_silent, new_claims
 from kybern.admin.compose.building import has_docker
@@ -69,6 +70,8 @@ async def obstacles(
     if not any(note.weight is Weight.BLOCKS for note in about_volumes):
         weight = Weight.BLOCKS if policy.shares_by_name and not state.workloads else Weight.DIFFERENCE
         about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
+    if not state.workloads and not state.claims and new_claims(converted, ()):
+        about_volumes += inheriting.lookalikes(await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted)
     return [*about_volumes, *about_networks, *uncopied]
 
 
@@ -120,7 +123,7 @@ def holders(records: Iterable[Document], name: str, converted: ConvertedProject)
     The same project in another namespace is a copy, such as one for staging, and is meant to have data of its own.
     """
     for project, namespace, record in records_of(records):
-        if project != converted.project and namespace != converted.namespace:
+        if project != converted.project and namespace != converted.namespace and not record.original:
             claims = [claim for claim, holder in record.volumes.items() if holder == name]
             # Legacy (0.3.0): its records name no volumes, but the claims that it has filled are named after them.
             usual = naming.label(name.removeprefix(f"{project}_"))

@@ -28,8 +28,14 @@ _KEY = "mounts.json"
 _KEY_WITH_RENAMES = "renamed-mounts.json"
 # Nor does it know that there are other rules of conversion, and would convert the services back.
 _KEY_WITH_RULES = "record.json"
+# Legacy (0.4.0): it would give a copy the original's hosts and ports, and start a half renamed project empty.
+_KEY_WITH_PARENT = "derived.json"
 _ADVICE = "so DO NOT DELETE this ConfigMap, but upgrade kybern on this computer"
-_REASONS = {_KEY_WITH_RULES: "a newer kybern has applied the project", _KEY_WITH_RENAMES: "a volume was renamed"}
+_REASONS = {
+    _KEY_WITH_PARENT: "the project has its data from another",
+    _KEY_WITH_RULES: "a newer kybern has applied the project",
+    _KEY_WITH_RENAMES: "a volume was renamed",
+}
 
 
 @dataclass(frozen=True)
@@ -44,6 +50,8 @@ class State:
     # As `Mounted.of_neighbours`.
     of_neighbours: Mapping[str, str] = field(default_factory=dict)
     namespace: str = ""
+    # Takes the place of the stored record while an apply brings the data of another project.
+    inherited: Record | None = None
 
     @cached_property
     def history(self) -> History:
@@ -123,7 +131,7 @@ class State:
     @property
     def record(self) -> Record:
         """What the project's ConfigMap says. Raises UserError when that is damaged."""
-        return record_in(self.owned.get(record_name(self.project)))
+        return self.inherited or record_in(self.owned.get(record_name(self.project)))
 
     def require_known_rules(self) -> None:
         """Raise UserError if a later release has converted the project. This one would convert it back."""
@@ -195,7 +203,9 @@ def record_object(project: str, record: Record) -> Document:
     """The ConfigMap for a record."""
     text = msgspec.json.format(msgspec.json.encode(record))
     data = {_KEY: text}
-    if key := _KEY_WITH_RULES if record.rules else _KEY_WITH_RENAMES if record.renamed else "":
+    is_derived = record.parent is not None and (record.parent.is_copy or record.parent.phase)
+    needs = {_KEY_WITH_PARENT: is_derived, _KEY_WITH_RULES: record.rules, _KEY_WITH_RENAMES: record.renamed}
+    if key := next((key for key, is_needed in needs.items() if is_needed), ""):
         refusal = {"entries": [{"paths": [], "location": {"kind": f"{_REASONS[key]}, {_ADVICE}"}}]}
         data = {_KEY: msgspec.json.encode(refusal), key: text}
     document = content_object(*record_name(project), data)

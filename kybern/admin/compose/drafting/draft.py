@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from msgspec import structs
 
 from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
+from kybern.admin.compose.cluster.parents import Inheritance
 from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, convert
@@ -62,6 +63,7 @@ class Draft:
     pins: Pins
     # By name, those of the images that are built or pushed.
     digests: dict[str, str] = field(default_factory=dict)
+    inheritance: Inheritance | None = None
 
     def learn(self, images: Mapping[str, InspectedImage]) -> None:
         """Take in what nodes have reported. The digests among that become the pins of their tags."""

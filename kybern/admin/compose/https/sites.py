@@ -80,8 +80,21 @@ def plan(project: Project, namespace: str, settings: ConvertOptions, notes: Note
     except RouteError as error:
         notes.add(error.service, error.field, Blocker(str(error)))
         return project, record
-    objects = [document for route in routes for document in documents(route, namespace)]
+    objects = [document for route in _served(routes, settings, notes) for document in documents(route, namespace)]
     return _behind_ingress(project, routes, replaced, notes) if routes else project, [*record, *objects]
+
+
+def _served(routes: Sequence[Route], settings: ConvertOptions, notes: Notes) -> Iterator[Route]:
+    """The hosts in the file are the original's, so a copy serves only those that --https has given it."""
+    original, named = settings.mounted.record.original, {site.host for site in settings.https.sites}
+    for route in routes:
+        if original is not None and route.host not in named:
+            text = f"a copy does not serve {route.host}; --https {route.service}=HOST gives it a host of its own"
+            notes.add(route.service, route.field, text)
+        elif original is not None and route.host in original.hosts:
+            notes.add(route.service, route.field, Blocker(f"{route.host} is a host of the original; name another"))
+        else:
+            yield route
 
 
 def _read_labels(project: Project, notes: Notes) -> _Labelled:

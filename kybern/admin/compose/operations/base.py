@@ -29,6 +29,8 @@ class Context:
     history: History
     # By claim, the ids of the backups that this plan has made.
     backups: dict[str, str] = field(default_factory=dict)
+    # The same for the project whose data this one gets.
+    parent_backups: dict[str, str] = field(default_factory=dict)
     # By claim, the state of its files before an update. The session keeps it, for the case that the plan fails.
     fingerprints: dict[str, str] = field(default_factory=dict)
     # Whether all pods that were to end are known to have ended.

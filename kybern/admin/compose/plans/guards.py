@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import claim_changes, moved_out, protections, renewal
+from kybern.admin.compose.applying import claim_changes, inheriting, moved_out, protections, renewal
 from kybern.admin.compose.applying.changes import Action, Step
 from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.protections import Protection
@@ -61,6 +61,9 @@ def check(goal: Goal, seen: Observed) -> Demands:
     demands.notes += moved_out.notes(goal.state, demands.stale_claims, converted.namespace, with_data=options.with_data)
     demands.inherited, about_routes = protections.plan(converted, goal.state, removed, goal.mounted.renamed)
     demands.notes += about_routes
+    demands.notes += inheriting.notes(converted, goal.state, goal.inheritance, consent)
+    if goal.inheritance is not None:
+        demands.inherited = protections.from_parent(converted, goal.state, goal.inheritance.state) | demands.inherited
     require_no_blockers(demands.notes, strict=options.strict)
     return demands
 

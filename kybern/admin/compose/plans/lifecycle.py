@@ -27,7 +27,7 @@ from kybern.admin.compose.operations.pods import AwaitHealthy, AwaitStopped, End
 from kybern.admin.compose.plans import way_back
 from kybern.admin.compose.plans.sequence import Operations
 from kybern.admin.reporting import warning
-from kybern.api.helpers.imports import MOVED_OUT
+from kybern.api.helpers.imports import MOVED_OUT, RENAMED_TO
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -102,7 +102,7 @@ def make_room(cause: str, name: ObjectName) -> Iterator[Operation]:
 def forget_move_out(claims: Iterable[str]) -> Iterator[Operation]:
     """Remove the mark of `move-out` from claims."""
     for claim in claims:
-        yield Mark("services go on with this copy", (CLAIM, claim), "annotations", {MOVED_OUT: None})
+        yield Mark("services go on with this copy", (CLAIM, claim), "annotations", {MOVED_OUT: None, RENAMED_TO: None})
 
 
 def _before_new_pods(state: State, names: Collection[ObjectName], moved: Collection[str]) -> Iterator[Operation]:
@@ -118,7 +118,7 @@ def _start(
     state: State, names: Collection[ObjectName], again: Collection[ObjectName], *, is_restart: bool
 ) -> Iterator[Operation]:
     if stale := moved_out.stale_claims(state, [state.owned[name] for name in names]):
-        yield Tell("", warning(moved_out.warning(stale)))
+        yield Tell("", warning(moved_out.warning(state, stale)))
         yield from forget_move_out(stale)
     after = stopping.dependencies(state)
     for name in chain.from_iterable(reversed(stopping.in_stop_order(names, after))):

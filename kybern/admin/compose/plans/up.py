@@ -25,7 +25,7 @@ from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.data import Fill, NoteFiles, SendFiles
 from kybern.admin.compose.operations.records import Begin, ForgetSavedRecord, NameImages, SetPhase, Succeed
 from kybern.admin.compose.ownership import Document
-from kybern.admin.compose.plans import guards, untouched, way_back
+from kybern.admin.compose.plans import guards, inheriting, untouched, way_back
 from kybern.admin.compose.plans.guards import Demands
 from kybern.admin.compose.plans.objects import change_objects, last_wait, remove_unused_copies
 from kybern.admin.compose.plans.sequence import Operations
@@ -53,6 +53,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     record = record_of(goal, left, pins)
     rules = max(record.rules, older_versions.rules_needed(left, record) if draft.converts_anew(left) else 0)
     record = structs.replace(record, rules=rules, run_images=record.run_images | tools)
+    record = inheriting.take_data(operations, goal, demands, record)
     record = copy_data(operations, goal, seen, record)
     watched = going_back_by_themselves(draft.project, goal.options)
     if (goal.options.atomic or watched) and not scope.idle:
@@ -65,6 +66,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
         if not operations.history.current.packed:
             operations.tell("The project's configs and secrets are too large to be kept for a later --rollback.")
     operations.add(*change_objects(goal, seen, demands, operations.history.previous))
+    record = inheriting.finish(operations, goal, record)
     operations.store("the services have them now", record)
     # The command that has changed them may have been cut off before it could go back.
     at_stake = watched if state.history.unfinished and not scope.idle else watched & demands.changed_workloads

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import msgspec
 
 # GET with `namespace` and `claim`, and with a backup's full id as `backup` if that is to be read instead.
+# `only` then limits it to one file or folder.
 # POST does the same, and its body names the pieces that need not be sent: see `kybern.formats.checksums.describe`.
 EXPORT_PATH = "/kybern/v1/volumeexports"
 # The server sends a frame at least this often, in seconds. An empty note says only that it is still at work.
@@ -20,6 +21,7 @@ _HEADER = struct.Struct("!cI")
 _PIECE = b"P"
 _NOTE = b"N"
 _MAX_NOTE_BYTES = 1 << 20
+_MAX_PATH_LENGTH = 2048
 
 
 class Note(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -33,6 +35,12 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     complete: int | None = None
     warnings: tuple[str, ...] = ()
     error: str = ""
+
+
+def is_inner_path(path: str) -> bool:
+    """Whether a path can be the parameter `only`: it is relative and normalized, and stays in the volume."""
+    is_text = not any(character < " " or "\ud800" <= character <= "\udfff" for character in path)
+    return is_text and len(path) <= _MAX_PATH_LENGTH and not {"", ".", ".."} & set(path.split("/"))
 
 
 def header_of(piece: bytes | memoryview) -> bytes:

@@ -47,6 +47,8 @@ REQUEST_HINTS = "backup.kybern.io/request-hints"
 RESULT = "backup.kybern.io/result"
 # The claim was created for a restore or import, with a hold, and goes again if that fails.
 PROVISIONAL = "backup.kybern.io/provisional"
+# The class to which a move has taken the claim's volume. Only with it may the claim's own class change.
+MOVED_TO_CLASS = "backup.kybern.io/moved-to-class"
 # On pods.
 PRE_HOOK = "backup.kybern.io/pre-hook"
 POST_HOOK = "backup.kybern.io/post-hook"
@@ -62,7 +64,7 @@ _Name = Annotated[str, msgspec.Meta(max_length=253)]
 # These belong to one claim and its volume, not to a claim that is made in its image.
 _NOT_KEPT = (
     REQUEST, RESULT, PROVISIONAL, LAST_BACKUP, UNFINISHED, "kybern.io/volume-hold", "pv.kubernetes.io/",
-    KEPT_BACKUP, "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner",
+    KEPT_BACKUP, MOVED_TO_CLASS, "volume.kubernetes.io/", "volume.beta.kubernetes.io/storage-provisioner",
 )  # fmt: skip
 _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
@@ -89,6 +91,8 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     grant: _Name = ""
     # Convert: the replicated class whose parameters the volume gets.
     storage_class: _Name = ""
+    # Move: the class that claim and volume get. Older masters refuse this field, and would ignore `storage_class`.
+    to_class: _Name = ""
 
 
 class Hints(Record, frozen=True):
@@ -164,6 +168,8 @@ class Transfer(Record, frozen=True):
     overwrites: bool = False
     # The bytes that a quota allows the archive of an import; None for any number.
     limit: int | None = None
+    # The class that the volume and its claim get with the target, if it is another.
+    storage_class: str = ""
 
 
 def request_of(annotations: Mapping[str, str]) -> Request | None:

@@ -29,6 +29,8 @@ ACCEPT_DATA_LOSS = "kybern.io/accept-data-loss"
 VOLUME_NODE = "kybern.io/node"
 # On a volume that is restored or moved, or a claim that waits for its data: why no pod may start with it, in words.
 VOLUME_HOLD = "kybern.io/volume-hold"
+# On a claim, the provisioner of its class.
+STORAGE_PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 CLAIM_PROTECTION = wellknown.FINALIZER_PVC_PROTECTION
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
 

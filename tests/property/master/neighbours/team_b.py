@@ -32,7 +32,7 @@ _NAMES = [*[""] * 6, *CLAIMS, "red/data", "../red/data", "_cluster"]
 _FORGED = '{"attempted":"2030-01-01T00:00:00Z","id":"1","destination":"/mnt/backup","phase":"Succeeded"}'
 _ANNOTATIONS = {
     transfers.PROVISIONAL: ["true"], VOLUME_HOLD: ["it waits"], recovery.RESTORED_FROM: ["00000001"],
-    IMPORTED_FROM: ["0123456789abcdef"], MOVED_OUT: ["shop"],
+    IMPORTED_FROM: ["0123456789abcdef"], MOVED_OUT: ["shop"], transfers.MOVED_TO_CLASS: ["replicated"],
     volume_backups.SCHEDULE: ["* * * * *", "never", "nonsense"], SAME_NODE_AS: _NAMES, SELECTED_NODE: _NODES,
     volume_backups.LAST_BACKUP: [_FORGED], volume_backups.UNFINISHED: [_FORGED], transfers.RESULT: [_FORGED],
     transfers.REQUEST_REVISION: ["0"], transfers.REQUEST_TENANT: [None], volume_backups.KEPT_BACKUP: ["00000001"],

@@ -9,6 +9,7 @@ import pytest
 
 from kybern.admin.compose.cluster.objects import ProjectClient, images_of, replicas_of
 from kybern.admin.compose.cluster.state import read_state
+from kybern.admin.compose.notes import Note
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.session import Session
 from kybern.api import errors
@@ -38,7 +39,7 @@ class Connection(Rest):
         if self.fault == "kill" and self.counts["writes"] > self.at:
             self.has_struck = True
             raise Killed
-        is_preparation = b".deploys" in path.encode() + (body or b"") or path.endswith(f"/namespaces/{PROJECT}")
+        is_preparation = b".deploys" in path.encode() + (body or b"") or path.split("/")[-2] == "namespaces"
         # The empty claim of a copy that was cut off is discarded before the project is observed.
         is_preparation |= method == "DELETE" and b"preconditions" in (body or b"")
         assert self.is_executing or is_preparation or not is_write, f"{method} {path} is no part of an operation"
@@ -84,9 +85,11 @@ def _folder(tmp_path, monkeypatch):
 
 
 class Owner:
-    def __init__(self, rig, folder):
-        self.rig, self.folder = rig, folder
-        self.client = ProjectClient(Rest(rig), PROJECT, PROJECT)
+    def __init__(self, rig, folder, project=PROJECT):
+        self.rig, self.folder, self.project = rig, folder, project
+        self.client = ProjectClient(Rest(rig), project, project)
+        # Those of the last command.
+        self.notes = list[Note]()
 
     def edit(self, db=1, web=1, debug=0):
         common = {"environment": {"DEBUG": debug}, "restart": "always"}
@@ -100,14 +103,16 @@ class Owner:
     def type(self, line, connection=None):
         """The file is read at once, and the result is a coroutine for the printed lines."""
         with mock.patch.object(Selection, "act") as act:
-            assert run(["compose", *line.split()]) == 0
+            assert run(["compose", "-p", self.project, *line.split()]) == 0
         self.rig.history.tell(f"$ {line}")
         return self._work(act.call_args.args[1], connection or Connection(self.rig))
 
     async def _work(self, work, connection):
         lines = list[str]()
+        self.notes.clear()
         try:
-            await work(ProjectClient(connection, PROJECT, PROJECT), mock.Mock(line=lines.append))
+            output = mock.Mock(line=lines.append, notes=self.notes.extend)
+            await work(ProjectClient(connection, self.project, self.project), output)
         except UserError as error:
             lines.append(f"error: {error}")
         except Killed:

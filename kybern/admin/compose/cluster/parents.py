@@ -1,0 +1,229 @@
+"""Reads the project that `--rename-from` or `--copy-from` names, and decides what the new project inherits."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+import msgspec
+from msgspec import structs
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.cluster.state import State, read_state
+from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Parent, Record
+from kybern.admin.compose.ownership import Document, is_labelled
+from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.api import wellknown
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.backups.volume_transfers import Grant
+from kybern.api.helpers.imports import MOVED_OUT, RENAMED_TO
+from kybern.api.helpers.volume_binding import StorageObject, class_of
+from kybern.api.kinds.core.volumes import STORAGE_PROVISIONER, VOLUME_HOLD
+from kybern.api.syntax import names
+from kybern.claims import gathering
+from kybern.claims.users import User, users_in
+from kybern.errors import UserError
+from kybern.formatting import argument, printable, several
+
+_POD_SECURITY = "pod-security.kubernetes.io/"
+
+
+@dataclass(frozen=True)
+class Inheritance:
+    """What an apply takes from another project. `parent.claims` are to be filled if its phase says so."""
+
+    parent: Parent
+    state: State
+    # The parent's claims that no backup can bring, each with the reason.
+    stuck: Mapping[str, str] = field(default_factory=dict)
+    # The mounts of its claims by others than itself.
+    strangers: Sequence[User] = ()
+    # The Secrets and ConfigMaps that were made by hand in its namespace, and that the new namespace lacks.
+    by_hand: Mapping[ObjectName, Document] = field(default_factory=dict)
+    # The same for the labels of Pod Security.
+    labels: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def due(self) -> Sequence[str]:
+        """The claims that this apply fills."""
+        return self.parent.claims if self.parent.phase == "filling" else ()
+
+    @property
+    def workloads(self) -> Sequence[Document]:
+        """Those of the parent, also after they were removed."""
+        return [*self.state.workloads, *self.state.history.current.workloads]
+
+
+def parse_flag(word: str, *, is_copy: bool) -> Parent:
+    """The project that [NAMESPACE/]PROJECT names. Raises UserError."""
+    namespace, _, project = word.replace("_", "-").rpartition("/")
+    if names.label(project) or names.label(namespace or project):
+        raise UserError(f"{word!r} is neither PROJECT nor NAMESPACE/PROJECT", "`kybern compose ls` lists the projects")
+    return Parent(project, namespace or project, is_copy)
+
+
+def client_of(client: ProjectClient, parent: Parent) -> ProjectClient:
+    """The API for the other project."""
+    return ProjectClient(client.api, parent.project, parent.namespace)
+
+
+def command_for(project: str, namespace: str) -> str:
+    """How the commands for a project begin."""
+    return f"kybern compose -p {argument(project)}" + (f" -n {argument(namespace)}" if namespace != project else "")
+
+
+def grant_name(client: ProjectClient) -> str:
+    """The Secret that lets a project read its parent's backups."""
+    return f"{recovery.grant_of(client.namespace)}.{client.project}"
+
+
+async def check_access(client: ProjectClient, parent: Parent) -> None:
+    """Raise UserError unless this user can bring data from the parent's namespace."""
+    if parent.namespace == client.namespace:
+        down = f"`{command_for(parent.project, parent.namespace)} down` leaves its claims there for the new name"
+        is_other = parent.project != client.project and not parent.is_copy
+        hint = down if is_other else "give the new project another name with -p, or another namespace with -n"
+        raise UserError(f"nothing was changed: {parent} is in the same namespace", hint)
+    grant = volume_transfers.grant_secret(grant_name(client), Grant(client.namespace, parent.namespace, ()))
+    try:
+        await replace(client, namespace=recovery.NAMESPACE).apply(grant, force=True, dry_run=True)
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        problem = "nothing was changed: only an administrator can pass data from one namespace to another"
+        raise UserError(problem, "ask one to type this command, or use `kybern volume export` and `import`") from error
+
+
+async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Collection[str]) -> Inheritance:
+    """Look at the parent. Raises UserError if the project cannot get its data, and StatusError."""
+    other, known = client_of(client, asked), own.record.parent
+    known = known if known is not None and known.option == asked.option else None
+    state = await read_state(other)
+    state.require_known_rules()
+    by_hand = {name: each for name, each in (await _configs(other)).items() if name not in state.owned}
+    for name in await _configs(client):
+        by_hand.pop(name, None)
+    if known is not None and not known.is_copy and known.phase != "filling":
+        # The new name may have written rows, so its claims are never filled again.
+        old = (state.claims[name]["metadata"] for name in known.claims if name in state.claims)
+        if state.workloads or any(MOVED_OUT not in each.get("annotations", ()) for each in old):
+            problem = f"nothing was changed: {own.project} has the data already, and {asked} was started again since"
+            raise UserError(problem, "take down the one whose data you do not want")
+        return Inheritance(known, state, by_hand=by_hand)
+    if not state.owned:
+        problem = f"nothing was changed: there is no project {asked.project} in the namespace {asked.namespace}"
+        raise UserError(problem, "`kybern compose ls` lists the projects; name one as NAMESPACE/PROJECT")
+    if state.record.parent is not None and state.record.parent.phase:
+        raise UserError(f"nothing was changed: {asked} has not finished its own rename or copy")
+    claims, stuck = await _claims(other, state, str(Parent(own.project, own.namespace)), left_behind)
+    _check_room(own, known, claims)
+    if claims:
+        try:
+            await VolumeRequests(client.api, asked.namespace, lambda _: None).backups()
+        except StatusError as error:
+            raise UserError(f"nothing was changed: the data would go through a backup, and {error.message}") from error
+    users = (await gathering.gather_live(client.api, asked.namespace)).users
+    strangers = [user for claim in claims for user in users.get(claim, ()) if user.project != asked.project]
+    ingresses = (each for (kind, _), each in {**state.last_manifests, **state.owned}.items() if kind == "Ingress")
+    hosts = {rule.get("host", "") for each in ingresses for rule in each["spec"].get("rules", ())}
+    parent = structs.replace(asked, phase="filling", claims=tuple(claims), hosts=tuple(sorted(hosts)))
+    labels = {} if await _pod_security(client) else await _pod_security(other)
+    return Inheritance(parent, state, stuck, strangers, by_hand, labels)
+
+
+async def _configs(client: ProjectClient) -> dict[ObjectName, Document]:
+    return {name_of(each): each for kind in ("Secret", "ConfigMap") for each in await client.all(kind)}
+
+
+async def _pod_security(client: ProjectClient) -> dict[str, str]:
+    namespace = await client.find(("Namespace", client.namespace))
+    labels = namespace["metadata"].get("labels", {}) if namespace else {}
+    return {key: value for key, value in labels.items() if key.startswith(_POD_SECURITY)}
+
+
+async def _claims(
+    client: ProjectClient, state: State, heir: str, left_behind: Collection[str]
+) -> tuple[list[str], dict[str, str]]:
+    """The project's claims that have data: those that a backup can bring, and the others with the reason."""
+    used = {user.claim for user in users_in([*state.workloads, *state.history.current.workloads], state.claims)}
+    used |= {*state.record.claims, *state.record.external}
+    claims, stuck = [], {}
+    for name, claim in sorted(state.claims.items()):
+        if name.startswith(COPY_PREFIX) or not (name in used or is_labelled(claim, state.project)):
+            continue
+        values, bound_to = claim["metadata"].get("annotations", {}), claim["spec"].get("volumeName")
+        volume = await client.find(("PersistentVolume", bound_to)) if bound_to else None
+        of_volume = volume["metadata"].get("annotations", {}) if volume else {}
+        if VOLUME_HOLD in values:
+            stuck[name] = "it waits for its own data"
+        elif values.get(MOVED_OUT) == state.project and values.get(RENAMED_TO) != heir:
+            stuck[name] = f"its data has moved to {printable(values.get(RENAMED_TO, 'Docker'))}"
+        elif bound_to and of_volume.get(wellknown.ANNOTATION_PROVISIONED_BY) != wellknown.LOCAL_PROVISIONER:
+            stuck[name] = "its storage class is not one that Kybern backs up"
+        elif name in left_behind:
+            stuck[name] = "the command leaves it behind"
+        elif bound_to:
+            claims.append(name)
+    if len(claims) > volume_transfers.MAX_GROUP:
+        raise UserError(f"nothing was changed: at most {volume_transfers.MAX_GROUP} volumes can move together")
+    return claims, stuck
+
+
+def _check_room(own: State, known: Parent | None, claims: Collection[str]) -> None:
+    """Only what has come from the same parent is replaced, so that swapping the two names costs no data."""
+    if known is None and (own.workloads or any(kind == CLAIM for kind, _ in own.owned)):
+        down = f"{command_for(own.project, own.namespace)} down --volumes --all-data"
+        problem = f"nothing was changed: {own.project} has services or data of its own"
+        raise UserError(problem, f"use another name, or delete it with all its data first: `{down}`")
+    taken = [name for name in claims if name in own.claims and (CLAIM, name) not in own.owned]
+    if taken := [name for name in taken if known is None or name not in known.claims]:
+        problem = f"nothing was changed: the namespace {own.namespace} has {several(taken)} already"
+        raise UserError(problem, "use another namespace, or keep such a claim as it is with --leave-behind CLAIM")
+
+
+def as_filled(own: State, inheritance: Inheritance, compose_name: str) -> State:
+    """A project's state as if it had the inherited claims and decisions already. Pure."""
+    if inheritance.parent.phase != "filling":
+        return own
+    claims = {name: claim_like(inheritance.state, name, own.project) for name in inheritance.due}
+    record = _record(own.record, inheritance, compose_name)
+    return replace(own, claims={**claims, **own.claims}, inherited=record, saved=own.saved and record)
+
+
+def claim_like(state: State, name: str, project: str) -> Document:
+    """The manifest of a new claim in the image of one of the parent's. Pure."""
+    old = msgspec.convert(state.claims[name], StorageObject)
+    size, modes = old.spec["resources"]["requests"]["storage"], tuple(old.spec.get("accessModes", ()))
+    document = volume_transfers.new_claim(name, size, class_of(old), modes)
+    values = volume_transfers.kept_annotations(old.metadata.annotations)
+    values = {key: value for key, value in values.items() if key not in (MOVED_OUT, RENAMED_TO)}
+    values |= {key: value for key, value in old.metadata.annotations.items() if key == STORAGE_PROVISIONER}
+    labels = {} if name in state.record.external else {**old.metadata.labels, naming.PROJECT: project}
+    document["metadata"] |= {"labels": labels, "annotations": values}
+    return document
+
+
+def _record(own: Record, inheritance: Inheritance, compose_name: str) -> Record:
+    """The parent's decisions on mounts, with the images and host names that its data was written under."""
+    parent, old = inheritance.parent, inheritance.state.mounted().record
+
+    def renamed(claim: str, volume: str) -> str:
+        """Docker's name of a volume begins with that of its project, unless the file spells it out."""
+        prefix, key = volume[: len(parent.project)], volume[len(parent.project) :]
+        is_derived = prefix.replace("_", "-") == parent.project and key.startswith("_")
+        return f"{compose_name}{key}" if is_derived and naming.label(volume) != claim else volume
+
+    # A copy decides anew on the nodes' folders that the original writes to.
+    entries = [e for e in old.entries if not (parent.is_copy and e.location.kind is Kind.NODE and e.writable)]
+    inherited = Record(
+        tuple(entry for entry in entries if own.find(entry.paths) is None),
+        tuple(claim for claim in old.filled if claim in parent.claims),
+        {claim: renamed(claim, name) for claim, name in old.volumes.items() if claim not in own.volumes},
+        old.external,
+        old.copied,
+        renamed=old.renamed,
+        hostnames=old.hostnames,
+    )
+    return structs.replace(own.updated(inherited), images=own.images | old.images, parent=parent)

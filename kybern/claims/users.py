@@ -59,7 +59,7 @@ def users_in(documents: Sequence[_Document], claims: Iterable[str]) -> list[User
         for user in islice(_mounts(workload, ordinals), _MAX_MOUNTS)
     }
     for pod in (each for each in documents if each["kind"] == "Pod"):
-        owner = _workload_of(pod)
+        owner = workload_of(pod)
         for user in (user for user in _mounts(pod, {}) if user.pods):
             if owner is not None and owner in workloads:
                 named = replace(user, kind=owner[0], name=owner[1])
@@ -70,11 +70,30 @@ def users_in(documents: Sequence[_Document], claims: Iterable[str]) -> list[User
     return list(users.values())
 
 
+def writers_of(documents: Sequence[_Document], claims: Collection[str]) -> list[_Document]:
+    """The workloads whose pods write to any of these claims, or would if they ran."""
+    names = {(user.kind, user.name) for user in users_in(documents, claims) if user.writes and user.claim in claims}
+    return [each for each in documents if each["kind"] != "Pod" and (each["kind"], each["metadata"]["name"]) in names]
+
+
+def claims_of(pod_spec: _Document) -> list[str]:
+    """The claims that a pod names, whether or not a container mounts them."""
+    sources = (volume.get("persistentVolumeClaim") for volume in pod_spec.get("volumes") or ())
+    return [source["claimName"] for source in sources if source]
+
+
 def _identity(user: User) -> tuple[str, ...]:
     return user.claim, user.kind, user.name, user.container, user.path
 
 
-def _workload_of(pod: _Document) -> tuple[str, str] | None:
+def is_operated(workload: _Document) -> bool:
+    """Whether an operator controls a workload."""
+    owners = workload["metadata"].get("ownerReferences") or ()
+    return any(owner.get("controller") and owner["kind"] not in WORKLOAD_KINDS for owner in owners)
+
+
+def workload_of(pod: _Document) -> tuple[str, str] | None:
+    """The kind and name of the workload that controls a pod or a Job."""
     metadata = pod["metadata"]
     for owner in (each for each in metadata.get("ownerReferences") or () if each.get("controller")):
         if owner["kind"] in WORKLOAD_KINDS:
@@ -108,6 +127,12 @@ def _mounts(document: _Document, known: Mapping[str, Collection[int]]) -> Iterat
                 yield User(claim, kind, metadata["name"], container["name"], path, image, writes, number, project)
 
 
+def has_ended(workload: _Document) -> bool:
+    """Whether it is a Job that has completed or failed."""
+    conditions = (workload.get("status") or {}).get("conditions") if workload["kind"] == "Job" else ()
+    return any(each["type"] in ("Complete", "Failed") and each["status"] == "True" for each in conditions or ())
+
+
 def pods_of(document: _Document) -> int:
     """How many pods a workload has or is going to have. A pod counts as one until it has ended."""
     spec, status = document.get("spec") or {}, document.get("status") or {}
@@ -115,8 +140,7 @@ def pods_of(document: _Document) -> int:
         case "Pod":
             return int(status.get("phase") not in ("Succeeded", "Failed"))
         case "Job" | "CronJob":
-            conditions = {each["type"] for each in status.get("conditions") or () if each["status"] == "True"}
-            return 0 if spec.get("suspend") or conditions & {"Complete", "Failed"} else int(spec.get("parallelism", 1))
+            return 0 if spec.get("suspend") or has_ended(document) else int(spec.get("parallelism", 1))
         case "DaemonSet":
             return 1
     return int(spec.get("replicas", 1))

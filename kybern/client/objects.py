@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from kybern.api.errors import StatusError
 from kybern.api.resources import Resource
 from kybern.client.interface import ListResult, PatchType, Propagation
 from kybern.client.rest import Api
@@ -23,6 +24,20 @@ class ObjectsClient(Api):
     async def read(self, resource: Resource, name: str, namespace: str = "") -> bytes:
         """Get one object as JSON."""
         return await self.ask("GET", path(resource, namespace, name), {})
+
+    async def find(self, resource: Resource, name: str, namespace: str = "") -> dict[str, Any] | None:
+        """An object, if it exists."""
+        try:
+            return msgspec.json.decode(await self.read(resource, name, namespace), type=dict[str, Any])
+        except StatusError as error:
+            if error.code != 404:
+                raise
+            return None
+
+    async def documents(self, resource: Resource, namespace: str = "", *, labels: str = "") -> Sequence[dict[str, Any]]:
+        """The objects that match the selector, each with its `kind`, which a list leaves out."""
+        listed = await self.list(resource, namespace, labels=labels)
+        return [{**msgspec.json.decode(item), "kind": resource.kind} for item in listed.items]
 
     async def list(self, resource: Resource, namespace: str = "", *, labels: str = "", fields: str = "") -> ListResult:
         """List the objects that match the selectors, page by page; in all namespaces if none is given."""

@@ -14,8 +14,6 @@ Document = Mapping[str, Any]
 ROLE = "compose.kybern.io/role"
 COPY = "copy"
 RECORD = "record"
-# The field manager that stops a service. An apply takes its fields back, and so starts the service.
-STOPPER = "kybern-stop"
 # What the cluster puts into every namespace, and kinds that hold nothing of their own.
 _AUTOMATIC = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
 _DERIVED_GROUPS = ("events.k8s.io", "metrics.k8s.io")

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from kybern.admin.moving import discovery
 from kybern.api.errors import StatusError
 from kybern.api.helpers import default_classes
 from kybern.api.resources import Resource
@@ -55,7 +54,7 @@ async def of_target(
 ) -> Classes:
     """List the target's classes. `built_in` is one that it creates when it is needed. Raises StatusError."""
     try:
-        classes = [msgspec.convert(each, Object) for each in await discovery.documents(api, resource)]
+        classes = [msgspec.convert(each, Object) for each in await api.documents(resource)]
     except StatusError as error:
         if error.code != 403:
             raise

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from kybern.api import wellknown
 from kybern.api.errors import StatusError
 from kybern.api.resources import NODES, Resource
 from kybern.client.objects import ObjectsClient
-from kybern.document import Document
 
 
 async def is_kybern(api: ObjectsClient) -> bool:
@@ -40,27 +37,12 @@ async def resources_of(api: ObjectsClient, api_version: str) -> list[Resource]:
     ]
 
 
-async def documents(api: ObjectsClient, resource: Resource, namespace: str = "") -> list[Document]:
-    """All objects of a resource."""
-    return [msgspec.json.decode(item) for item in (await api.list(resource, namespace)).items]
-
-
 async def lacks_node(api: ObjectsClient, name: str) -> bool:
     """Whether no node has this name or host name. False for a user who may not list the nodes."""
     try:
-        nodes = [node["metadata"] for node in await documents(api, NODES)]
+        nodes = [node["metadata"] for node in await api.documents(NODES)]
     except StatusError as error:
         if error.code != 403:
             raise
         return False
     return not any(name in (node["name"], (node.get("labels") or {}).get(wellknown.LABEL_HOSTNAME)) for node in nodes)
-
-
-async def find(api: ObjectsClient, resource: Resource, name: str, namespace: str = "") -> Document | None:
-    """An object, if it exists."""
-    try:
-        return msgspec.json.decode(await api.read(resource, name, namespace), type=dict)
-    except StatusError as error:
-        if error.code != 404:
-            raise
-        return None

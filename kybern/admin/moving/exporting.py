@@ -48,7 +48,7 @@ async def export(
     snapshot = await origin.look()
     own = objects.chosen(snapshot.objects, snapshot.namespace.name)
     if stop is not None:
-        stopping.check(snapshot.objects, own)
+        stopping.check(snapshot.objects)
         left_out = {*skip, *(index.skipped if index else ()), *snapshot.unreadable}
         for one in own:
             if one.plural == objects.CLAIMS and objects.has_data(one) and one.name not in left_out:
@@ -60,7 +60,7 @@ async def export(
         output.line(f"Going on with the export of {index.time:%Y-%m-%d %H:%M} UTC, whose manifests stay as they are.")
     for line in (note for note in index.notes if note.startswith(_WAY_BACK)):
         output.line(line)
-    if stop is not None and (writers := await stop(own)):
+    if stop is not None and (writers := await stop(snapshot.objects)):
         index.stopped = False
         _note(index, f"warning: --stop does not end {several(writers)}, whose later writes are not exported")
     for claim in [claim for claim, archive in index.volumes.items() if archive is None]:
@@ -109,7 +109,7 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
         images=[Image(replace(image, user="", unused=None)) for image in images],
         notes=[*objects.needs(own), *stopping.at_rest(own), *objects.left_out(snapshot.objects, name), *snapshot.notes],
     )  # fmt: skip
-    index.notes += (_WAY_BACK + command for command in stopping.way_back(own) if stops)
+    index.notes += (_WAY_BACK + command for command in stopping.way_back(snapshot.objects) if stops)
     staging = Path(tempfile.mkdtemp(prefix=f"{path.name[:100]}{targets.PARTIAL}", dir=path.parent))
     try:
         kept = (one for one in exported if one.plural != objects.CLAIMS or one.name not in skip)
@@ -141,7 +141,7 @@ def _go_on(
             problem = f"claim {claim} has got data since the export began, and {path} has no manifest of it"
             raise UserError(problem, f"name a new folder, or leave it out with --skip {claim}")
         index.volumes |= dict.fromkeys(added)
-    commands = stopping.way_back(own) if stops else []
+    commands = stopping.way_back(snapshot.objects) if stops else []
     if stops and (commands or not index.stopped):
         # The workloads may have run since the earlier archives were made, and --stop promises their last writes.
         index.volumes = dict.fromkeys(index.volumes)

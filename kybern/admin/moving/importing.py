@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from kybern.admin import writers
 from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.backups.restoring import namespace_plan
 from kybern.admin.moving import access, classes, discovery, folder, objects, restrictions, stopping, tar_pods
@@ -182,9 +183,10 @@ class Importer:
             notes.append("if a chart's values name the old classes, give `helm upgrade` the new ones")
         for one in (one for one in own if one.plural == "cronjobs" and not one.spec.get("suspend")):
             one.spec["suspend"] = True
-            notes.append(f"{one} arrives suspended, so that it does not run twice. To start it: {stopping.resume(one)}")
+            start = writers.start_command(one.document)
+            notes.append(f"{one} arrives suspended, so that it does not run twice. To start it: {start}")
         if self._is_kybern and storage.names is not None:
-            listed = await discovery.documents(api, STORAGE_CLASSES)
+            listed = await api.documents(STORAGE_CLASSES)
             self._built_in = {c["metadata"]["name"] for c in listed if c["provisioner"] in _PROVISIONERS}
             self._built_in |= {""} if storage.default in self._built_in else set()
         return [*notes, *closed]
@@ -192,7 +194,7 @@ class Importer:
     async def _check_target(self, own: Sequence[Stored]) -> None:
         """Raise UserError if an object exists that is not of this import, or a claim that was left out does not."""
         for resource in {*(one.resource for one in own), PERSISTENT_VOLUME_CLAIMS}:
-            for document in await discovery.documents(self._api, resource, self._namespace):
+            for document in await self._api.documents(resource, self._namespace):
                 self._present[folder.key_of(objects.stored(resource, document).document)] = document
         taken = [
             str(one)
@@ -214,7 +216,7 @@ class Importer:
     ) -> tuple[Document, list[Stored]]:
         """What the metadata of a namespace that exists gets, and the objects that are withheld from it."""
         target, why = self._namespace, namespace_plan.IN_USE
-        live = await discovery.find(self._api, resources.NAMESPACES, target)
+        live = await self._api.find(resources.NAMESPACES, target)
         missing = [one for one in own if folder.key_of(one.document) not in self._present]
         additions: Document = {}
         withheld: list[Stored] = []
@@ -242,7 +244,7 @@ class Importer:
         present = [
             objects.stored(resource, document)
             for resource in {*namespace_plan.SIGNS_OF_USE, *(one.resource for one in own)}
-            for document in await discovery.documents(self._api, resource, self._namespace)
+            for document in await self._api.documents(resource, self._namespace)
             if _mark_of(document).removesuffix(_FILLING) != self._index.id
         ]
         return objects.chosen(present, self._namespace)
@@ -283,7 +285,7 @@ class Importer:
 
     async def _create_namespace(self, namespace: Stored) -> None:
         """Create the namespace if it is missing, without the Pod Security labels, which could refuse tar its root."""
-        if await discovery.find(self._api, resources.NAMESPACES, self._namespace) is None:
+        if await self._api.find(resources.NAMESPACES, self._namespace) is None:
             labels = namespace.metadata.get("labels") or {}
             meta = {
                 "labels": {key: text for key, text in labels.items() if not key.startswith(pod_security.LABEL_PREFIX)}
@@ -294,7 +296,7 @@ class Importer:
         """Give the namespace its Pod Security level, before its users get their rights."""
         if additions:
             await self._api.patch(resources.NAMESPACES, self._namespace, {"metadata": additions})
-        live = await discovery.find(self._api, resources.NAMESPACES, self._namespace)
+        live = await self._api.find(resources.NAMESPACES, self._namespace)
         if live is not None and _mark_of(live) == self._index.id and _lacks_managers(live):
             meta = {"labels": namespace.metadata.get("labels") or {}}
             await self._api.patch(resources.NAMESPACES, self._namespace, {"metadata": meta}, manager=_MANAGER)
@@ -398,7 +400,7 @@ class Importer:
             # A controller creates this account, perhaps at this moment.
             with contextlib.suppress(StatusError):
                 await self._post(one, one.document)
-            live = await discovery.find(self._api, one.resource, one.name, self._namespace) or {}
+            live = await self._api.find(one.resource, one.name, self._namespace) or {}
             if lacking := {f: one.document[f] for f in objects.ACCOUNT_FIELDS if f in one.document and f not in live}:
                 await self._api.patch(one.resource, one.name, lacking, self._namespace)
         elif live is None:

@@ -18,6 +18,7 @@ from kybern.api.resources import Resource
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import Stored
 from kybern.backups.new_cluster import annotate
+from kybern.claims.users import claims_of
 from kybern.document import Document
 from kybern.formatting import several
 
@@ -77,23 +78,6 @@ def has_data(claim: Stored) -> bool:
     return bool(claim.spec.get("volumeName")) or not claim.annotations.keys().isdisjoint(
         (recovery.AWAITED, VOLUME_HOLD)
     )
-
-
-def claims_of(spec: Document, *, writable: bool = False) -> list[str]:
-    """The claims that a pod's spec names; or only those that it may write to."""
-    sources = filter(None, (volume.get("persistentVolumeClaim") for volume in spec.get("volumes") or ()))
-    return [source["claimName"] for source in sources if not (writable and source.get("readOnly"))]
-
-
-def writers(pods: Iterable[Stored], claims: Collection[str]) -> list[str]:
-    """The names of the pods that may write to any of these claims, apart from those that copy files."""
-    return [
-        pod.name
-        for pod in pods
-        if any(claim in claims for claim in claims_of(pod.spec, writable=True))
-        and pod.spec.get("nodeName")
-        and not (pod.finished or pod.name.startswith(POD_PREFIX))
-    ]
 
 
 def groups(objects: Iterable[Stored], claims: Collection[str]) -> list[tuple[list[str], Document]]:

@@ -23,6 +23,7 @@ from kybern.admin.moving import discovery, objects, tar_pods
 from kybern.admin.reporting import Output
 from kybern.admin.volumes import archives, exports, targets
 from kybern.admin.volumes.exports import NoExportsError, Receiver
+from kybern.admin.writers import writing_pods
 from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import Note
@@ -96,14 +97,14 @@ class Cluster:
     async def look(self) -> Snapshot:
         """See `Origin`."""
         api, name = self._api, self._namespace
-        if (document := await discovery.find(api, resources.NAMESPACES, name)) is None:
+        if (document := await api.find(resources.NAMESPACES, name)) is None:
             raise UserError(f"there is no namespace {name}")
         self._is_kybern = await discovery.is_kybern(api)
         namespace = objects.stored(resources.NAMESPACES, document)
         snapshot, hidden = Snapshot(f"namespace {document['metadata']['uid']}", namespace, self._objects), []
         for resource in await self._resources(snapshot.notes):
             try:
-                self._objects += (objects.stored(resource, d) for d in await discovery.documents(api, resource, name))
+                self._objects += (objects.stored(resource, d) for d in await api.documents(resource, name))
             except StatusError as error:
                 # The role `edit` reads neither roles nor most custom resources. Without these three, nothing would run.
                 if error.code != 403 or resource.plural in ("pods", "secrets", objects.CLAIMS):
@@ -187,12 +188,8 @@ class Cluster:
         return True
 
     async def _refuse_writers(self, claim: str) -> None:
-        pods = (
-            objects.stored(resources.PODS, d)
-            for d in await discovery.documents(self._api, resources.PODS, self._namespace)
-        )
-        if writers := objects.writers(pods, [claim]):
-            hint = "--stop scales Deployments and StatefulSets to 0; end other pods yourself"
+        if writers := await writing_pods(self._api, self._namespace, [claim]):
+            hint = "--stop stops the workloads; end other pods yourself"
             raise UserError(f"claim {claim} cannot be copied while {several(writers)} may write to it", hint)
 
     async def read_image(self, image: PushedImage) -> Blobs:

@@ -17,7 +17,6 @@ from typing import Literal
 import msgspec
 
 from kybern.admin import reporting
-from kybern.admin.moving import discovery
 from kybern.admin.moving.objects import POD_PREFIX
 from kybern.admin.reporting import Output
 from kybern.admin.volumes.exports import Receiver
@@ -242,7 +241,7 @@ async def _start(api: ObjectsClient, namespace: str, pod: Document) -> None:
 
     async def outcome() -> Literal["running", "failed"] | None:
         nonlocal why
-        if (live := await discovery.find(api, PODS, name, namespace)) is None:
+        if (live := await api.find(PODS, name, namespace)) is None:
             return "failed"
         if (status := live.get("status") or {}).get("phase") == "Running":
             return "running"
@@ -255,7 +254,7 @@ async def _start(api: ObjectsClient, namespace: str, pod: Document) -> None:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_START_TIMEOUT):
             account = Watched(api, SERVICE_ACCOUNTS, namespace, "default")
-            await until(lambda: discovery.find(api, SERVICE_ACCOUNTS, "default", namespace), account)
+            await until(lambda: api.find(SERVICE_ACCOUNTS, "default", namespace), account)
             await api.create(PODS, pod, namespace)
             if await until(outcome, Watched(api, PODS, namespace, name)) == "running":
                 return
@@ -266,7 +265,7 @@ async def _remove(api: ObjectsClient, namespace: str, name: str) -> None:
     """Delete a pod, and wait until its claims are free for the next."""
 
     async def is_gone() -> bool:
-        live = await discovery.find(api, PODS, name, namespace)
+        live = await api.find(PODS, name, namespace)
         if live is not None and "deletionTimestamp" not in live["metadata"]:
             await api.delete(PODS, name, namespace)
         return live is None

@@ -49,7 +49,7 @@ def export(
     name: Annotated[str, typer.Argument(metavar="NAMESPACE", help="The namespace to export.")],
     path: Annotated[Path, typer.Argument(metavar="FOLDER", help="A new folder, or that of an interrupted export.")],
     stop: Annotated[
-        bool, typer.Option("--stop", help="First scale the workloads to 0, and suspend the CronJobs. They stay so.")
+        bool, typer.Option("--stop", help="First stop the workloads and CronJobs. They stay stopped.")
     ] = False,
     skip: Annotated[list[str] | None, typer.Option(metavar="CLAIM", help="Leave this claim out. Repeatable.")] = None,
     destination: Annotated[
@@ -76,7 +76,7 @@ def export(
 
     async def from_cluster(api: ObjectsClient, output: _Output) -> None:
         async with api:
-            stopper = (lambda own: stopping.stop(api, name, own, output)) if stop else None
+            stopper = (lambda every: stopping.stop(api, name, every, output)) if stop else None
             await exporting.export(sources.Cluster(api, name, image, output), path, output, skip=skipped, stop=stopper)
 
     with closing(_Output()) as output, tempfile.TemporaryDirectory(prefix="kybern-export-") as cache:

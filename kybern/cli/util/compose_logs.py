@@ -11,7 +11,6 @@ from datetime import UTC, datetime, timedelta
 from typing_extensions import override
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of, name_of
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Output
@@ -19,6 +18,7 @@ from kybern.admin.compose.project import Project
 from kybern.admin.compose.verbs import containers
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.writers import is_stopped
 from kybern.api.errors import StatusError
 from kybern.api.helpers.log_records import Line, Notice
 from kybern.cli.util.log_stream import Printer, harmless, show
@@ -94,7 +94,7 @@ async def show_services(
     for kind, name in scope.workloads(state):
         workload = state.owned[kind, name]
         # Only with a time does the API look for the lines of pods that are gone.
-        past = {"sinceTime": workload["metadata"]["creationTimestamp"]} if stopping.is_stopped(workload) else {}
+        past = {"sinceTime": workload["metadata"]["creationTimestamp"]} if is_stopped(workload) else {}
         for container in (each["name"] for each in containers_of(workload)):
             if not scope.names or container in map(naming.label, scope.names):
                 where = {"namespace": client.namespace, "kind": kind, "name": name, "container": container}

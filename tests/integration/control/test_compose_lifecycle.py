@@ -14,7 +14,6 @@ from kybern.admin.compose.apply import Applier
 from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.cluster.status import find_services
-from kybern.admin.compose.cluster.stopping import has_ended
 from kybern.admin.compose.https_choices import HttpsChoices, Site
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service import one_off
@@ -22,6 +21,7 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.errors import forbidden
+from kybern.claims.users import has_ended
 from kybern.cli.util.compose_logs import ServicePrinter, stay
 from tests.integration.control.compose_shop import Shop, open_shop, up_options
 

@@ -39,7 +39,7 @@ class OtherNodes:
         monkeypatch.setattr(remote_command, "execute", self._execute)
 
     async def _start(self, api: ObjectsClient, namespace: str, pod: Document) -> None:
-        if await discovery.find(api, resources.SERVICE_ACCOUNTS, "default", namespace) is None:
+        if await api.find(resources.SERVICE_ACCOUNTS, "default", namespace) is None:
             await api.create(resources.SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, namespace)
         await api.ask("POST", path(resources.PODS, namespace), {}, msgspec.json.encode(pod))
 

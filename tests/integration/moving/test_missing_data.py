@@ -110,7 +110,8 @@ async def test_both_commands_name_the_workloads_that_an_earlier_export_has_stopp
 
 async def test_stop_names_the_pods_that_go_on_writing(shop: Site, out: Path) -> None:
     volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": "one"}}]
-    spec = {"nodeName": "n1", "containers": [{"name": "main", "image": "db"}], "volumes": volumes}
+    container = {"name": "main", "image": "db", "volumeMounts": [{"name": "v", "mountPath": "/data"}]}
+    spec = {"nodeName": "n1", "containers": [container], "volumes": volumes}
     await make(shop.world, resources.PODS, {"metadata": {"name": "writer"}, "spec": spec}, "shop")
     assert "--stop does not end writer" in await export(shop, out / "shop", stop=True)
 

@@ -225,7 +225,8 @@ async def test_no_pod_reads_a_claim_that_another_writes_to(
 ) -> None:
     nodes = other_nodes(shop, monkeypatch)
     volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": CLAIMS[0]}}]
-    spec = {"nodeName": "n1", "containers": [{"name": "main", "image": "db"}], "volumes": volumes}
+    container = {"name": "main", "image": "db", "volumeMounts": [{"name": "v", "mountPath": "/data"}]}
+    spec = {"nodeName": "n1", "containers": [container], "volumes": volumes}
     await make(shop.world, resources.PODS, {"metadata": {"name": "writer"}, "spec": spec}, "shop")
     with pytest.raises(UserError, match="while writer may write to it"):
         await export(shop, out / "shop")

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from kybern.admin import waiting
-from kybern.admin.moving import discovery, tar_pods
+from kybern.admin.moving import tar_pods
 from kybern.api.resources import CONFIG_MAPS, PODS
 from kybern.errors import UserError
 from tests.integration.moving.other_cluster import Said
@@ -25,7 +25,7 @@ async def test_a_watch_wakes_the_waiter(site, selector):
     api, seen = site.api(), []
 
     async def look():
-        seen.append(await discovery.find(api, CONFIG_MAPS, "answer", "default") is not None)
+        seen.append(await api.find(CONFIG_MAPS, "answer", "default") is not None)
         # The start of the watch causes the second look. Only an event can cause a third.
         if len(seen) == 2:
             await api.create(CONFIG_MAPS, {"metadata": {"name": "answer", "labels": {"app": "web"}}}, "default")
@@ -44,7 +44,7 @@ async def test_a_tar_pod_is_waited_for_until_it_runs_or_is_hopeless_and_is_then_
     status = {"phase": "Running"} if starts else {"containerStatuses": [{"name": "tar", "state": state}]}
 
     async def node():
-        pods = await waiting.until(lambda: discovery.documents(api, PODS, "shop"), waiting.Watched(api, PODS, "shop"))
+        pods = await waiting.until(lambda: api.documents(PODS, "shop"), waiting.Watched(api, PODS, "shop"))
         assert pods
         name = pods[0]["metadata"]["name"]
         await site.world.client.patch(PODS, name, {"status": status}, "shop", subresource="status")
@@ -54,4 +54,4 @@ async def test_a_tar_pod_is_waited_for_until_it_runs_or_is_hopeless_and_is_then_
         with contextlib.nullcontext() if starts else pytest.raises(UserError, match="does not start: no such image"):
             async with tar_pods.running(api, "shop", ["data"], {}, "tar", Said(), writable=True):
                 pass
-    assert await discovery.documents(api, PODS, "shop") == []
+    assert await api.documents(PODS, "shop") == []

@@ -30,7 +30,8 @@ from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.notes import Note, Weight
-from kybern.admin.compose.ownership import STOPPER, Document, is_applied, is_labelled
+from kybern.admin.compose.ownership import Document, is_applied, is_labelled
+from kybern.admin.writers import STOPPER
 from kybern.api import quantity
 from kybern.api.errors import Reason, StatusError
 from kybern.client.objects import path

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
+from kybern.admin.writers import is_stopped
 from kybern.api.helpers.imports import MOVED_OUT
 from kybern.claims.users import users_in
 from kybern.formatting import kubectl, several
@@ -31,7 +31,7 @@ def warning(claims: Sequence[str]) -> str:
 def notes(state: State, claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Note]:
     """What an apply says about stale claims. It stops unless the user does without this computer's data. Pure."""
     # kubectl and older clients start a service and leave the mark. The advice would then delete the newest data.
-    running = [each for each in state.workloads if each["kind"] != "Job" and not stopping.is_stopped(each)]
+    running = [each for each in state.workloads if each["kind"] != "Job" and not is_stopped(each)]
     if not (claims := sorted(set(claims).difference(stale_claims(state, running)))):
         return []
     if not with_data:

@@ -27,6 +27,7 @@ from kybern.admin.compose.images.inspection import Inspector
 from kybern.admin.compose.mounted import COPY_PREFIX, Mounted
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import COPY, role_of
+from kybern.admin.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.claims import gathering
@@ -146,7 +147,7 @@ async def has_recovered(client: ProjectClient, state: State) -> bool:
         present = state.owned.get(name_of(document))
         if present is None or other_images([present], revision):
             return False
-        if stopping.is_stopped(present) and not stopping.is_stopped(document):
+        if is_stopped(present) and not is_stopped(document):
             return False
         # An apply that was cut off may have left the old service, which is healthy too.
         wanted, stored = document["spec"]["template"], present["spec"]["template"]

@@ -57,18 +57,11 @@ class ProjectClient:
 
     async def find(self, name: ObjectName) -> Document | None:
         """An object, whoever owns it."""
-        try:
-            stored = await self.api.read(RESOURCES[name[0]], name[1], self.namespace)
-        except StatusError as error:
-            if error.reason != Reason.NOT_FOUND:
-                raise
-            return None
-        return msgspec.json.decode(stored, type=dict[str, Any])
+        return await self.api.find(RESOURCES[name[0]], name[1], self.namespace)
 
     async def all(self, kind: str, labels: str = "") -> list[Document]:
         """The namespace's objects of a kind."""
-        listed = await self.api.list(RESOURCES[kind], self.namespace, labels=labels)
-        return [{**msgspec.json.decode(item), "kind": kind} for item in listed.items]
+        return list(await self.api.documents(RESOURCES[kind], self.namespace, labels=labels))
 
     async def labelled(self, *kinds: str) -> list[Document]:
         """The objects of these kinds that have the project's label; without a project, that of any."""

@@ -6,6 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from kybern.admin import writers
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import CRON_JOB, ObjectName, format_name, name_of
 from kybern.admin.compose.cluster.rollout import RolloutError
@@ -36,7 +37,7 @@ class Stop(Operation):
 
     async def run(self, context: Context) -> None:
         client, name = context.client, name_of(self.workload)
-        await stopping.stop(client, self.workload)
+        await writers.stop(client.api, self.workload)
         # A Job that has just been made has no pod yet.
         if name[0] == CRON_JOB and (task := await client.find(name)):
             for job in task.get("status", {}).get("active", ()):
@@ -60,7 +61,7 @@ class Start(Operation):
     async def run(self, context: Context) -> None:
         if (workload := await context.client.find(self.name)) is None:
             raise UserError(f"{format_name(self.name)} was deleted meanwhile", "`kybern compose up -d` creates it")
-        await stopping.start(context.client, workload, self.replicas)
+        await writers.start(context.client.api, workload, self.replicas)
         if not self.is_silent:
             context.output.line(self.summary())
 

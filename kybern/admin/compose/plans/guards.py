@@ -10,10 +10,10 @@ from kybern.admin.compose.applying import claim_changes, moved_out, protections,
 from kybern.admin.compose.applying.changes import Action, Step
 from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.protections import Protection
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
 from kybern.admin.compose.drafting import renames
 from kybern.admin.compose.notes import Note, require_no_blockers
+from kybern.claims.users import has_ended
 
 
 @dataclass
@@ -75,7 +75,7 @@ def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[Obj
             continue
         asked = set(goal.scope.recreated)
         # A task that has ended runs again if the user names it.
-        if stopping.has_ended(present):
+        if has_ended(present):
             asked.update(map(naming.label, goal.options.services))
         if asked & services_of(document):
             steps[name] = replace(step, action=Action.RUN_AGAIN if name[0] == "Job" else Action.RECREATE)

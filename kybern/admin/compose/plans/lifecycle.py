@@ -27,16 +27,18 @@ from kybern.admin.compose.operations.pods import AwaitHealthy, AwaitStopped, End
 from kybern.admin.compose.plans import way_back
 from kybern.admin.compose.plans.sequence import Operations
 from kybern.admin.reporting import warning
+from kybern.admin.writers import is_stopped, replicas_before
 from kybern.api.helpers.imports import MOVED_OUT
+from kybern.claims.users import has_ended
 from kybern.errors import UserError
 from kybern.formatting import several
 
 
 def plan_stop(state: State, names: Collection[ObjectName], grace: int | None, *, has_recovered: bool = False) -> Plan:
     """Stop workloads. Raises UserError if that would lose data."""
-    running = [state.owned[name] for name in names if not stopping.has_ended(state.owned[name])]
+    running = [state.owned[name] for name in names if not has_ended(state.owned[name])]
     # Legacy (0.2.0): it gave an image's VOLUME no claim, so a database may have its files only in its container.
-    if old := [name_of(each)[1] for each in running if is_legacy(each) and not stopping.is_stopped(each)]:
+    if old := [name_of(each)[1] for each in running if is_legacy(each) and not is_stopped(each)]:
         problem = f"nothing was stopped: {several(old)} may have data that is only in the running container"
         raise UserError(problem, "`kybern compose up -d` finds that out, and says how to keep it")
     operations = Operations(state, has_recovered=has_recovered)
@@ -49,7 +51,7 @@ def plan_start(
     state: State, names: Sequence[ObjectName], again: Collection[ObjectName], moved: Collection[str], *, wait: bool
 ) -> Plan:
     """Start workloads. Tasks that have ended run `again`. `moved` is as `pinning.moved_tags`. Raises UserError."""
-    starting = [name for name in names if name in again or stopping.is_stopped(state.owned[name])]
+    starting = [name for name in names if name in again or is_stopped(state.owned[name])]
     operations = [*_before_new_pods(state, starting, moved), *_start(state, names, again, is_restart=False)]
     if wait:
         operations.append(AwaitHealthy("--wait", names))
@@ -76,10 +78,10 @@ def stop_in_order(cause: str, state: State, names: Collection[ObjectName], grace
     if tasks := [state.owned[name] for name in stopping.tasks_of(state, names)]:
         yield from (Stop("its service stops", task) for task in tasks)
         yield EndOneOffs("their service stops", "scheduled tasks", set(filter(None, map(service_of, tasks))), grace)
-    running = [name for name in names if not stopping.has_ended(state.owned[name])]
+    running = [name for name in names if not has_ended(state.owned[name])]
     for group in stopping.in_stop_order(running, stopping.dependencies(state)):
         for name in group:
-            if not stopping.is_stopped(state.owned[name]):
+            if not is_stopped(state.owned[name]):
                 yield Stop(cause, state.owned[name])
         yield AwaitStopped(cause, group, grace)
 
@@ -123,21 +125,21 @@ def _start(
     after = stopping.dependencies(state)
     for name in chain.from_iterable(reversed(stopping.in_stop_order(names, after))):
         workload = state.owned[name]
-        has_ended = stopping.has_ended(workload)
-        is_due = name in again if has_ended else is_restart or stopping.is_stopped(workload)
+        is_over = has_ended(workload)
+        is_due = name in again if is_over else is_restart or is_stopped(workload)
         if not is_due:
             continue
         if not is_restart:
             yield from await_dependencies(name, after.get(name[1], {}), {each[1]: each for each in names})
-        yield from _run_again(state, name) if has_ended else [Start("", name, _replicas(state, name))]
+        yield from _run_again(state, name) if is_over else [Start("", name, _replicas(state, name))]
     for name in stopping.tasks_of(state, names):
-        if is_restart or stopping.is_stopped(state.owned[name]):
+        if is_restart or is_stopped(state.owned[name]):
             yield Start("its service starts", name, is_silent=True)
 
 
 def _replicas(state: State, name: ObjectName) -> int | None:
     workload, applied = state.owned[name], state.last_manifests.get(name)
-    return replicas_of(workload) or stopping.replicas_before(workload) or (replicas_of(applied) if applied else 1)
+    return replicas_of(workload) or replicas_before(workload) or (replicas_of(applied) if applied else 1)
 
 
 def _run_again(state: State, name: ObjectName) -> Iterator[Operation]:

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator, Mapping
 from kybern.admin.compose.applying import protections
 from kybern.admin.compose.applying.changes import Action, Step
 from kybern.admin.compose.applying.observing import Goal, Observed
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.history import Entry
 from kybern.admin.compose.cluster.objects import (
     CLAIM,
@@ -31,6 +30,7 @@ from kybern.admin.compose.ownership import COPY, ROLE, Document
 from kybern.admin.compose.plans import lifecycle
 from kybern.admin.compose.plans.guards import Demands
 from kybern.admin.reporting import Detail, Unchanged
+from kybern.admin.writers import is_stopped, replicas_before
 
 _CAUSES = {
     Action.CREATE: "it is missing",
@@ -126,8 +126,8 @@ def _workloads(goal: Goal, demands: Demands, previous: Entry) -> Iterator[Operat
 def _was_stopped(workload: Document) -> bool:
     """A workload to which the file gives no replicas has not been stopped."""
     if replicas_of(workload) is not None:
-        return stopping.replicas_before(workload) is not None
-    return stopping.is_stopped(workload)
+        return replicas_before(workload) is not None
+    return is_stopped(workload)
 
 
 def _apply(document: Document, goal: Goal, demands: Demands) -> Iterator[Operation]:

@@ -9,7 +9,6 @@ from kybern.admin.compose.applying.data_backups import STOPPED_HINT
 from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.applying.reach import other_images, versions_of
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.history import CURRENT, PREVIOUS, Backups, Entry, History
 from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
 from kybern.admin.compose.cluster.revisions import Revision
@@ -24,9 +23,10 @@ from kybern.admin.compose.plans.objects import change_objects, last_wait, remove
 from kybern.admin.compose.plans.sequence import Operations
 from kybern.admin.compose.plans.untouched import Proof
 from kybern.admin.compose.plans.up import copy_data, image_changes, record_of
+from kybern.admin.writers import is_stopped
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.deploys import Journal
-from kybern.claims.users import users_in
+from kybern.claims.users import has_ended, users_in
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -75,7 +75,7 @@ def is_restored(state: State, target: Target) -> bool:
     """Whether the data is back already. The earlier images may have written since, and that must not be given up."""
     newer = other_images(state.workloads, target.revision)
     suspects = [workload for workload in state.workloads if newer & services_of(workload)]
-    is_quiet = all(stopping.is_stopped(workload) or stopping.has_ended(workload) for workload in suspects)
+    is_quiet = all(is_stopped(workload) or has_ended(workload) for workload in suspects)
     return target.entry.backups.phase == "restored" and is_quiet
 
 

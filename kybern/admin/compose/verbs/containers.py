@@ -7,10 +7,11 @@ from collections.abc import AsyncIterator, Callable, Sequence
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from kybern.admin.compose.cluster.status import ServiceStatus, project_status
 from kybern.admin.compose.ownership import Document
+from kybern.admin.writers import is_stopped
+from kybern.claims.users import has_ended
 from kybern.client import remote_command
 from kybern.client.remote_command import Streams
 from kybern.errors import UserError
@@ -53,7 +54,7 @@ async def containers(client: ProjectClient) -> list[Container]:
     found = [each for pod in documents if pod["kind"] == "Pod" for each in of_pod(pod)]
     present = {each.service for each in found if not each.one_off}
     for workload in (each for each in documents if each["kind"] != "Pod"):
-        state = "exited" if stopping.is_stopped(workload) or stopping.has_ended(workload) else "created"
+        state = "exited" if is_stopped(workload) or has_ended(workload) else "created"
         for spec in (spec for spec in containers_of(workload) if spec["name"] not in present):
             found.append(Container(spec["name"], spec["name"], client.project, spec["image"], state))
     # Numbers compare by their length first, so that web-10 follows web-9.

@@ -23,9 +23,11 @@ from kybern.admin.compose.project import Project, did_you_mean
 from kybern.admin.compose.session import Session
 from kybern.admin.compose.verbs import selecting
 from kybern.admin.reporting import warning
+from kybern.admin.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.deploys import Command, Verb
 from kybern.claims import gathering
+from kybern.claims.users import has_ended
 from kybern.errors import UserError
 from kybern.formatting import several
 
@@ -129,7 +131,7 @@ class Lifecycle:
         async with self._session(scope.command("rm", *_given({"--stop": stop}))) as session:
             state = await read_state(session.client)
             chosen = (state.owned[name] for name in scope.workloads(state))
-            names = [name_of(each) for each in chosen if stop or stopping.is_stopped(each) or stopping.has_ended(each)]
+            names = [name_of(each) for each in chosen if stop or is_stopped(each) or has_ended(each)]
             stops = plan_stop(state, names, None).operations if stop else ()
             plan = Plan([Tell("", "No service is stopped.")])
             if names:

@@ -16,8 +16,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
+from kybern.admin import writers
 from kybern.admin.compose import naming, notes
-from kybern.admin.compose.cluster import rollout, stopping
+from kybern.admin.compose.cluster import rollout
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.images import inspection
@@ -149,7 +150,7 @@ def pod_of(workload: Document, run: Run, claims: Mapping[str, str]) -> dict[str,
     label = naming.label(run.service)
     template = one_off.template(workload, label, run.user)
     metadata, spec = template["metadata"], template["spec"]
-    spec.get("nodeSelector", {}).pop(stopping.STOPPED, None)
+    spec.get("nodeSelector", {}).pop(writers.STOPPED, None)
     container = spec["containers"][0]
     if run.entrypoint is not None:
         # As in Docker, another entrypoint gets none of the usual arguments.
@@ -279,7 +280,7 @@ async def run_once(
     finally:
         # An interrupted command must not go on unseen.
         if run.remove or not is_over:
-            await stopping.delete_pod(client, name)
+            await writers.delete_pod(client.api, client.namespace, name)
     return name, code
 
 
@@ -307,7 +308,7 @@ async def _run_gated(
     waiting["spec"]["containers"][0] = {**container, "stdin": True, "stdinOnce": True}
     await create(waiting)
     if "running" not in await started(client, name, container["name"], output.progress, may_fail=True):
-        await stopping.delete_pod(client, name, 1)
+        await writers.delete_pod(client.api, client.namespace, name, 1)
         await rollout.Rollout(client, _END_TIMEOUT, output.progress).wait_until_gone(("Pod", name))
         return False
     output.close()

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import IO
 
+from kybern.admin import writers
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.notes import Output
@@ -116,7 +116,7 @@ async def _stand_in(
         await running.started(client, container.name, label, output.progress)
         yield container
     finally:
-        await stopping.delete_pod(client, pod["metadata"]["name"])
+        await writers.delete_pod(client.api, client.namespace, pod["metadata"]["name"])
 
 
 async def _look(client: ProjectClient, target: Container, path: str, *, follow: bool) -> tuple[archives.Kind, str]:

@@ -1,13 +1,11 @@
 """An export has each claim's last files, or says what it lacks, however often it is interrupted."""
 
-import asyncio
 import io
 import tarfile
-from typing import Any
 
 import pytest
 
-from kybern.admin.moving import exporting, folder, objects, stopping
+from kybern.admin.moving import exporting, folder, objects
 from kybern.admin.moving.sources import Snapshot
 from kybern.api import resources
 from kybern.api.helpers.backups.volume_exports import Note
@@ -15,10 +13,8 @@ from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.api.kinds.batch import CRON_JOBS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS as CLAIMS
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
-from kybern.client.fake import FakeClient
 from kybern.errors import UserError
 from tests.integration.moving.other_cluster import Said
-from tests.virtual_time import virtual
 
 
 def stored(resource, name, metadata=None, **spec):
@@ -180,37 +176,3 @@ async def test_an_export_that_would_lose_data_changes_nothing(source, obstacle, 
 async def test_skip_must_name_a_claim(source):
     with pytest.raises(UserError, match="there is no claim web"):
         await source.export(skip=["web"])
-
-
-@pytest.mark.parametrize("owner", ["ReplicaSet", "StatefulSet"])
-@virtual
-async def test_stop_waits_for_the_pods_of_workloads_and_names_other_writers(owner):
-    def pod(name, kind, claim="data", node="n1", **more):
-        volumes = [{"name": "v", "persistentVolumeClaim": {"claimName": claim, **more}}] if claim else []
-        return stored(resources.PODS, name, owned_by(kind), nodeName=node, volumes=volumes)
-
-    api: Any = FakeClient()
-    workloads = [
-        stored(resources.DEPLOYMENTS, "web"),
-        stored(STATEFUL_SETS, "db", replicas=3),
-        stored(CRON_JOBS, "dump"),
-    ]
-    pods = [pod("ended", owner), pod("slow", owner), pod("stateless", owner, ""), pod("agent", "DaemonSet")]
-    pods += [pod("reader", "Job", readOnly=True), pod("pending", "Job", node=""), pod("elsewhere", "Job", "other")]
-    pods[0].document["status"] = {"phase": "Failed"}
-    for one in (*workloads, *pods):
-        api.put(resources.PODS if one in pods else one.resource, one.document)
-    own = [*workloads, stored(CLAIMS, "data")]
-    with pytest.raises(UserError, match=r"^slow did not end"):
-        await stopping.stop(api, "shop", own, Said())
-    specs = [api.read(one.resource, one.name, "shop")["spec"] for one in workloads]
-    assert specs == [{"replicas": 0}, {"replicas": 0}, {"suspend": True}]
-    waiting = asyncio.create_task(stopping.stop(api, "shop", own, Said()))
-    await asyncio.sleep(5)
-    await api.patch(resources.PODS, "slow", {"status": {"phase": "Succeeded"}}, "shop", subresource="status")
-    assert await waiting == ["agent"]
-    assert stopping.way_back(own) == [
-        """kubectl -n shop patch cronjob/dump -p '{"spec":{"suspend":false}}'""",
-        "kubectl -n shop scale deployment/web --replicas=1",
-        "kubectl -n shop scale statefulset/db --replicas=3",
-    ]

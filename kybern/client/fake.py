@@ -234,7 +234,7 @@ class FakeClient(Client):
         new = _merge(_copy(old), patch)
         if not (patch.get("metadata") or {}).get("resourceVersion"):
             new["metadata"].pop("resourceVersion", None)
-        return self._change(resource, key, new, subresource)
+        return msgspec.json.encode(new) if options.dry_run else self._change(resource, key, new, subresource)
 
     @override
     async def delete(

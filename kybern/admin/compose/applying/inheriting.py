@@ -18,7 +18,7 @@ from kybern.admin.compose.service import anonymous
 from kybern.api.helpers import smb
 from kybern.backups.per_node_volumes import FOLDER
 from kybern.claims.users import users_in
-from kybern.formatting import argument, several
+from kybern.formatting import several
 
 
 def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, consent: Consent) -> Iterator[Note]:

@@ -6,12 +6,14 @@ from collections.abc import Iterable, Iterator
 
 from msgspec import structs
 
+from kybern.admin.compose.applying import following
 from kybern.admin.compose.applying.observing import Goal
 from kybern.admin.compose.cluster.objects import CLAIM, CRON_JOB, WORKLOADS, name_of
 from kybern.admin.compose.cluster.parents import Inheritance, claim_like, command_for
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.mounted import Parent, Record
 from kybern.admin.compose.operations.base import Operation
+from kybern.admin.compose.operations.data import NoteFiles
 from kybern.admin.compose.operations.inheriting import BackUpParent, CopyObject, Inherit, InParent
 from kybern.admin.compose.operations.objects import Delete, Mark
 from kybern.admin.compose.operations.pods import EndOneOffs
@@ -73,6 +75,9 @@ def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
     if taken.due:
         claims = {name: _claim(goal, taken, name) for name in taken.due}
         yield Inherit("present files go to the trash" if own.workloads else "", parent, claims, goal.converted)
+    for claim, folder in goal.converted.folders.items():
+        if claim in taken.due and (sent := following.recorded(taken.state, claim)) is not None:
+            yield NoteFiles("to tell later changes", following.Update(claim, folder.path, sent))
     if not parent.is_copy:
         yield from _in(parent, _remove(taken.state, CRON_JOB, *WORKLOADS, "Service"))
 

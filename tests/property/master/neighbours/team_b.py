@@ -48,7 +48,7 @@ _FIELDS: dict[Any, dict[str, Any]] = {
         "action": ["backup", "backup", "restore", "move", "import", "import", "import", "convert"],
         "overwrite": [True, True, False], "init": [True, False], "group": [*[()] * 8, CLAIMS[1:], ("red/data",)],
         "grant": [*[""] * 6, recovery.grant_of("red"), volume_backups.PASSWORD_SECRET],
-        "storage_class": ["", "local", "replicated"],
+        "storage_class": ["", "local", "replicated"], "to_class": ["", "", "local", "replicated"],
     },
     transfers.Hints: {"id": None, "size": [None, None, 0, CLAIM_SIZE, 90 * BLOCK, 1 << 60], "node": _NODES},
     recovery.Awaited: {"backup": None, "source": _NAMES, "granted": [False, True], "min_nodes": [-1, 1, 99]},

@@ -134,6 +134,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     # By service, the image that `run` has last given one that was never started.
     run_images: dict[str, str] = {}
     parent: Parent | None = None
+    # The project that has taken its place, until it is applied again.
+    renamed_to: str = ""
 
     @property
     def original(self) -> Parent | None:
@@ -168,6 +170,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
             last_mounts=self.last_mounts,
             run_images=self.run_images,
             parent=self.parent,
+            renamed_to=self.renamed_to,
         )
 
 

@@ -195,3 +195,14 @@ async def test_a_tenant_cannot_pass_for_an_administrator_nor_answer_a_request() 
         assert await author(own.tenant, {transfers.REQUEST_HINTS: "{}"}) == "alice"
         record = {"metadata": {"name": reboots.NAME}, "data": {reboots.REQUEST: "{}", reboots.REVISION: "forged"}}
         assert b"forged" not in await world.client.create(resources.CONFIG_MAPS, record, reboots.NAMESPACE)
+
+
+@virtual
+async def test_a_tenant_cannot_change_a_claims_class_without_a_move() -> None:
+    async with team() as own:
+        await own.tenant.create(PERSISTENT_VOLUME_CLAIMS, transfers.new_claim("data", "1Mi", "local"), "default")
+        patch = {"metadata": {"annotations": {transfers.MOVED_TO_CLASS: "big"}}, "spec": {"storageClassName": "big"}}
+        with pytest.raises(StatusError, match="spec is immutable"):
+            await own.tenant.patch(PERSISTENT_VOLUME_CLAIMS, "data", patch, "default")
+        controller = LocalClient(own.world.server.handlers, users.CONTROLLERS)
+        await controller.patch(PERSISTENT_VOLUME_CLAIMS, "data", patch, "default")

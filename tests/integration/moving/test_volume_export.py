@@ -21,6 +21,8 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import EXPORT_PATH, Note
 from kybern.api.helpers.backups.volume_transfers import PAUSE, new_claim
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.backups.errors import BackupError
+from kybern.backups.steps import UNKNOWN_STEP
 from kybern.errors import UserError
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.rpc.volume_steps import Send
@@ -289,10 +291,9 @@ async def test_only_one_file_or_folder_of_a_backup_is_restored_and_sent(site: Si
     for only, backup_id in (("../a", backup.id), ("/a", backup.id), ("a", "")):
         with pytest.raises(StatusError, match="a path within a backup"):
             await export(site, out / "refused", backup=backup_id, only=only)
-    # An older agent hands the steps that it does not know to those of repositories.
-    run = site.steps.run
+    of_an_older_agent = BackupError(f"this node {UNKNOWN_STEP} {pb.VolumeRequest.EXPORT_PART}")
     with (
-        mock.patch.object(site.steps, "run", lambda request, _send=None: run(request)),
+        mock.patch.object(site.steps, "_export_backup", side_effect=of_an_older_agent),
         pytest.raises(UserError, match="too old"),
     ):
         await export(site, out / "refused", backup=backup.id, only="a")

@@ -18,7 +18,7 @@ from kybern.admin.compose.service import anonymous
 from kybern.api.helpers import smb
 from kybern.backups.per_node_volumes import FOLDER
 from kybern.claims.users import users_in
-from kybern.formatting import several
+from kybern.formatting import printable, several
 
 
 def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, consent: Consent) -> Iterator[Note]:
@@ -26,6 +26,10 @@ def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, 
     if taken is None and (parent := state.record.parent) is not None and parent.phase:
         text = f"`up {shlex.quote(parent.option)}` has not finished. Whoever has typed it can type it again"
         yield Note("", "volumes", f"{text}; `down --volumes --all-data` gives it up", Weight.BLOCKS)
+    # Claims have a mark of their own, but both names would also write to the same shares and folders of nodes.
+    if state.record.renamed_to and not consent.no_data and any(_places(each.document for each in converted.workloads)):
+        text = f"the project was renamed to {printable(state.record.renamed_to)}, which writes to the same folders"
+        yield Note("", "volumes", f"{text}. Use the new name, or take that down and add --no-data", Weight.BLOCKS)
     if (state.saved or state.record).original:
         yield from _shared_places(converted, state, consent.share)
     if taken is not None and taken.parent.phase == "filling":

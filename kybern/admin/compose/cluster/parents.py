@@ -117,6 +117,9 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
         raise UserError(problem, "`kybern compose ls` lists the projects; name one as NAMESPACE/PROJECT")
     if state.record.parent is not None and state.record.parent.phase:
         raise UserError(f"nothing was changed: {asked} has not finished its own rename or copy")
+    if state.record.original is not None and not asked.is_copy:
+        problem = f"nothing was changed: {asked} is a copy, and its new name would take the original's hosts and ports"
+        raise UserError(problem, f"use --copy-from {asked}, and then take {asked} down")
     claims, stuck = await _claims(other, state, str(Parent(own.project, own.namespace)), left_behind)
     _check_room(own, known, claims)
     if claims:

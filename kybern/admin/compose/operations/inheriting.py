@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from kybern.admin import writers
 from kybern.admin.compose.applying import copying, data_backups
 from kybern.admin.compose.cluster import parents
 from kybern.admin.compose.cluster.objects import RESOURCES, format_name, name_of
@@ -51,6 +52,8 @@ class BackUpParent(Operation):
     """Backs the other project's claims up."""
 
     parent: Parent
+    # Whether a later write would be lost.
+    is_final: bool = False
     effect = Effect.RECORD
 
     def describe(self) -> str:
@@ -58,6 +61,8 @@ class BackUpParent(Operation):
 
     async def run(self, context: Context) -> None:
         client, claims = parents.client_of(context.client, self.parent), self.parent.claims
+        if self.is_final and (pods := await writers.writing_pods(client.api, client.namespace, claims)):
+            raise UserError(f"the pod {pods[0]} may still write to the volumes of {self.parent}", way_on(self.parent))
         try:
             context.parent_backups = await data_backups.back_up(client, claims, context.timeout, context.output.line)
         except data_backups.BackupFailedError as error:

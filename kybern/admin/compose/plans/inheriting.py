@@ -59,6 +59,7 @@ def finish(operations: Operations, goal: Goal, record: Record) -> Record:
 
 def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
     parent, own = taken.parent, goal.state
+    new_name = str(Parent(own.project, own.namespace))
     if taken.due:
         yield BackUpParent("for the copy" if parent.is_copy else "so that the stop is short", parent)
     yield StoreRecord("no service may start without its data", own.record)
@@ -68,10 +69,10 @@ def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
         yield from _stop(own)
     if not parent.is_copy:
         yield from _in(parent, _stop(taken.state))
-        marks = {MOVED_OUT: parent.project, RENAMED_TO: str(Parent(own.project, own.namespace))}
+        marks = {MOVED_OUT: parent.project, RENAMED_TO: new_name}
         yield from _in(parent, (Mark(_RENAMED, (CLAIM, claim), "annotations", marks) for claim in taken.due))
         if taken.due:
-            yield BackUpParent("nothing writes any more", parent)
+            yield BackUpParent("nothing writes any more", parent, is_final=True)
     if taken.due:
         claims = {name: _claim(goal, taken, name) for name in taken.due}
         yield Inherit("present files go to the trash" if own.workloads else "", parent, claims, goal.converted)
@@ -79,6 +80,7 @@ def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
         if claim in taken.due and (sent := following.recorded(taken.state, claim)) is not None:
             yield NoteFiles("to tell later changes", following.Update(claim, folder.path, sent))
     if not parent.is_copy:
+        yield from _in(parent, [StoreRecord(_RENAMED, structs.replace(taken.state.record, renamed_to=new_name))])
         yield from _in(parent, _remove(taken.state, CRON_JOB, *WORKLOADS, "Service"))
 
 

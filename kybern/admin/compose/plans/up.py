@@ -127,6 +127,7 @@ def record_of(goal: Goal, applied: ConvertedProject, pins: dict[str, str]) -> Re
     return structs.replace(
         record,
         images=pins,
+        renamed_to="",
         last_images={service: image for service, image in last.items() if service in applied.services},
         last_mounts={service: mounts for service, mounts in record.last_mounts.items() if service in absent},
         run_images={service: image for service, image in record.run_images.items() if service in absent},

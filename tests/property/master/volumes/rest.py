@@ -116,6 +116,8 @@ class Rest(ObjectsClient):
         if (old := self._store.read(resource, name, namespace) if name else None) is not None:
             # Controllers own parts of the spec of a claim and of a namespace.
             shared = resource in (PERSISTENT_VOLUME_CLAIMS, resources.NAMESPACES)
+            # A manager that adds only annotations leaves the spec to the others.
+            shared |= document.get("spec") == {}
             kept = {part: old[part] for part in ("metadata", "status", *["spec"] * shared) if part in old}
             document.pop("status", None)
             document = _merge(kept, document)

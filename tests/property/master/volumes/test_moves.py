@@ -11,17 +11,19 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
-from kybern.admin.compose.notes import BlockedError
+from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.objects import Delete
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import volume_transfers
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, PROVISIONER
 from kybern.api.kinds.storage import STORAGE_CLASSES
 from kybern.cli.commands import volume
 from kybern.config.live import LiveSettings
 from kybern.config.models import Cluster
+from master.controllers.backups import requests
 from tests.property.master.volumes import scenario
 from tests.property.master.volumes.mixtures import COMPOSE
 from tests.property.master.volumes.store import VOLUMES_DIR
@@ -30,7 +32,8 @@ from tests.property.master.volumes.typed_commands import Connection, Killed, Own
 DISK = f"{VOLUMES_DIR}/disk2"
 PASSWORD = {"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "users"}
 SITE = {"ports": ["8080:80"], "x-kybern": {"https": "shop.example.com"}}
-STRIDES = [11, pytest.param(1, marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
+NFS = {"nas": {"driver_opts": {"type": "nfs", "o": "addr=nas.example.com", "device": ":/a"}}}
+STRIDES = [17, pytest.param(1, marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
 
 
 def edit(owner, web=None, **sections):
@@ -41,6 +44,7 @@ def edit(owner, web=None, **sections):
 
 
 async def running_shop(rig, folder, web=None, **sections):
+    rig.client.put(resources.NAMESPACES, {"metadata": {"name": "kube-system"}})
     edit(shop := Owner(rig, folder), web, **sections)
     assert (await shop.type("up --wait"))[-1] == "shop is up"
     return shop
@@ -66,11 +70,8 @@ async def published(owner):
 
 async def refusal(owner, line):
     """Why a command has refused or failed; empty if it has not."""
-    try:
-        said = await owner.type(line)
-    except BlockedError as error:
-        return " ".join(note.text for note in error.notes)
-    return said[-1] if said[-1].startswith("error") else ""
+    errors = [text for text in await owner.type(line) if text.startswith("error")]
+    return " ".join((*errors, *(note.text for note in owner.notes if note.weight is Weight.BLOCKS)))
 
 
 async def crash(rig, victim, calls, command):
@@ -259,14 +260,14 @@ def test_a_copy_stays_apart_from_the_original_at_later_applies(tmp_path):
         assert naming.SHARED_NETWORK not in json.dumps(await staging.client.labelled("Pod", "Service"))
         assert "data of its own" in await refusal(shop, "up -d --copy-from staging")
         assert "data of its own" in await refusal(staging, "up -d --rename-from shop")
+        assert "is a copy" in await refusal(Owner(rig, tmp_path, "test"), "up -d --rename-from staging")
         assert "a host of the original" in await refusal(staging, "up -d --https web=shop.example.com")
-        nfs = {"nas": {"driver_opts": {"type": "nfs", "o": "addr=nas.example.com", "device": ":/a"}}}
         for web, option, words in (
             ({"volumes": ["nas:/nas"]}, "", "would write to nas.example.com:/a"),
             ({"volumes": ["./a:/a"]}, "--mount ./a=n1:/srv/a", "would write to n1:/srv/a"),
             ({"network_mode": "host"}, "", "the original's ports"),
         ):
-            edit(staging, web, volumes=nfs)
+            edit(staging, web, volumes=NFS)
             assert words in await refusal(staging, f"up -d {option}")
         for line in ("down", "down --volumes"):
             for claim in await staging.client.all(CLAIM):
@@ -294,3 +295,26 @@ def test_a_move_that_cannot_work_is_refused_before_any_change(tmp_path):
         assert (writing(rig), rig.client.read(resources.NAMESPACES, "store")) == ({"shop"}, None)
 
     play(script)
+
+
+def test_the_old_name_does_not_start_on_a_share_that_the_new_name_writes_to(tmp_path):
+    async def script(rig):
+        shop = await running_shop(rig, tmp_path)
+        edit(shop, {"volumes": ["nas:/nas"], "deploy": {"replicas": 0}}, volumes=NFS)
+        await finish(shop, "up -d")
+        await finish(Owner(rig, tmp_path, "store"), "up -d --rename-from shop")
+        assert "which writes to the same folders" in await refusal(shop, "up -d --no-deps web")
+
+    play(script)
+
+
+def test_a_master_that_cannot_read_a_move_to_a_class_is_said_to_be_too_old(tmp_path):
+    async def script(rig, actions):
+        await running_shop(rig, tmp_path)
+        with mock.patch.object(
+            requests, "volume_transfers", mock.Mock(wraps=volume_transfers, request_of=lambda _: None)
+        ):
+            run = actions.terminal.volume_command
+            assert (await run("move", volume.move, ["data"], namespace="shop", storage_class="big")).says("too old")
+
+    scenario.play(0, script, COMPOSE)

@@ -9,7 +9,7 @@ import pytest
 
 from kybern.admin.compose.cluster.objects import ProjectClient, images_of, replicas_of
 from kybern.admin.compose.cluster.state import read_state
-from kybern.admin.compose.notes import Note
+from kybern.admin.compose.notes import BlockedError, Note
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.session import Session
 from kybern.api import errors
@@ -114,6 +114,7 @@ class Owner:
             output = mock.Mock(line=lines.append, notes=self.notes.extend)
             await work(ProjectClient(connection, self.project, self.project), output)
         except UserError as error:
+            self.notes += error.notes if isinstance(error, BlockedError) else ()
             lines.append(f"error: {error}")
         except Killed:
             lines.append("killed")

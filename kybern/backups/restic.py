@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 import os
-import re
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -269,8 +268,8 @@ class Restic:
     ) -> None:
         """Write a snapshot's files, or `only` one path, below `target` at their absolute paths. Hashes are checked."""
         options = ["--json" if progress else "--quiet", "--sparse", f"--target={target.path}"]
-        # restic takes a pattern.
-        options += ["--include=" + re.sub(r"[\\*?\[\]]", r"\\\g<0>", only)] if only else []
+        pattern = "".join(f"\\{character}" if character in "\\*?[]" else character for character in only)
+        options += [f"--include={pattern}"] if only else []
         try:
             # Without a lock: a drill must not write, and the lock of a lost machine must not hold a restore up.
             await self.run("restore", *options, "--", snapshot, lock=False, inside=target, progress=progress)

@@ -70,7 +70,7 @@ async def obstacles(
     if not any(note.weight is Weight.BLOCKS for note in about_volumes):
         weight = Weight.BLOCKS if policy.shares_by_name and not state.workloads else Weight.DIFFERENCE
         about_volumes += [_awaited(c, converted, weight) for c in sorted(missing) if (CLAIM, c) in converted.external]
-    if not state.workloads and not state.claims and new_claims(converted, ()):
+    if not (state.workloads or state.claims or (state.saved or state.record).parent) and new_claims(converted, ()):
         about_volumes += inheriting.lookalikes(await _listed(client, "ConfigMap", labels=_RECORDS) or (), converted)
     return [*about_volumes, *about_networks, *uncopied]
 
@@ -96,7 +96,8 @@ async def _about_volumes(
         for claim, name in converted.names.items()
         if not name.startswith(anonymous.PREFIX) and (claim not in state.claims or claim in converted.shared_volumes)
     }
-    if not names:
+    # A copy is meant to have volumes of its own.
+    if not names or (state.saved or state.record).original:
         return []
     records = await _listed(client, "ConfigMap", labels=_RECORDS)
     is_complete, notes = records is not None, []

@@ -36,7 +36,7 @@ def take_data(operations: Operations, goal: Goal, demands: Demands, record: Reco
         demands.stopped = [name for name in goal.state.owned if name[0] in (CRON_JOB, *WORKLOADS)]
     protections = demands.inherited.values()
     secrets = {value for each in protections for value in each.annotations.values()}
-    secrets |= {entry.get("secretName") for each in protections for entry in each.tls}
+    secrets |= {entry.get("secretName", "") for each in protections for entry in each.tls}
     for (kind, name), document in taken.by_hand.items():
         if (kind, name) in goal.converted.external or (kind == "Secret" and name in secrets):
             operations.add(CopyObject("the project uses it", document))

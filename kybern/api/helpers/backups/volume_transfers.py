@@ -91,7 +91,8 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     grant: _Name = ""
     # Convert: the replicated class whose parameters the volume gets.
     storage_class: _Name = ""
-    # Move: the class that claim and volume get. Older masters refuse this field, and would ignore `storage_class`.
+    # Move: the class that claim and volume get.
+    # Legacy (0.4.0): its masters refuse this field, and would ignore `storage_class`.
     to_class: _Name = ""
 
 

@@ -93,7 +93,7 @@ async def crash(rig, victim, calls, command):
 
 async def cut_off(rig, owner, line, victim, step):
     if victim != "command":
-        return await crash(rig, victim, 1 + 12 * step, owner.type(line))
+        return await crash(rig, victim, 1 + 4 * step, owner.type(line))
     await owner.type(line, connection := Connection(rig, "kill", step))
     return connection.has_struck
 
@@ -132,7 +132,7 @@ def test_a_move_to_another_class_that_is_cut_off_loses_no_row(tmp_path, victim, 
         assert "`kybern volume move data --class big -n shop`" in await refusal(shop, "up -d")
         before, run = rows(rig, "shop"), actions.terminal.volume_command
         move = partial(run, "volume move", volume.move, ["data", "uploads"], namespace="shop", storage_class="big")
-        has_struck = await crash(rig, victim, 1 + 6 * step, move())
+        has_struck = await crash(rig, victim, 1 + 4 * step, move())
         await asyncio.sleep(40)
         objects = [*await shop.client.all(CLAIM), *rig.client.stored(PERSISTENT_VOLUMES)]
         assert len({each["spec"]["storageClassName"] for each in objects}) == 1

@@ -566,6 +566,9 @@ TRASH_PURGED_EARLY = _reason("TrashPurgedEarly")
 # A disk is short of room, and its trash cannot give way: a restore or import holds the entries, or the node cannot
 # compare them with the cluster's records.
 TRASH_HELD = _reason("TrashHeld")
+# A claim [exceeds its size](storage.md#a-claim-that-exceeds-its-size) on a disk that is low on space, and that has
+# deleted claims of other namespaces.
+CLAIM_OVERFULL = _reason("ClaimOverfull")
 # A node has a volume's directory that no volume names: after a [restore of the store](snapshots.md#restore-a-copy), on
 # a fenced node that is back, or because it was retained. Delete, rename or import it.
 VOLUME_DIRECTORY_LEFT = _reason("VolumeDirectoryLeft", LISTS_DIRECTORIES)
@@ -607,6 +610,8 @@ BACKUP_CHECK_FAILED = _reason("BackupCheckFailed")
 BACKUP_UPKEEP_FAILED = _reason("BackupUpkeepFailed")
 # [Namespaces that were deleted](backups.md#backups-of-deleted-namespaces) over 90 days ago still have backups.
 BACKUPS_ORPHANED = _reason("BackupsOrphaned", NEVER_ALERTS)
+# The last backups of a deleted namespace or claim [expire](backups.md#backups-of-deleted-namespaces) within a week.
+BACKUPS_EXPIRING = _reason("BackupsExpiring", NEVER_ALERTS)
 # Backups still lack data after a [repair](backups.md#damaged-backups).
 BACKUP_BROKEN = _reason("BackupBroken")
 # The backup of the cluster's state has failed, is overdue, or lacks pushed images.

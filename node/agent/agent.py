@@ -29,7 +29,7 @@ from node.agent.devices.manager import DeviceManager, NodeView
 from node.agent.devices.plugins import PluginServer
 from node.agent.devices.pod_resources import PodResourcesServer
 from node.agent.eviction.allocatable import AllocatableEnforcer
-from node.agent.eviction.manager import EvictionManager, StatsProvider
+from node.agent.eviction.manager import GRACE_SECONDS, EvictionManager, StatsProvider
 from node.agent.eviction.stats import NodeStatsProvider
 from node.agent.images.cluster import ClusterImages
 from node.agent.images.gc import ImageGC
@@ -57,7 +57,7 @@ from node.agent.replication import AgentReplication
 from node.agent.runtime_health import RuntimeHealth
 from node.agent.shutdown import stop_pods
 from node.agent.slots import Cleanups, Slots
-from node.agent.state.model import SANDBOX
+from node.agent.state.model import EVICTED, SANDBOX, Eviction
 from node.agent.state.resize import allocation_without
 from node.agent.staticpods.file_source import StaticPodSource, is_static
 from node.agent.staticpods.mirror_pods import MirrorPodManager, is_mirror
@@ -77,6 +77,8 @@ from node.volumes.fs.prober import measuring
 from node.volumes.interface import Blocking, HostFacts, Mounter, run_in_thread
 from node.volumes.kubelet_layout import KubeletLayout
 from node.volumes.manager import VolumeManager
+from node.volumes.overfull import Culprit
+from node.volumes.persistent import writes_to
 from node.volumes.reclaimer import Reclaimer
 from node.volumes.replicated.host import has_drbd
 from node.volumes.trash_keeper import TrashKeeper
@@ -303,6 +305,9 @@ class Agent:
         self.disk.add(self._image_gc)
         if self._node.log_keeper is not None:
             self.disk.add(self._node.log_keeper)
+        if self.trash is not None:
+            self.trash.overfull.stop = self._evict_writers
+            self._node.volumes.persistent.refusal = self.trash.overfull.refusal
 
         async def reclaim() -> None:
             low = self._eviction_manager.low
@@ -329,6 +334,11 @@ class Agent:
         self._node.volumes.grow = self._expander.grow
         logs = getattr(config.runtime, "log_directory", None)
         self._log_links = LogLinks(self._node.pleg, logs, dependencies.blocking) if logs is not None else None
+
+    def _evict_writers(self, culprit: Culprit) -> None:
+        for pod in self._unfinished_pods():
+            if writes_to(pod, culprit.excess.claim):
+                self.workers.evict(pod, Eviction(EVICTED, f"The {culprit}. ", GRACE_SECONDS, disruption=False))
 
     async def run(self) -> None:
         """Run everything until cancelled."""

@@ -72,7 +72,8 @@ class Room:
         items = holds.applied_to(item for item in survey.items if item.key != str(path))
         has_trash = any(item.kind is Kind.TRASH for item in items)
         replaced = holds.stand_in(await self._keeper.replaced_by(path) if has_trash else Amount())
-        chosen = policy.decide(free, levels, [*items, replaced])
+        excesses = await self._disk.excesses(path.parent) if has_trash else ()
+        chosen = policy.decide(free, levels, [*items, replaced], excesses)
         held = [item for item in items if item.hold is Hold.FIRM and item.namespace == holds.namespace]
         if has_trash and size:
             _check_fit(path, size, (survey.free + policy.total_of(chosen)).size, held)

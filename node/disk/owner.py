@@ -14,7 +14,7 @@ from typing import Protocol
 from kybern.clock import until_tick
 from kybern.config.rules.thresholds import Threshold
 from node.disk import policy
-from node.disk.policy import Amount, Item, Levels
+from node.disk.policy import Amount, Excess, Item, Levels
 from node.disk.space import Space
 
 log = logging.getLogger(__name__)
@@ -41,6 +41,18 @@ class Holder(Protocol):
         ...
 
 
+class LiveClaims(Protocol):
+    """The claims that exist, whose files never give way."""
+
+    async def excesses(self, disk: Space, *, afresh: bool) -> Sequence[Excess]:
+        """Those on a disk that exceed their size, perhaps by an earlier count unless `afresh`. Raises OSError."""
+        ...
+
+    def blame(self, device: int, excesses: Sequence[Excess]) -> None:
+        """Learn which of them keep a disk short, beside the trash of other namespaces."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class Survey:
     """A disk's free room, and what could give way on it."""
@@ -50,12 +62,18 @@ class Survey:
     items: Mapping[Item, Holder]
     # Whether the shortage may end without a loss: a scratch copy will go, or a holder cannot say what it has.
     patient: bool
+    excesses: Sequence[Excess] = ()
+
+    def decide(self) -> list[Item]:
+        """What gives way."""
+        return policy.decide(self.free, self.levels, list(self.items), self.excesses, patient=self.patient)
 
 
 class DiskOwner:
     """Looks after the disks of all holders. Methods about one path raise OSError, and the others skip what fails."""
 
     def __init__(self, eviction: Mapping[str, Threshold], measure: Measure) -> None:
+        self.claims: LiveClaims | None = None
         self._eviction = eviction
         self._measure = measure
         self._holders: list[Holder] = []
@@ -81,11 +99,14 @@ class DiskOwner:
             with suppress(OSError):
                 urgent.add((await self._measure(path)).device)
         for device, (folder, space) in {space.device: (folder, space) for _, folder, space in places}.items():
-            if self._is_short(space):
-                try:
-                    await self._free(folder, _at_once if device in urgent else _as_usual)
-                except OSError as error:
-                    log.warning("no room can be freed on the disk of %s: %s", folder, error)
+            choose = _at_once if device in urgent else Survey.decide
+            try:
+                culprits = _culprits(await self._free(folder, choose), choose) if self._is_short(space) else []
+            except OSError as error:
+                log.warning("no room can be freed on the disk of %s: %s", folder, error)
+                continue
+            if self.claims is not None:
+                self.claims.blame(device, culprits)
 
     async def make_room(self, path: Path, free_bytes: int) -> None:
         """Have things give way until the disk of a path has this many free bytes. Raises nothing.
@@ -95,7 +116,7 @@ class DiskOwner:
         goal = Amount(free_bytes)
 
         def choose(survey: Survey) -> list[Item]:
-            chosen = policy.decide(survey.free, Levels(goal, goal, goal), list(survey.items))
+            chosen = replace(survey, levels=Levels(goal, goal, goal), patient=False).decide()
             return chosen if (survey.free + policy.total_of(chosen)).covers(goal) else []
 
         try:
@@ -152,6 +173,10 @@ class DiskOwner:
         patient = not complete or self._scratch[device] > 0
         return Survey(_free_of(space), policy.levels_of(space, self._eviction), items, patient)
 
+    async def excesses(self, path: Path, *, afresh: bool = False) -> Sequence[Excess]:
+        """The claims on the disk of a path that exceed their size. This may count all their files."""
+        return await self.claims.excesses(await self.space(path), afresh=afresh) if self.claims is not None else ()
+
     def _is_short(self, space: Space) -> bool:
         return not _free_of(space).covers(policy.levels_of(space, self._eviction).reserve)
 
@@ -174,8 +199,11 @@ class DiskOwner:
                     places.append((holder, folder, await self._measure(folder)))
         return places, complete
 
-    async def _free(self, path: Path, choose: Callable[[Survey], list[Item]]) -> None:
-        """Remove what is chosen. Images share layers, so the disk is measured again before a last copy goes."""
+    async def _free(self, path: Path, choose: Callable[[Survey], list[Item]]) -> Survey:
+        """Remove what is chosen, and return what is left.
+
+        Images share layers, so the disk is measured again before a last copy goes.
+        """
         tried: set[tuple[policy.Kind, str]] = set()
         # Some file systems report freed room late, so the sizes of last copies are counted too.
         counted: Amount | None = None
@@ -183,7 +211,10 @@ class DiskOwner:
             while True:
                 survey = await self.survey(path)
                 items = {item: holder for item, holder in survey.items.items() if (item.kind, item.key) not in tried}
-                chosen = choose(replace(survey, items=items, free=counted or survey.free))
+                survey = await self._with_excesses(
+                    path, replace(survey, items=items, free=counted or survey.free), choose
+                )
+                chosen = choose(survey)
                 copies = [item for item in chosen if item.kind <= policy.Kind.RECENT_IMAGE]
                 freed, failed = Amount(), False
                 for item in copies or chosen:
@@ -192,16 +223,29 @@ class DiskOwner:
                         break
                     freed += item.amount
                 if not copies and not failed:
-                    return
-                counted = None if copies else (counted or survey.free) + freed
+                    left = {item: holder for item, holder in items.items() if (item.kind, item.key) not in tried}
+                    return replace(survey, items=left, free=survey.free + freed)
+                counted = None if copies else survey.free + freed
+
+    async def _with_excesses(self, path: Path, survey: Survey, choose: Callable[[Survey], list[Item]]) -> Survey:
+        """Add the claims' excesses if the trash is at stake. An earlier count may spare an entry, but not doom it."""
+        if policy.trash_in(choose(survey)):
+            survey = replace(survey, excesses=await self.excesses(path))
+        if policy.trash_in(choose(survey)):
+            excesses = await self.excesses(path, afresh=True)
+            # A claim may have shrunk while it was counted.
+            free = max(survey.free.size, (await self.space(path)).free_bytes)
+            survey = replace(survey, excesses=excesses, free=replace(survey.free, size=free))
+        return survey
 
 
-def _as_usual(survey: Survey) -> list[Item]:
-    return policy.decide(survey.free, survey.levels, list(survey.items), patient=survey.patient)
+def _culprits(left: Survey, choose: Callable[[Survey], list[Item]]) -> list[Excess]:
+    spared = policy.trash_in(choose(replace(left, excesses=())))
+    return policy.culprits((left.levels.reserve - left.free).size, spared, left.excesses)
 
 
 def _at_once(survey: Survey) -> list[Item]:
-    return policy.decide(survey.free, replace(survey.levels, urgent=survey.levels.reserve), list(survey.items))
+    return replace(survey, levels=replace(survey.levels, urgent=survey.levels.reserve), patient=False).decide()
 
 
 async def _remove(holder: Holder, item: Item) -> bool:

@@ -1,7 +1,8 @@
 """Decides what gives way on a disk that is short of room. Pure.
 
 What can be fetched or made again goes first. Kept logs and the trash are last copies, so they go only if that helps,
-and the namespace with the most pays first. Pods are evicted only when all of that is not enough.
+and the namespace with the most pays first. Pods are evicted only when all of that is not enough. The room that a claim
+takes beyond its size comes only from the trash of its own namespace.
 """
 
 from __future__ import annotations
@@ -94,6 +95,22 @@ class Item:
     hold: Hold = Hold.NONE
 
 
+@dataclass(frozen=True, slots=True)
+class Excess:
+    """The bytes by which a directory exceeds the size of its `NAMESPACE/CLAIM`."""
+
+    claim: str
+    namespace_uid: str
+    directory: str
+    size: int
+    is_measured: bool = True
+
+    def owns(self, share: str) -> bool:
+        """Whether an `Item.namespace` is that of the claim. Either may lack the UID."""
+        name, _, uid = share.partition("/")
+        return name == self.claim.partition("/")[0] and (not uid or self.namespace_uid in ("", uid))
+
+
 def eviction_level(total_bytes: int, eviction: Mapping[str, Threshold]) -> int:
     """The free bytes below which pods may be evicted."""
     return _highest(total_bytes, eviction, (NODE_DISK, IMAGE_DISK))
@@ -116,11 +133,46 @@ def levels_of(space: Space, eviction: Mapping[str, Threshold]) -> Levels:
     )
 
 
-def decide(free: Amount, levels: Levels, items: Sequence[Item], *, patient: bool = False) -> list[Item]:
+def decide(
+    free: Amount, levels: Levels, items: Sequence[Item], excesses: Sequence[Excess] = (), *, patient: bool = False
+) -> list[Item]:
     """What gives way on a disk with so much free, in order.
 
     `patient` says that the shortage may end without a loss, so that last copies wait until the disk is nearly full.
     """
+    chosen = _for_shortage(free, levels, items, patient=patient)
+    if not excesses or not trash_in(chosen):
+        return chosen
+    chosen = [item for item in chosen if item.kind is not Kind.TRASH]
+
+    def pay(entries: list[Item], excused: Iterable[Excess]) -> list[Item]:
+        assumed = free + total_of(chosen) + Amount(sum(excess.size for excess in excused))
+        return _for_shortage(assumed, levels, entries, patient=patient)
+
+    # The namespaces with an excess pay first, and then all pay for the shortage that there would be without any.
+    for share in sorted({item.namespace for item in trash_in(items)}):
+        if any(excess.owns(share) for excess in excesses):
+            own = [item for item in trash_in(items) if item.namespace == share]
+            chosen += pay(own, (excess for excess in excesses if not excess.owns(share)))
+    return chosen + pay(trash_in(set(items) - set(chosen)), excesses)
+
+
+def culprits(missing: int, spared: Sequence[Item], excesses: Sequence[Excess]) -> list[Excess]:
+    """The fewest claims that account for the missing bytes, for which the `spared` entries would have been purged."""
+    chosen = []
+    for excess in sorted(excesses, key=lambda excess: (-excess.size, excess.directory)):
+        if missing > 0 and not all(excess.owns(item.namespace) for item in spared):
+            chosen.append(excess)
+            missing -= excess.size
+    return chosen
+
+
+def trash_in(items: Iterable[Item]) -> list[Item]:
+    """Those that are entries of the trash."""
+    return [item for item in items if item.kind is Kind.TRASH]
+
+
+def _for_shortage(free: Amount, levels: Levels, items: Sequence[Item], *, patient: bool) -> list[Item]:
     if free.covers(levels.reserve):
         return []
     cheap = _until(levels.ample - free, _by_age(item for item in items if item.kind.is_cheap))

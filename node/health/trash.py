@@ -10,14 +10,15 @@ from pathlib import Path
 
 from kybern import reasons
 from kybern.api.helpers.replication import FILES
-from kybern.findings import Finding, Next
+from kybern.findings import Finding, Next, Ref
 from kybern.formats.trash import FOLDER, Entry, Removal, entries_in
-from kybern.formatting import argument, command_line, several
+from kybern.formatting import argument, command_line, kubectl, several
 from kybern.struct import replace
 from node.disk.policy import Hold
 from node.findings import on_node, warning
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, VolumeError
+from node.volumes.overfull import Culprit
 from node.volumes.replicated.replicator import Replicator
 from node.volumes.trash import Trash, hold_of, is_copy
 from node.volumes.trash_keeper import TrashKeeper
@@ -64,8 +65,8 @@ class TrashCheck:
 
 
 async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
-    """Return a warning about recent purges ahead of their time, and one about entries that keep a disk short."""
-    findings = []
+    """Return warnings about purges ahead of their time, and about entries and claims that keep a disk short."""
+    findings = [_overfull(culprit) for culprit in keeper.overfull.culprits]
     if losses := await blocking(keeper.trash.losses):
         claims = list(dict.fromkeys(claim for claim, _ in reversed(losses)))
         cause = (
@@ -91,6 +92,15 @@ async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
             step = on_node(text, command_line("sudo", "rm", "-rf", "--one-file-system", str(kept[0].folder)))
         findings.append(warning(reasons.TRASH_HELD, cause, step))
     return findings
+
+
+def _overfull(culprit: Culprit) -> Finding:
+    namespace, _, name = culprit.excess.claim.partition("/")
+    pods = "its pods are stopped" if culprit.is_stopped else "its pods are stopped if it grows"
+    cause = f"The {culprit}. The deleted claims of other namespaces are not purged for it, so {pods}."
+    text = "Delete files, have an administrator purge the trash, or enlarge the claim"
+    step = Next(text, kubectl(namespace, "edit", "pvc", name))
+    return warning(reasons.CLAIM_OVERFULL, cause, step, Ref("PersistentVolumeClaim", name, namespace))
 
 
 def _kept_in(folder: Path, *, closed: bool) -> list[Entry]:

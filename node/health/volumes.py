@@ -10,14 +10,12 @@ from stat import S_ISDIR
 
 from kybern import reasons
 from kybern.api.helpers.replication import is_replicated
-from kybern.api.types import Pod
-from kybern.api.types.pods import Volume
 from kybern.findings import Finding, Next, Ref
 from kybern.formatting import sentence
 from node.agent.agent import Agent
 from node.disk.space import Space, shortage_of, space_of
 from node.volumes.interface import VolumeError
-from node.volumes.persistent import claim_of, is_read_only
+from node.volumes.persistent import claim_of, is_written
 
 
 class VolumeCheck:
@@ -109,7 +107,7 @@ def claims_in_use(agent: Agent) -> dict[Ref, tuple[Path, bool]]:
             if volume.name in worker.volumes and (name := claim_of(pod, volume)):
                 claim = Ref("PersistentVolumeClaim", name, pod.namespace)
                 if not claims.get(claim, (None, False))[1]:
-                    claims[claim] = worker.volumes[volume.name], _is_written(pod, volume)
+                    claims[claim] = worker.volumes[volume.name], is_written(pod, volume)
     return claims
 
 
@@ -122,9 +120,3 @@ def _space_of_folder(path: Path) -> Space:
     if not S_ISDIR(path.stat().st_mode):
         raise NotADirectoryError(path)
     return space_of(path)
-
-
-def _is_written(pod: Pod, volume: Volume) -> bool:
-    """Whether any container of a pod mounts the volume for writing."""
-    mounts = (mount for c in (*pod.spec.init_containers, *pod.spec.containers) for mount in c.volume_mounts)
-    return not is_read_only(volume) and any(mount.name == volume.name and not mount.read_only for mount in mounts)

@@ -60,6 +60,17 @@ def is_read_only(volume: Volume) -> bool:
     return any(source is not None and source.read_only for source in sources)
 
 
+def is_written(pod: Pod, volume: Volume) -> bool:
+    """Whether any container of a pod mounts the volume for writing."""
+    mounts = (mount for c in (*pod.spec.init_containers, *pod.spec.containers) for mount in c.volume_mounts)
+    return not is_read_only(volume) and any(mount.name == volume.name and not mount.read_only for mount in mounts)
+
+
+def writes_to(pod: Pod, claim: str) -> bool:
+    """Whether a pod may write to a `NAMESPACE/CLAIM`."""
+    return any(f"{pod.namespace}/{claim_of(pod, one)}" == claim and is_written(pod, one) for one in pod.spec.volumes)
+
+
 @dataclass(frozen=True, slots=True)
 class MountedVolume:
     """A volume that is set up."""
@@ -88,6 +99,8 @@ class PersistentVolumes:
         self._placement = placement
         self._prober = placement.prober if placement is not None else PathProber(blocking)
         self.replicator: Replicator | None = None
+        # Says why no workload may begin to write to a `NAMESPACE/CLAIM`.
+        self.refusal: Callable[[str], str] = lambda _: ""
         # By pod uid and volume name.
         self._mounted: dict[str, dict[str, MountedVolume]] = {}
 
@@ -149,6 +162,9 @@ class PersistentVolumes:
             raise VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
         if not has_started(pod):
             check_volume_mode(pod, volume.name, spec.get("volumeMode") or "Filesystem")
+            # A pod without a controller is not replaced after an eviction, and is the way to delete files.
+            if pod.controller and is_written(pod, volume) and (why := self.refusal(str(claim.key))):
+                raise VolumeError(f"{why}; enlarge the claim, or delete files from a pod without a controller")
         read_only = is_read_only(volume)
         provisioned = (
             bool(host_path_of(persistent)) and volume_document is not None and is_provisioned_here(volume_document)

@@ -30,6 +30,7 @@ from node.volumes import trash, trash_gate
 from node.volumes.fs import tree
 from node.volumes.fs.prober import PathProber, as_os_error
 from node.volumes.interface import Blocking, VolumeError, run_in_thread
+from node.volumes.overfull import OverfullClaims
 from node.volumes.trash_holds import Holds, holds_for, share_of
 
 log = logging.getLogger(__name__)
@@ -76,6 +77,7 @@ class TrashKeeper(Holder):
     ) -> None:
         self.trash = trash.Trash(data_dir, clock)
         self.disk = disk
+        self.overfull = OverfullClaims(disk, records, self.measure, clock)
         # This is told the claim whose files go before their time, because their disk is short of room.
         self.on_shortage: Callable[[str], None] = lambda _: None
         # Why the last comparison with the records has failed; empty if it has not.

@@ -49,7 +49,7 @@ async def test_annotations_that_were_ignored_act_only_once_the_class_says_so(sce
         turn_on(scene)
         await scene.proxy.settle()
         assert await statuses(scene, "old.test/", *made_up) == [200, 200, 200, 429]
-        assert await scene.uris("second.test/", "old.test/.well-known/acme-challenge/t", "own.test/") == [
+        assert await scene.uris("second.test/", "old.test/.well-known/acme-challenge/t", "wrong.test/") == [
             429, "/.well-known/acme-challenge/t", "/",
         ]  # fmt: skip
 
@@ -130,3 +130,17 @@ async def test_a_route_has_a_limit_apart_from_the_ingress_of_its_name(scene: Sce
         }
         assert answers == {"ingress": [200, 429, 429], "shop": [200, 200, 429], "free": [200] * 3, "wrong": [200] * 3}
         await scene.proxy.event("wrong", "InvalidAnnotation")
+
+
+@pytest.mark.slow
+async def test_the_changes_of_other_sites_reset_no_count(scene: Scene) -> None:
+    scene.proxy.ingress("a/own", "own.test/", annotations={RATE_LIMIT: "2/1h"})
+    async with scene.proxy.agent():
+        await scene.proxy.settle()
+        assert [(await scene.ask("own.test/")).status for _ in range(3)] == [200, 200, 429]
+        # A first worker waits for a teacher for ten seconds, and teaches nothing until then.
+        await asyncio.sleep(12)
+        for name in ("one", "two", "three"):
+            scene.proxy.ingress(f"b/{name}", f"{name}.test/", annotations={RATE_LIMIT: "5/1h"})
+            await scene.proxy.settle()
+            assert [(await scene.ask(f"{host}.test/")).status for host in (name, "own")] == [200, 429]

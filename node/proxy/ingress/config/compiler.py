@@ -117,7 +117,7 @@ def compile_ingresses(
     backends = [
         *lines.backends,
         *(section(name, body) for name, body in sorted(maps.backends.items())),
-        *tables.sections(),
+        *tables.sections(where.jail),
     ]
     backends += [access_log.SECTION] if logs.in_use else []
     deep = sorted(ownership.deep_wildcards(), key=lambda host: (-len(host), host))

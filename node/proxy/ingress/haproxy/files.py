@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -42,6 +43,9 @@ class ConfigDirectory:
         """Make the directory, the workers' root, and the certificate for hosts without one."""
         atomic_file.make_directories(self.path, mode=0o700)
         atomic_file.make_directories(self.path / JAIL, mode=0o555)
+        # A peer has one path, which HAProxy binds outside the jail and connects to inside. Only root's has a jail.
+        with suppress(FileExistsError, PermissionError):
+            (self.path / JAIL / JAIL).symlink_to(".")
         pair = pki.new_ca("Kybern Ingress: no certificate for this host", now)
         atomic_file.write(self.path / DEFAULT_CERTIFICATE, pair.cert_pem + pair.key_pem)
 

@@ -1,6 +1,7 @@
 """Limits on one client's requests, as HAProxy's stick tables. Pure.
 
-A site has one table for all of its rules. Each node counts for itself, and a reload empties the tables.
+A site has one table for all of its rules. Each node counts for itself, and at a reload the old worker
+teaches its tables to the new one.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from node.proxy.ingress.config.ownership import Source
 
 # The tables of a namespace share these entries. A full table forgets the clients that came longest ago.
 MAX_CLIENTS_PER_NAMESPACE = 100_000
+_LOCAL_PEER = "kybern"
 _MIN_EXPIRY_MS = 10_000
 # Whoever has one address of IPv6 has its whole /64.
 _KEY = f"{CLIENT},ipmask(32,64)"
@@ -54,8 +56,11 @@ class LimitTables:
         for number in range(len(limits.rates)):
             yield f"http-request sc-inc-gpc{number}(0)"
 
-    def sections(self) -> Iterator[str]:
-        """The tables for the lines made so far."""
+    def sections(self, jail: str) -> Iterator[str]:
+        """The tables for the lines made so far. `jail` is the workers' root, if they have their own."""
+        if self._tables:
+            yield f"global\n  localpeer {_LOCAL_PEER}"
+            yield f"peers reloads\n  bind unix@{jail or '.'}/limits mode 666\n  server {_LOCAL_PEER}"
         sharing = Counter(source.key.namespace for source in self._tables)
         for source, limits in self._tables.items():
             stored = ["conn_cur", *(f"gpc{n}_rate({rate.window_ms})" for n, rate in enumerate(limits.rates))]
@@ -63,7 +68,8 @@ class LimitTables:
             expiry = max([_MIN_EXPIRY_MS, *(2 * rate.window_ms for rate in limits.rates)])
             size = MAX_CLIENTS_PER_NAMESPACE // sharing[source.key.namespace]
             yield section(
-                _name(source), [f"stick-table type ipv6 size {size} expire {expiry} store {','.join(stored)}"]
+                _name(source),
+                [f"stick-table type ipv6 size {size} expire {expiry} peers reloads store {','.join(stored)}"],
             )
 
 

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from kybern import atomic_file, pki
 from kybern.admin.users.tokens import claims_of
 from kybern.api import resources
@@ -24,6 +22,7 @@ from kybern.client.objects import path
 from kybern.client.rest import Api
 from kybern.config import yaml_file
 from kybern.errors import UserError
+from kybern.formats import manifest_yaml
 
 Document = dict[str, Any]
 
@@ -256,9 +255,7 @@ def check_writable(file: Path) -> None:
 
 def write(file: Path, document: Document) -> None:
     """Replace a kubeconfig, or the file that it links to. Only its owner may read it, since it has a key."""
-    atomic_file.write(
-        file.resolve(), yaml.safe_dump(document, sort_keys=False, allow_unicode=True, width=1 << 20).encode()
-    )
+    atomic_file.write(file.resolve(), manifest_yaml.dump([document]).encode())
 
 
 async def first_that_answers(credentials: Credentials, servers: Iterable[str]) -> str:

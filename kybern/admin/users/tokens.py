@@ -8,12 +8,12 @@ from datetime import UTC, datetime, timedelta
 
 import jwt
 import msgspec
-import yaml
 
 from kybern.admin.host.join_tokens import AdminClient
 from kybern.api import resources
 from kybern.api.helpers.makers import MADE_BY, Makers, of_token
 from kybern.client.kubeconfig import Access
+from kybern.formats import manifest_yaml
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,4 +77,4 @@ def kubeconfig_for(name: str, token: str, namespace: str, access: Access) -> str
         ],
         "users": [{"name": user, "user": {"token": token}}],
     }
-    return yaml.safe_dump(document, sort_keys=False)
+    return manifest_yaml.dump([document])

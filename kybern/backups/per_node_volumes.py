@@ -7,6 +7,14 @@ from typing import Any
 FOLDER = "/var/lib/kybern-compose"
 
 
+def namespace_of(volume: Any) -> str:
+    """The namespace whose folder a pod's volume is; empty for other volumes."""
+    match volume:
+        case {"hostPath": {"path": str(path)}} if path.startswith(f"{FOLDER}/"):
+            return path.removeprefix(f"{FOLDER}/").partition("/")[0]
+    return ""
+
+
 def folder_of(volume: Any, namespace: str) -> str:
     """The path of a pod's volume if it is such a folder of this namespace; otherwise empty."""
     match volume:

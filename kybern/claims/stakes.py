@@ -27,6 +27,8 @@ class Stake(Frozen):
 def of_filling(facts: Facts, name: str, incoming: Copy | None, now: datetime, *, overwrite: bool) -> Iterator[str]:
     """What a restore or an import replaces or passes over. `incoming` is None for files from outside the cluster."""
     found = locate(facts, name)
+    if found.moved_out and incoming is not None:
+        yield f"warning: the newest data of claim {name} may be in {found.moved_out}"
     if found.claim is not None and found.has_volume:
         if overwrite:
             yield f"--overwrite replaces the files of {describe_claim(found.claim, now)}{_used_by(found.users)}"
@@ -82,6 +84,8 @@ def of_scaling(facts: Facts, kind: str, name: str, replicas: int, now: datetime)
         going = (claim for claim, ordinal in ordinals.items() if first + replicas <= ordinal < first + present)
         yield from _deleted(facts, going, (kind, name), now)
     for found in _written_by(facts, kind, name):
+        if found.moved_out and replicas > present:
+            yield Stake(found.name, f"The claim {found.name} lacks whatever was written in {found.moved_out}.")
         is_for_many = found.claim is not None and "ReadWriteMany" in found.claim.spec.get("accessModes", ())
         if is_for_many or found.name in ordinals or replicas <= present:
             continue

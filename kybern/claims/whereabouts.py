@@ -14,6 +14,7 @@ from typing import Any
 from kybern.api.helpers.backups import namespace_uids, volume_backups
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_trash import Item
+from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.helpers.volume_binding import StorageObject, claim_key
 from kybern.claims.users import User, users_in
 from kybern.formatting import argument, command_line
@@ -32,6 +33,8 @@ class Place(Enum):
     BACKUP = auto()
     # A folder or a volume of Docker from which the claim was filled. It has none of the claim's writes.
     SOURCE = auto()
+    # Where a Compose project has gone with its data. The claim lacks whatever was written there.
+    MOVED_OUT = auto()
 
 
 @dataclass(frozen=True)
@@ -90,6 +93,7 @@ class Copy:
             Place.TRASH: f"{'a secondary copy in ' if self.secondary else ''}the trash",
             Place.BACKUP: f"backup {self.name[:8]}",
             Place.SOURCE: self.name,
+            Place.MOVED_OUT: f"the place to which the project {self.name} has moved",
         }[self.place] + (" of another namespace of that name" if self.earlier else "")
         return f"{what}, from {self.time.astimezone(UTC):%Y-%m-%d %H:%M} UTC" if self.time else what
 
@@ -140,7 +144,12 @@ class Whereabouts:
     @property
     def has_volume(self) -> bool:
         """Whether the claim exists and has a volume, which may have data."""
-        return self.newest is not None and self.newest.place is Place.VOLUME
+        return any(copy.place is Place.VOLUME for copy in self.copies)
+
+    @property
+    def moved_out(self) -> Copy | None:
+        """Where the data has gone, if the claim is only what a move has left behind."""
+        return next((copy for copy in self.copies if copy.place is Place.MOVED_OUT), None)
 
     @property
     def writers(self) -> list[User]:
@@ -163,11 +172,14 @@ def locate_all(facts: Facts) -> list[Whereabouts]:
 
 
 def newest_first(copies: Iterable[Copy]) -> list[Copy]:
-    """A live volume leads, and a source comes last. Files of unknown age count as newer than all that have a date."""
+    """Data that has moved out leads, a live volume follows, and a source comes last.
 
-    def age(copy: Copy) -> tuple[bool, bool, float]:
+    Files of unknown age count as newer than all that have a date.
+    """
+
+    def age(copy: Copy) -> tuple[bool, bool, bool, float]:
         written = copy.time.timestamp() if copy.time else float("inf")
-        return copy.place is not Place.VOLUME, copy.place is Place.SOURCE, -written
+        return copy.place is not Place.MOVED_OUT, copy.place is not Place.VOLUME, copy.place is Place.SOURCE, -written
 
     return sorted(copies, key=age)
 
@@ -176,6 +188,8 @@ def _copies(facts: Facts, name: str, claim: StorageObject | None) -> Iterator[Co
     key, bound = f"{facts.namespace}/{name}", claim.spec.get("volumeName", "") if claim is not None else ""
     if bound:
         yield Copy(Place.VOLUME, name, bound)
+    if bound and claim is not None and (project := claim.metadata.annotations.get(MOVED_OUT)):
+        yield Copy(Place.MOVED_OUT, name, project)
 
     def is_earlier(uid: str) -> bool:
         return not namespace_uids.belongs(uid, facts.uids)

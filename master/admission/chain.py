@@ -13,6 +13,7 @@ from master.admission import heartbeats, skipped
 from master.admission.attributes import AdmissionRequest
 from master.admission.plugins.certificates import CertificateAdmission
 from master.admission.plugins.cluster_settings import ClusterSettings, RetentionStamps
+from master.admission.plugins.copied_workloads import CopiedWorkloads
 from master.admission.plugins.default_classes import DefaultClasses, PriorityAdmission, RuntimeClassAdmission
 from master.admission.plugins.default_tolerations import DefaultTolerationSeconds
 from master.admission.plugins.device_claims import DeviceAdminAccess
@@ -159,6 +160,7 @@ def default_chain(
             PodSecurity(lookup),
             MountableSecrets(lookup),
             DeviceAdminAccess(lookup),
+            CopiedWorkloads(lookup),
             ExternalIps(lookup, settings),
             ClusterSettings(lookup, authorizer, settings.current),
             NamespaceGrants(authorizer),

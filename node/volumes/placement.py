@@ -23,6 +23,7 @@ import msgspec
 from kybern import atomic_file
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
 from kybern.api.helpers.volume_faults import VolumeFault
@@ -35,7 +36,9 @@ from kybern.api.kinds.core.volumes import (
 )
 from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Node, Pod, decode
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
 from kybern.clock import Clock
+from kybern.formatting import kubectl
 from node.volumes import identity
 from node.volumes.fs.prober import PathProber
 from node.volumes.interface import Blocking, Sources, VolumeError
@@ -82,12 +85,16 @@ class Placement:
         """Check what the scheduler does, which a pod with a nodeName bypasses, and record the use as volume `name`.
 
         Raises:
-            VolumeError: when the volume is on other nodes, is being moved, or is ReadWriteOncePod and in use.
+            VolumeError: when the volume is elsewhere, is moving or has moved out, or is ReadWriteOncePod and in use.
             StatusError: when the API does not answer.
         """
         hold = volume.metadata.annotations.get(VOLUME_HOLD) or claim.metadata.annotations.get(VOLUME_HOLD)
         if hold and not has_started(pod):
             raise VolumeError(f"claim {claim.name} is not available: {hold}")
+        project = claim.metadata.annotations.get(MOVED_OUT)
+        if project and project == pod.metadata.labels.get(LABEL_COMPOSE_PROJECT) and not has_started(pod):
+            release = kubectl(claim.namespace, "annotate", "pvc", claim.name, f"{MOVED_OUT}-")
+            raise VolumeError(f"the data of claim {claim.name} has moved out. To start on this older copy: {release}")
         required = (volume.spec.get("nodeAffinity") or {}).get("required")
         if required is not None:
             node = decode(await self._sources.client.get(resources.NODES, self._node), Node)

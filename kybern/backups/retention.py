@@ -39,6 +39,12 @@ def expired(
     return [b for group in ours for b in _not_retained(group, keep) if b.id != claims.get(b.claim_uid)]
 
 
+def retained(backups: Iterable[Backup], keep: Mapping[str, int]) -> set[str]:
+    """The ids that the policy would keep if all these backups were of one claim."""
+    newest_first = sorted(backups, key=lambda backup: backup.order, reverse=True)
+    return {backup.id for backup in newest_first} - {backup.id for backup in _not_retained(newest_first, keep)}
+
+
 def _not_retained(newest_first: list[Backup], keep: Mapping[str, int]) -> list[Backup]:
     """Return the backups of one claim that no retention rule keeps.
 

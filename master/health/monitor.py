@@ -317,8 +317,8 @@ class HealthMonitor:
         entry = server.lookup.cached(resources.CONFIG_MAPS, "kube-system", backup_state.NAME)
         state = decode(entry.raw, ConfigMap).data if entry is not None else {}
         claims, all_volumes = list(self._claims.kept.values()), list(self._volumes.kept.values())
-        pause = server.settings.current.volume_backup_pause
-        work = partial(backups.findings, state, claims, all_volumes, configured, self._clock.now(), pause)
+        pause, days = server.settings.current.volume_backup_pause, server.settings.current.leftover_days
+        work = partial(backups.findings, state, claims, all_volumes, configured, self._clock.now(), pause, days)
         return await offload.run(work, objects=len(claims) + len(all_volumes))
 
 

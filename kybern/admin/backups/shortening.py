@@ -1,51 +1,111 @@
-"""Says which data of claims a change of the settings would give up."""
+"""Says which data a change of the settings would give up."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from operator import attrgetter
 
 import msgspec
 
+from kybern import struct
 from kybern.admin.backups import backup_requests
 from kybern.api.errors import StatusError
+from kybern.api.helpers.backups.volume_trash import Item
 from kybern.backups import retention
+from kybern.backups.leftover_ages import leftovers_in
 from kybern.claims import gathering, stakes
 from kybern.claims.whereabouts import Facts, Place
 from kybern.client.objects import ObjectsClient
-from kybern.config.models import Cluster
-from kybern.config.retention import KEEP, TRASH_TTL
+from kybern.config.models import KEEP_LEFTOVERS, Cluster
+from kybern.config.retention import IMAGE_KEEP_LAST, IMAGE_TTL, KEEP, LEFTOVER_DAYS, NAMES, TRASH_TTL
 from kybern.document import Document
+from kybern.formatting import count, several
+from kybern.images.manifests import ListedImage
+from kybern.images.push import list_images
 
-_KEPT = ("volume_trash_ttl", "volume_backup")
+_SECTIONS = {name.partition(".")[0] for name in NAMES}
 _MAX_PARALLEL_NAMESPACES = 4
+
+# Gets the values that were in force, by their names, and the new settings.
+_Forecast = Callable[[ObjectsClient, Mapping[str, float], Cluster], Awaitable[list[str]]]
 
 
 async def consequences(
     api: ObjectsClient, before: Document, after: Document, confirmed: Collection[str] = ()
 ) -> list[str]:
-    """A line for each claim that loses files in the trash, or backups. What cannot be read gets a line too.
+    """Lines that name the files in the trash, the backups and the images that go earlier, or what cannot be read.
 
     After a restore of the store, a longer value than the stored one may be in force until the setting is `confirmed`.
     """
     try:
-        old, new = (msgspec.convert({k: each[k] for k in _KEPT if k in each}, Cluster) for each in (before, after))
+        old, new = (msgspec.convert({k: each[k] for k in _SECTIONS if k in each}, Cluster) for each in (before, after))
     except msgspec.ValidationError:
         # The API refuses such settings, and says why.
         return []
-    had, keeps = retention.policy_of(old.volume_backup), retention.policy_of(new.volume_backup)
-    had |= {period: sys.maxsize for period in had if KEEP[period] in confirmed and keeps[period] == had[period]}
-    is_confirmed = TRASH_TTL in confirmed and new.volume_trash_ttl == old.volume_trash_ttl
-    purges = is_confirmed or new.volume_trash_ttl < old.volume_trash_ttl
-    expires = bool(old.volume_backup.destination) and any(keeps[period] < had[period] for period in had)
-    if not purges and not expires:
-        return []
-    trash, problem = await gathering.read_trash(api) if purges else ([], "")
+    had, gets = ({name: attrgetter(name)(each) for name in NAMES} for each in (old, new))
+    had |= {name: sys.maxsize for name in NAMES if name in confirmed and had[name] == gets[name]}
+    # Only the present destination can be listed.
+    new = struct.replace(
+        new, volume_backup=struct.replace(new.volume_backup, destination=old.volume_backup.destination)
+    )
+    lines = []
+    for forecast in dict.fromkeys(FORECASTS[name] for name in NAMES if gets[name] < had[name]):
+        try:
+            lines += await forecast(api, had, new)
+        except StatusError as error:
+            lines.append(f"this may give up data, which cannot be checked: {error.message}")
+    return lines
+
+
+async def _of_trash(api: ObjectsClient, _had: Mapping[str, float], new: Cluster) -> list[str]:
+    trash, problem = await gathering.read_trash(api)
     lines = [f"this may purge entries of the trash that cannot be listed: {problem}"] if problem else []
-    namespaces = {item.claim.partition("/")[0] for item in trash if item.claim}
+    for facts in await _gather(api, {item.claim.partition("/")[0] for item in trash if item.claim}, trash):
+        lines += (stake.text for stake in stakes.of_shorter_trash(facts, new.volume_trash_ttl, datetime.now(UTC)))
+    return lines
+
+
+async def _of_backups(api: ObjectsClient, had: Mapping[str, float], new: Cluster) -> list[str]:
+    if not new.volume_backup.destination:
+        return []
+    before, after = {period: int(had[name]) for period, name in KEEP.items()}, retention.policy_of(new.volume_backup)
+    # The other repositories are the cluster's own.
+    namespaces = [name for name in (await backup_requests.overview(api)).repositories if name[0] != "_"]
+    lines: list[str] = []
+    for facts in await _gather(api, namespaces, ()):
+        lines += (stake.text for stake in stakes.of_shorter_retention(facts, before, after))
+        if Place.BACKUP in facts.unseen:
+            lines.append(f"namespace {facts.namespace} may lose backups: {facts.unseen[Place.BACKUP]}")
+    return lines
+
+
+async def _of_leftovers(api: ObjectsClient, had: Mapping[str, float], new: Cluster) -> list[str]:
+    if not new.volume_backup.destination or new.leftover_days == KEEP_LEFTOVERS:
+        return []
+    lines = [
+        f"this removes the backups of {one} within {count(max(new.leftover_days - one.days, 1), 'day')}"
+        for one in leftovers_in(await backup_requests.state(api), new.volume_backup.destination)
+    ]
+    if had[LEFTOVER_DAYS] == KEEP_LEFTOVERS:
+        days = count(new.leftover_days, "day")
+        lines.append(f"this removes the backups of all deleted claims in {days}; `kybern backup list` shows them")
+    return lines
+
+
+async def _of_images(api: ObjectsClient, _had: Mapping[str, float], new: Cluster) -> list[str]:
+    repositories = defaultdict[str, list[ListedImage]](list)
+    for image in sorted(await list_images(api), key=lambda image: image.pushed, reverse=True):
+        repositories[image.name.rpartition(":")[0]].append(image)
+    going = [image.name for own in repositories.values() for image in own[new.image_keep_last :] if image.unused]
+    return [f"this lets the unused pushed images {several(going)} expire, unless a backup needs them"] if going else []
+
+
+async def _gather(api: ObjectsClient, namespaces: Iterable[str], trash: Sequence[Item]) -> list[Facts]:
     limit = asyncio.Semaphore(_MAX_PARALLEL_NAMESPACES)
 
     async def facts_of(namespace: str) -> Facts:
@@ -53,18 +113,14 @@ async def consequences(
             # A setting also purges the data of earlier namespaces.
             return replace(await gathering.gather(api, namespace, trash=trash), adopted=None)
 
-    try:
-        if expires:
-            # The other repositories are the cluster's own.
-            namespaces |= {name for name in (await backup_requests.overview(api)).repositories if name[0] != "_"}
-        gathered = await asyncio.gather(*map(facts_of, sorted(namespaces)))
-    except StatusError as error:
-        return [*lines, f"this may give up data of claims, which cannot be checked: {error.message}"]
-    for facts in gathered:
-        if purges:
-            lines += (stake.text for stake in stakes.of_shorter_trash(facts, new.volume_trash_ttl, datetime.now(UTC)))
-        if expires:
-            lines += (stake.text for stake in stakes.of_shorter_retention(facts, had, keeps))
-        if expires and Place.BACKUP in facts.unseen:
-            lines.append(f"namespace {facts.namespace} may lose backups: {facts.unseen[Place.BACKUP]}")
-    return lines
+    return await asyncio.gather(*map(facts_of, sorted(namespaces)))
+
+
+# Each setting that limits the life of data has one.
+FORECASTS: Mapping[str, _Forecast] = {
+    TRASH_TTL: _of_trash,
+    **dict.fromkeys(KEEP.values(), _of_backups),
+    LEFTOVER_DAYS: _of_leftovers,
+    IMAGE_KEEP_LAST: _of_images,
+    IMAGE_TTL: _of_images,
+}

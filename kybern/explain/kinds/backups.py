@@ -16,14 +16,16 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, VOLUME_HOLD, VOLUM
 from kybern.api.resources import CONFIG_MAPS, NODES, PODS
 from kybern.api.types import ConfigMap, Node, Object, Pod
 from kybern.backups import consistency, schedule
+from kybern.backups.leftover_ages import Leftover, leftovers_in
 from kybern.clock import is_from_the_future
-from kybern.config.models import NEW_LEFTOVER_DAYS, VolumeBackup
+from kybern.config.models import KEEP_LEFTOVERS, NEW_LEFTOVER_DAYS, VolumeBackup
 from kybern.explain.cluster_state import AnyObject, ClusterState
 from kybern.explain.kinds import surviving_files
 from kybern.findings import CLUSTER, Finding, Next, Ref, Severity
-from kybern.formatting import ago, argument, kubectl, ref, sentence, several
+from kybern.formatting import ago, argument, count, kubectl, ref, sentence, several
 
 # For so long, the backups of a deleted namespace are nothing to report: bringing it back is what they are for.
+_NOTICE_DAYS = 7
 _ORPHAN_AGE = timedelta(days=90)
 
 
@@ -160,10 +162,11 @@ def findings(
     settings: VolumeBackup,
     now: datetime,
     pause: str = "",
+    leftover_days: int = KEEP_LEFTOVERS,
 ) -> list[Finding]:
     """All that is wrong with backups. Pure.
 
-    `state` is the data of their ConfigMap. `pause` is the setting `volume_backup_pause`, if that is to be judged too.
+    `state` is the data of their ConfigMap. The settings `volume_backup_pause` and `leftover_days` count only if given.
     """
     if not settings.destination:
         return []
@@ -193,6 +196,7 @@ def findings(
         *_of_damage(here, claims, now),
         *_of_upkeep(here),
         *_of_orphans(here, claims, now),
+        *_of_expiry(leftovers_in(state, settings.destination), leftover_days),
     ]
 
 
@@ -348,6 +352,15 @@ def _of_orphans(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: 
         text = f"Remove them with `kybern backup remove --all -n {argument(names[0])}`, or let them go by themselves"
         step = Next(text, f"kybern config set leftover_days={NEW_LEFTOVER_DAYS}")
         yield Finding(reasons.BACKUPS_ORPHANED, cause, step, CLUSTER, severity=Severity.WARNING)
+
+
+def _of_expiry(leftovers: Iterable[Leftover], limit: int) -> Iterator[Finding]:
+    if due := sorted((one for one in leftovers if limit - one.days <= _NOTICE_DAYS), key=lambda one: -one.days):
+        first = count(max(limit - due[0].days, 1), "day")
+        cause = f"The backups of {several([str(one) for one in due])} expire soon, the first within {first}."
+        text = "They may be the last copies. Restore what you still need, or raise the setting leftover_days"
+        step = Next(text, "kybern backup list")
+        yield Finding(reasons.BACKUPS_EXPIRING, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
 def _of_upkeep(tended: Mapping[str, Tended]) -> Iterator[Finding]:

@@ -5,29 +5,49 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 
+from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.backups.backup_state import DeletedClaims, Emptied, Tended
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.leftovers import aged
+from kybern.backups import retention
 
 # All namespaces share one ConfigMap, so the days of further claims are counted only when these have gone.
 MAX_COUNTED_CLAIMS = 200
 
 
-def of_deleted_claims(backups: Iterable[Backup], claims: Mapping[str, str]) -> dict[str, list[Backup]]:
+def of_deleted_claims(
+    backups: Iterable[Backup], claims: Mapping[str, str], kept: Collection[str] = ()
+) -> dict[str, list[Backup]]:
     """The backups of each claim that is gone, by the short id of its newest, the oldest claim first.
 
     `claims` has the names of the existing claims by their UIDs. Left out are claims with a backup of another cluster,
-    and those whose name another claim has that lacks backups, because it may be waiting for their restore.
+    and those whose name another claim has that lacks backups, because it may be waiting for their restore. So are
+    the backups whose ids are in `kept`.
     """
     by_claim: dict[str, list[Backup]] = {}
     for backup in sorted(backups, key=lambda backup: backup.order):
         by_claim.setdefault(backup.claim_uid, []).append(backup)
     without_backups = {name for uid, name in claims.items() if uid not in by_claim}
     return {
-        group[-1].short_id: group
+        left[-1].short_id: left
         for uid, group in by_claim.items()
         if uid and uid not in claims and all(one.own and one.claim not in without_backups for one in group)
+        if (left := [backup for backup in group if backup.id not in kept])
     }
+
+
+def history_of_living(
+    backups: Iterable[Backup], claims: Mapping[str, str], lineage: Collection[str], keep: Mapping[str, int]
+) -> set[str]:
+    """The ids that retention would keep if each living claim also had the backups of the earlier claims of its name.
+
+    An undelete, a restore and an import give a claim a new UID, and that must not cut its history short.
+    """
+    by_name: dict[str, list[Backup]] = {name: [] for name in claims.values()}
+    for backup in backups:
+        if backup.claim in by_name and namespace_uids.belongs(backup.namespace_uid, lineage):
+            by_name[backup.claim].append(backup)
+    return {kept for group in by_name.values() for kept in retention.retained(group, keep)}
 
 
 def counted(before: DeletedClaims | None, deleted: Sequence[str], now: datetime) -> DeletedClaims | None:

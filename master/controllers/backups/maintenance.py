@@ -319,7 +319,12 @@ class Maintenance:
 
         def deleted() -> dict[str, list[Backup]]:
             claims = {claim.uid: claim.name for claim in self._backups.caches.claims_in(repository.name)}
-            return leftovers.of_deleted_claims(listing.backups, claims)
+            lineage, keep = (
+                self._backups.caches.lineage(repository.name),
+                self._destinations.gate.retention.backup_policy,
+            )
+            kept = leftovers.history_of_living(listing.backups, claims, lineage, keep)
+            return leftovers.of_deleted_claims(listing.backups, claims, kept)
 
         def due() -> list[Backup]:
             groups = (group for key, group in deleted().items() if days.get(key, 0) >= self._leftover_days)

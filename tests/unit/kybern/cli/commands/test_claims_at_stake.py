@@ -7,13 +7,18 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from kybern.admin.backups import backup_requests, shortening
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.backups.backup_state import Orphaned, Tended
+from kybern.api.helpers.backups.volume_backups import Backup, encode
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH
+from kybern.api.helpers.leftovers import Age
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.bootstrap import settings_editor
 from kybern.cli.commands import backup_volume, config, volume
 from kybern.client.interface import ListResult
+from kybern.config import retention
+from kybern.images.manifests import ListedImage
 
 SPEC = {"volumeName": "pv", "resources": {"requests": {"storage": "2Gi"}}}
 CLAIM = {"metadata": {"name": "db", "namespace": "shop"}, "spec": SPEC}
@@ -68,6 +73,10 @@ def test_a_restore_and_an_import_name_what_they_replace_or_pass_over(tmp_path, m
         # This confirms the stored value, which after a restore of the store is not in force yet.
         ("volume_trash_ttl=259200", "purges the files of claim shop/db"),
         ("volume_backup.keep_last=5", ""),
+        ("leftover_days=30", "removes the backups of the deleted namespace old within 10 days"),
+        ("image_keep_last=2", "the unused pushed images app:1 expire"),
+        ("image_keep_last=3", ""),
+        ("image_ttl=1", ""),
     ],
 )
 def test_a_setting_names_what_it_gives_up_before_it_is_stored(monkeypatch, capsys, setting, line):
@@ -77,8 +86,16 @@ def test_a_setting_names_what_it_gives_up_before_it_is_stored(monkeypatch, capsy
         return []
 
     file = {"volume_backup": {"destination": "/b", "keep_daily": 0, "keep_weekly": 0, "keep_monthly": 0}}
+    state = {"repository.old": encode(Tended("/b", NOW, orphaned=Orphaned(NOW, 1, age=Age(20, NOW))))}
+    images = [ListedImage(f"app:{n}", "", 1, [], 1, NOW + timedelta(n), "", unused=n < 3) for n in (1, 2, 3)]
+    monkeypatch.setattr(backup_requests, "state", AsyncMock(return_value=state))
+    monkeypatch.setattr(shortening, "list_images", AsyncMock(return_value=images))
     monkeypatch.setattr(config, "_api", lambda *_: api_with())
     monkeypatch.setattr(settings_editor, "read", AsyncMock(return_value=settings_editor.StoredSettings(None, file)))
     monkeypatch.setattr(settings_editor, "update", stored := AsyncMock(side_effect=update))
     config.set_values([setting])
     assert stored.await_count == 1
+
+
+def test_each_setting_that_limits_the_life_of_data_has_a_forecast():
+    assert set(shortening.FORECASTS) == set(retention.NAMES)

@@ -279,3 +279,27 @@ def test_an_empty_repository_is_looked_at_again_for_a_new_password_or_destinatio
     before = backup_state.Emptied("/a", "keys", ("preview",))
     places = [("/a", "keys"), ("/a", "new keys"), ("/b", "keys")]
     assert [leftovers.emptied(before, {}, {"preview"}, *place).names for place in places] == [("preview",), (), ()]
+
+
+@pytest.mark.parametrize("deleted", [deleted_namespace, deleted_claim])
+@virtual
+async def test_a_finding_announces_their_last_week(deleted):
+    async with deleted() as rig:
+        keep_for(rig, 9)
+        announced = []
+        for _ in range(11):
+            await after(rig, 1)
+            found = findings(state(rig), [], [], rig.settings.current.volume_backup, rig.clock.now(), leftover_days=9)
+            announced.append([finding.reason for finding in found] == ["BackupsExpiring"])
+        assert announced == [False] * 2 + [True] * 7 + [False] * 2
+
+
+@pytest.mark.parametrize(("keep", "lineage", "left_over"), [(5, "ours", []), (2, "ours", ["1"]), (5, "", ["1", "2"])])
+def test_an_undeleted_claim_keeps_the_history_that_its_retention_promises(keep, lineage, left_over):
+    time, claims = datetime(2026, 1, 1, tzinfo=UTC), {"new": "data"}
+    backups = [
+        Backup(str(number), "data", time, claim_uid=uid, own=True, sequence=number, namespace_uid="ours")
+        for number, uid in enumerate(("old", "old", "new"), 1)
+    ]
+    kept = leftovers.history_of_living(backups, claims, [lineage], {"last": keep})
+    assert [b.id for group in leftovers.of_deleted_claims(backups, claims, kept).values() for b in group] == left_over

@@ -1,0 +1,35 @@
+"""For how long the backups of deleted namespaces and claims have been left over, by the leader's records. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from kybern.api.helpers.backups import backup_state
+from kybern.api.helpers.backups.backup_state import Tended
+
+
+@dataclass(frozen=True)
+class Leftover:
+    """The backups of a deleted claim, or of a whole namespace."""
+
+    namespace: str
+    # The short id of the claim's newest backup; empty for a namespace.
+    newest: str
+    days: int
+
+    def __str__(self) -> str:
+        if self.newest:
+            return f"a deleted claim of namespace {self.namespace} (backup {self.newest})"
+        return f"the deleted namespace {self.namespace}"
+
+
+def leftovers_in(state: Mapping[str, str], destination: str) -> Iterator[Leftover]:
+    """Those that `leftover_days` applies to. Deleted claims are recorded only while that setting lets them expire."""
+    for name, tended in sorted(backup_state.records(state, backup_state.REPOSITORY, Tended).items()):
+        if tended.destination != destination:
+            continue
+        if (left := tended.orphaned) is not None and left.backups and not left.foreign:
+            yield Leftover(name, "", left.age.days if left.age is not None else 0)
+        if tended.deleted_claims is not None:
+            yield from (Leftover(name, newest, days) for newest, days in tended.deleted_claims.days.items())

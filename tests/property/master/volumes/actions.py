@@ -60,7 +60,8 @@ class Actions:
 
     async def deploy(self, name, claims, storage_class):
         self._first_state = self._first_state or len(self._client.states)
-        templates = [volume_transfers.new_claim(claim, "1Gi", storage_class) for claim in claims]
+        size = str(self._rig.sizes[self.namespace]) if self._rig.traits.claims_are_tight else "1Gi"
+        templates = [volume_transfers.new_claim(claim, size, storage_class) for claim in claims]
         document = deployment(name, 1, volumeClaimTemplates=templates)
         document["metadata"]["namespace"] = self.namespace
         mounts = [{"name": claim, "mountPath": f"/{name}/{claim}"} for claim in claims]

@@ -26,7 +26,7 @@ from node.health.copies import StrayCopyCheck
 from node.health.directories import StrayDirectoryCheck
 from node.health.trash import TrashCheck, shortages
 from node.volumes.interface import VolumeError
-from node.volumes.persistent import CLAIMS, PersistentVolumes, claim_of
+from node.volumes.persistent import CLAIMS, PersistentVolumes, claim_of, writes_to
 from node.volumes.placement import Placement, read_uses
 from node.volumes.reclaimer import Reclaimer, pods_using
 from node.volumes.replicated.replica import NodeParts
@@ -64,6 +64,7 @@ class Agent(Around):
         self._placement = Placement(name, data_dir, sources, clock, blocking)
         self._volumes = PersistentVolumes(self._read, _UNUSED, blocking, _UNUSED, self._placement)
         self._volumes.replicator = self.replicator
+        self._volumes.refusal, self.keeper.overfull.stop = self.keeper.overfull.refusal, self._evict_writers
         self._steps = cast("Any", VolumeSteps(data_dir, machine, keeper=self.keeper))
         self._steps._restic = partial(FakeRestic, rig, machine.disk)
         self._steps._imports = FakeTar(rig, machine.disk)
@@ -183,9 +184,12 @@ class Agent(Around):
 
     async def _start_container(self, pod):
         epoch = self._rig.ledger.epoch
-        await asyncio.sleep(0.2)
+        await asyncio.sleep(self._rig.start_time)
         for volume in pod.spec.volumes:
-            await self._volumes.set_up(pod, volume, _UNUSED)
+            if volume.host_path is not None:
+                self._rig.ledger.write_to_folder(self._name, volume.host_path.path, pod.namespace)
+            else:
+                await self._volumes.set_up(pod, volume, _UNUSED)
         paths = {mount.name: mount.mount_path for mount in pod.spec.containers[0].volume_mounts}
         databases = {claim_of(pod, volume): f"{pod.namespace}:{paths[volume.name]}" for volume in pod.spec.volumes}
         uses = sorted((use.claim_uid, Path(use.path)) for use in self._uses() if use.pod == pod.uid)
@@ -194,6 +198,15 @@ class Agent(Around):
             str(pod.key), mounts, epoch, pod.spec.containers[0].image
         )
         self._rig.commit(self._machine, container)
+
+    def _evict_writers(self, culprit):
+        async def evict(pod):
+            with contextlib.suppress(StatusError):
+                await self.client.delete(resources.PODS, pod.name, pod.namespace, uid=pod.uid)
+
+        for pod in (pod for pod in self._pods.all() if writes_to(pod, culprit.excess.claim)):
+            self._rig.history.did("pod of an overfull claim evicted", pod.name)
+            self.process.start(evict(pod))
 
     async def _read(self, plural, name, namespace):
         resource = PERSISTENT_VOLUME_CLAIMS if plural == CLAIMS else PERSISTENT_VOLUMES

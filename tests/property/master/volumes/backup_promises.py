@@ -17,6 +17,7 @@ class BackupPromises:
     def __init__(self, rig):
         self._rig = rig
         self._violate = rig.history.violate
+        self.removed_by_hand = set[str]()
 
     def reading(self, machine, request):
         """A node begins to read a volume. Returns the function that judges its response."""
@@ -68,7 +69,7 @@ class BackupPromises:
                 if torn and backup.consistent is not False:
                     self._violate(f"torn and unmarked: backup {name}")
         for name, backup in before.items():
-            if name not in after:
+            if name not in after and name not in self.removed_by_hand:
                 # The ids count up.
                 newer = [other for other, one in after.items() if one.claim_uid == backup.claim_uid and other > name]
                 self._rig.history.did("backup: removed by retention", name)

@@ -23,6 +23,7 @@ from master.controllers.nodes.taint_eviction import TaintEvictionController
 from master.controllers.storage.persistent_volumes import PersistentVolumeController
 from master.controllers.storage.protection import ClaimProtectionController, VolumeProtectionController
 from master.controllers.storage.replicated.controller import ReplicatedVolumeController
+from master.controllers.workloads.daemonsets import DaemonSetController
 from master.controllers.workloads.pod_gc import PodGarbageCollector
 from master.controllers.workloads.statefulsets import StatefulSetController
 from master.scheduler.main import run_scheduler
@@ -31,6 +32,7 @@ from tests.property.master.volumes.agent import Agent
 from tests.property.master.volumes.backup_promises import BackupPromises
 from tests.property.master.volumes.decisions import Decisions
 from tests.property.master.volumes.disks import LARGE, PAGES
+from tests.property.master.volumes.docker import Docker
 from tests.property.master.volumes.edges import Process, system_call
 from tests.property.master.volumes.ledger import Ledger, rows_in
 from tests.property.master.volumes.machine import Machine
@@ -64,6 +66,9 @@ class Traits:
     settings_change: bool = False
     disks_fill: bool = False
     disk_size: int = LARGE
+    # Whether a claim is only as large as its database is at first.
+    claims_are_tight: bool = False
+    has_daemon_sets: bool = False
     is_busy: bool = False
     upload_time: float = COPY_TIME
 
@@ -90,6 +95,9 @@ class DiskRig(Rig):
         self.backup_promises = BackupPromises(self)
         # By namespace, the bytes with which its databases start.
         self.sizes = {}
+        self.docker = Docker()
+        # The seconds that a container takes to start.
+        self.start_time = 0.2
         self.is_busy = traits.is_busy
         # By request id, what was asked for. The ids in `overwrites` were given out in this epoch of the store.
         self.requests = {}
@@ -114,6 +122,8 @@ class DiskRig(Rig):
             self._heartbeats.stop(name, self.clock.monotonic())
         controllers: list[Any] = [self._collector, *(kind(context) for kind in _CONTROLLERS)]
         controllers.append(VolumeBackupController(context, self.ask, self.master))
+        if self.traits.has_daemon_sets:
+            controllers.append(DaemonSetController(context))
         if self.traits.has_replicas:
             controllers.append(ReplicatedVolumeController(context))
         if self.traits.nodes_leave:

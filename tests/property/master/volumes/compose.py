@@ -17,17 +17,12 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.cli.util.compose_project import TerminalOutput
+from tests.property.master.volumes import docker
 from tests.property.master.volumes.ledger import listed, rows_in
 from tests.property.master.volumes.tenants import Tenants
 
 PROJECT = "shop"
-DOCKER_VOLUME = f"{PROJECT}_data"
-_MOVING_DAY = "w0"
 _DATABASE = f"{PROJECT}:/var/lib/db"
-
-
-def docker_archive(_volume):
-    yield msgspec.json.encode({_MOVING_DAY: 0})
 
 
 @dataclass(frozen=True)
@@ -82,7 +77,7 @@ class Shop(Tenants):
         """An edit that is refused is taken back."""
         rig, before = self._rig, {claim["uid"] for claim in self._claims().values()}
         # Nobody can know of rows that the store, the trash and the backups have forgotten.
-        later = rig.ledger.last_rows(_DATABASE) - {_MOVING_DAY}
+        later = rig.ledger.last_rows(_DATABASE) - {docker.MOVING_DAY}
 
         async def command(api):
             applier = Applier(
@@ -126,7 +121,7 @@ class Shop(Tenants):
 
     async def spell_out_name(self):
         """Docker's name of the volume is written into the file, or taken out."""
-        await self._edit("name spelt out", replace(self._file, name="" if self._file.name else DOCKER_VOLUME), {})
+        await self._edit("name spelt out", replace(self._file, name="" if self._file.name else docker.VOLUME), {})
 
     async def change_image(self):
         await self._edit("image changed", replace(self._file, version=3 - self._file.version), {})

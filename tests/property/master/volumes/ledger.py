@@ -77,6 +77,15 @@ class Ledger:
         self._deleted = set[str]()
         self._ever_deleted = set[str]()
         self._seen = defaultdict[str, _Seen](_Seen)
+        # By database, the row that it has got under Docker since it moved out.
+        self.elsewhere = dict[str, str]()
+        # By node and path, the namespace whose per-node volume it is.
+        self._folders = dict[tuple[str, str], str]()
+
+    def write_to_folder(self, node, path, namespace):
+        self._history.effects["per-node volume written"] += 1
+        if (owner := self._folders.setdefault((node, path), namespace)) != namespace:
+            self._history.violate(f"copy writes to its original: {namespace} has {path} of {owner}")
 
     def new_row(self):
         return f"{_ROW}{next(self._numbers)}"
@@ -102,6 +111,8 @@ class Ledger:
 
     def _check_continuity(self, container, mount, rows):
         seen = self._seen[mount.database]
+        if (newest := self.elsewhere.pop(mount.database, None)) and newest not in rows:
+            self._history.violate(f"stale after a move: {mount.database} lacks Docker's {newest}")
         if container not in seen.writers:
             seen.writers.append(container)
         if (last := seen.writers[-1]) is not container:
@@ -143,6 +154,7 @@ class Ledger:
         """Any database may go back in time. The store may also have a deletion again that it had forgotten."""
         self.epoch += 1
         self._seen.clear()
+        self.elsewhere.clear()
         self._deleted |= self._ever_deleted
 
     def release(self, rows):

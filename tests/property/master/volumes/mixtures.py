@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from kybern.struct import replace
@@ -11,6 +12,8 @@ from tests.property.master.volumes.actions import Actions
 from tests.property.master.volumes.cluster import SETTINGS, Traits
 from tests.property.master.volumes.compose import OlderShop, Shop
 from tests.property.master.volumes.disks import LARGE, SMALL
+from tests.property.master.volumes.exports import Exporter
+from tests.property.master.volumes.leaving import Leaver
 from tests.property.master.volumes.tenants import LONG_TTL, Tenants
 
 _SLOW_UPLOAD = 12.0
@@ -65,14 +68,28 @@ async def _moved_project(rig, shop, _rng):
     shop.forget_earlier_states()
 
 
+async def _exported_tenant(rig, exporter, rng):
+    await exporter.add_tenant("blue", rng.choice([5, 15, 29, 32]), ["data", "log"])
+    await exporter.confine()
+    await _first_rows(rig, 1)
+    await exporter.back_up_all()
+    await exporter.export()
+
+
+async def _global_project(rig, leaver, _rng):
+    await leaver.redeploy()
+    await _first_rows(rig, 1 + len(rig.machines))
+    leaver.forget_earlier_states()
+
+
 def _small(rng, **traits):
     nodes = ("n1", "n2") if rng.random() < 0.2 else ("n1",)
     return Traits(nodes, has_replicas=False, nodes_leave=False, has_commands=True, **traits)
 
 
-def _for_trash(rng):
+def _for_trash(rng, **traits):
     settings = replace(SETTINGS, volume_trash_ttl=LONG_TTL)
-    return _small(rng, settings=settings, disks_fill=True, disk_size=SMALL)
+    return _small(rng, settings=settings, disks_fill=True, disk_size=SMALL, **traits)
 
 
 def _for_retention(rng):
@@ -87,8 +104,8 @@ def _for_retention(rng):
     )
 
 
-def _for_compose(rng):
-    return _small(rng, settings=replace(SETTINGS, volume_trash_ttl=rng.choice([20, LONG_TTL, LONG_TTL])))
+def _for_compose(rng, **traits):
+    return _small(rng, settings=replace(SETTINGS, volume_trash_ttl=rng.choice([20, LONG_TTL, LONG_TTL])), **traits)
 
 
 _EVERYTHING = {
@@ -124,6 +141,14 @@ _COMPOSE = {
     Shop.take_down: 3, Shop.apply_again: 4, Shop.delete_namespace: 1, Shop.back_up_all: 1, Shop.restore_namespace: 1,
     Shop.undelete: 0.5, Shop.set_store_back: 0.7, Shop.crash_agent: 0.5,
 }  # fmt: skip
+_EXPORTS = {
+    Exporter.import_again: 6, Exporter.import_copy: 2, Exporter.export: 2, Exporter.undelete: 1,
+    Exporter.remove_backup: 1, Exporter.pull_image: 1, Exporter.set_store_back: 1, Exporter.crash_agent: 1,
+}  # fmt: skip
+_LEAVING = {
+    Leaver.update: 5, Leaver.move_out: 4, Leaver.move_in: 3, Leaver.start: 1, Leaver.scale_up: 1.5, Leaver.remove: 0.5,
+    Leaver.copy: 2, Leaver.set_store_back: 0.5, Leaver.crash_agent: 0.5,
+}  # fmt: skip
 
 EVERYTHING = Mixture("everything", Actions, lambda _: Traits(disks_fill=True), _one_database(0.15), 10, _EVERYTHING)
 TRANSFERS = Mixture("transfers", Actions, lambda _: Traits(disks_fill=True), _one_database(0), 10, _TRANSFERS)
@@ -132,11 +157,28 @@ TRASH = Mixture("trash", Tenants, _for_trash, _two_tenants, 5, _TRASH)
 RETENTION = Mixture("retention", Tenants, _for_retention, _busy_database, 7, _RETENTION)
 COMPOSE = Mixture("compose", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.switch_command: 1})
 APPLY = Mixture("apply", OlderShop, _for_compose, _moved_project, 5, _COMPOSE)
-# It has no turn, because that would give the seeds that have found faults other stories.
+EXPORTS = Mixture("exports", Exporter, _for_trash, _exported_tenant, 3, _EXPORTS)
+OVERFULL = Mixture(
+    "overfull", Exporter, partial(_for_trash, claims_are_tight=True), _two_tenants, 5, {**_TRASH, Exporter.overfill: 12}
+)
+LEAVING = Mixture("leaving", Leaver, partial(_for_compose, has_daemon_sets=True), _global_project, 5, _LEAVING)
 UPDATES = Mixture("updates", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.undo_update: 12, Shop.down: 3})
 
 # The seeds take turns at these.
-TURNS = (TRASH, RETENTION, COMPOSE, EVERYTHING, TRASH, RETENTION, APPLY, TRANSFERS, TRASH, RETENTION, TRASH, REPLICAS)
+TURNS = (
+    TRASH,
+    RETENTION,
+    COMPOSE,
+    EVERYTHING,
+    EXPORTS,
+    LEAVING,
+    APPLY,
+    TRANSFERS,
+    OVERFULL,
+    RETENTION,
+    TRASH,
+    REPLICAS,
+)
 
 
 def of_seed(seed):

@@ -18,7 +18,16 @@ from dataclasses import dataclass
 from types import CodeType
 
 from tests.property.master.volumes import mixtures, scenario
-from tests.property.master.volumes.mixtures import COMPOSE, RETENTION, TRANSFERS, TRASH, Mixture
+from tests.property.master.volumes.mixtures import (
+    COMPOSE,
+    EXPORTS,
+    LEAVING,
+    OVERFULL,
+    RETENTION,
+    TRANSFERS,
+    TRASH,
+    Mixture,
+)
 
 MAX_RUNS = 400
 
@@ -67,7 +76,7 @@ PLANTS = {
         "frozenset(entry.folder for entry in held)", "frozenset()", TRASH, "pushed out by its own restore",
     ),
     "trash-before-unused-images": Plant(
-        "node.disk.policy:decide",
+        "node.disk.policy:_for_shortage",
         "if item.kind.is_cheap))", "if item.kind is Kind.TRASH and item.hold is Hold.NONE))",
         TRASH, "trash before images",
     ),
@@ -94,6 +103,34 @@ PLANTS = {
     "leader-believes-a-restored-record": Plant(
         "master.controllers.backups.evidence:seen_in",
         "Seen.CONFIRMED if response.confirmed else ", "", TRANSFERS, "row lost",
+    ),
+    "slow-update-cancels-the-next-backup": Plant(
+        "kybern.admin.compose.plans.way_back:before_update",
+        "set(kept) if goal.scope.idle and was_used else set()", "set(kept)", LEAVING, "update without a backup",
+    ),
+    "move-in-again-uses-stale-data": Plant(
+        "kybern.admin.compose.verbs.moving_out:_mark",
+        "{MOVED_OUT: client.project}", "{}", LEAVING, "stale after a move",
+    ),
+    "node-starts-on-data-that-has-moved-out": Plant(
+        "node.volumes.placement:Placement.admit",
+        "if project and project ==", "if False and project ==", LEAVING, "stale after a move",
+    ),
+    "imported-copy-writes-to-the-original": Plant(
+        "kybern.backups.per_node_volumes:renamed",
+        "source == target", "True", LEAVING, "copy writes to its original",
+    ),
+    "import-gives-roles-without-pod-security": Plant(
+        "kybern.admin.moving.importing:Importer._complete_namespace",
+        "if additions:", "if False:", EXPORTS, "restriction lost",
+    ),
+    "import-purges-the-newer-files": Plant(
+        "node.volumes.trash_holds:_with_neighbours",
+        "if not _was_replaced(entry) and", "if False and", EXPORTS, "pushed out by its own import",
+    ),
+    "tenant-writes-anothers-trash-away": Plant(
+        "node.disk.policy:decide",
+        "if not excesses or", "if True or", OVERFULL, "pays for an overfull claim",
     ),
 }  # fmt: skip
 

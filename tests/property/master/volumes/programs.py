@@ -76,6 +76,10 @@ def archive_of(directory):
     return msgspec.json.encode({name: (directory / name).stat().st_size for name in names_in(directory)})
 
 
+def files_in(archive):
+    return msgspec.json.decode(archive.rstrip(b"\0"))
+
+
 class FakeTar:
     def __init__(self, rig, disk):
         self._rig = rig
@@ -103,7 +107,7 @@ class FakeTar:
             del self._pieces[identity]
         await asyncio.sleep(COPY_TIME)
         await system_call()
-        for name, size in msgspec.json.decode(archive + piece.data).items():
+        for name, size in files_in(archive + piece.data).items():
             self._disk.allocate(target.path / name, size, self._disk.transfers[identity])
 
 

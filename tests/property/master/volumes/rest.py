@@ -1,5 +1,6 @@
 """The REST API that commands use, on the simulation's store. It has no validation, and managers never conflict."""
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -8,23 +9,46 @@ import msgspec
 from kybern.api import errors, resources
 from kybern.api.defaults import apply_defaults
 from kybern.api.helpers.backups import volume_backups, volume_files, volume_transfers
+from kybern.api.helpers.backups.volume_exports import EXPORT_PATH, Note, frame_of, header_of
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.client.fake import _merge
 from kybern.client.interface import PatchType, Propagation
 from kybern.client.objects import ObjectsClient, path
+from kybern.formats.tar import END_OF_ARCHIVE
 from master.controllers.backups.repository import Destinations
 from master.rest.volume_backups import BackupListHandler
+from master.rest.volume_files import locate
 from master.rest.volume_imports import ImportHandler
 from master.rest.volume_trash import TrashHandler
+from tests.property.master.volumes.programs import COPY_TIME, archive_of, files_in
 
 _RESOURCES = {path(resource): resource for resource in resources.BUILT_IN}
 # Commands ask who their user is, and `kybern delete` looks for what is not its project's.
-_DISCOVERY = {
+_DISCOVERY: dict[str, Any] = {
+    "/version": {"gitVersion": "v1+kybern"},
     "/apis/authentication.k8s.io/v1/selfsubjectreviews": {"status": {"userInfo": {"username": "admin"}}},
     "/apis": {"groups": []},
-    "/api/v1": {"resources": [{"name": "persistentvolumeclaims", "namespaced": True, "verbs": ["list", "delete"]}]},
 }
+_SERVED = (
+    "namespaces", "persistentvolumeclaims", "pods", "secrets", "configmaps", "services", "statefulsets", "daemonsets",
+    "rolebindings",
+)  # fmt: skip
+for _url, _resource in _RESOURCES.items():
+    if _resource.plural in _SERVED:
+        _root, _version = _url.rpartition("/")[0], {"groupVersion": _resource.api_version, "version": "v1"}
+        if _resource.group and _root not in _DISCOVERY:
+            _DISCOVERY["/apis"]["groups"].append(
+                {"name": _resource.group, "preferredVersion": _version, "versions": [_version]}
+            )
+        _DISCOVERY.setdefault(_root, {"resources": []})["resources"].append(
+            {
+                "name": _resource.plural,
+                "kind": _resource.kind,
+                "namespaced": _resource.namespaced,
+                "verbs": _resource.verbs,
+            }
+        )
 _ADMINISTRATOR: Any = None
 
 
@@ -95,7 +119,32 @@ class Rest(ObjectsClient):
             return await self._store.patch(resource, name, document, namespace)
         return await self._create_or_apply(resource, namespace, name, document, query)
 
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        pass
+
+    async def _export(self, query):
+        """An archive is padded to the size of its files, because an import announces its own length."""
+        node, directory = await locate(self._store, query["namespace"], query["claim"])
+        if node.name not in self._rig.live_agents:
+            raise errors.unavailable("its agent does not answer")
+        if "check" in query:
+            return
+        await asyncio.sleep(COPY_TIME)
+        if backup := query.get("backup"):
+            files = {name: status.st_size for name, status in self._rig.snapshots()[backup].items() if name != "."}
+        else:
+            files = files_in(archive_of(self._rig.machines[node.name].path(directory.path)))
+        archive = msgspec.json.encode(files).ljust(sum(files.values()), b"\0") + END_OF_ARCHIVE
+        yield frame_of(Note(begins=len(archive))) + header_of(archive) + archive + frame_of(Note(complete=len(archive)))
+
     async def stream(self, path, query, silence, body=b""):
+        if path == EXPORT_PATH:
+            async for chunk in self._export(query):
+                yield chunk
+            return
         resource, namespace, _ = _target(path)
         labels, fields = query.get("labelSelector", ""), query.get("fieldSelector", "")
         since = int(query["resourceVersion"])

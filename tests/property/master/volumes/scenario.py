@@ -39,7 +39,7 @@ async def _play(seed, folder, script, mixture):
     actions = mixture.actor(rig, rng, folder)
     history.tell(f"{mixture.name}: {rig.traits.describe()}")
     try:
-        with _logging_to(history), stand_ins.in_place(seed, rig.trash_promises.removing):
+        with _logging_to(history), stand_ins.in_place(seed, rig.trash_promises.removing, rig.docker):
             try:
                 await _start(rig)
                 await (script(rig, actions) if script else _act_at_random(rig, actions, rng, mixture))

@@ -4,12 +4,12 @@ import asyncio
 import contextlib
 import datetime
 import functools
-import json
 import os
 import random
 import typing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import msgspec.inspect
 import pytest
@@ -20,7 +20,7 @@ from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.cli.util import trash
 from kybern.clock import LoopClock
 from node.volumes.fs import tree
-from tests.property.master.volumes import compose, programs, rest
+from tests.property.master.volumes import docker, programs, rest
 from tests.property.master.volumes.edges import blocking, system_call
 
 # Nodes look at DRBD, and commands at the API, less often than in earnest. Those looks would take most of a run's time.
@@ -78,9 +78,9 @@ def _is_instance(plugin, wanted):
 
 
 @contextlib.contextmanager
-def in_place(seed, on_removal):
+def in_place(seed, on_removal, engine=None):
     """`on_removal` is told each tree that a daemon is about to delete."""
-    rng, remove = random.Random(seed), tree.remove
+    rng, remove, engine = random.Random(seed), tree.remove, engine or docker.Docker()
 
     def observed_removal(root):
         on_removal(root)
@@ -124,7 +124,9 @@ def in_place(seed, on_removal):
         "node.health.directories.several": ", ".join,
         "node.health.trash.several": ", ".join,
         "kybern.admin.volumes.archives.pieces": lambda source, *_: iter([Path(source).read_bytes()]),
-        "kybern.admin.volumes.archives.size_of": lambda source: sum(json.loads(Path(source).read_bytes()).values()),
+        "kybern.admin.volumes.archives.size_of": lambda source: sum(
+            programs.files_in(Path(source).read_bytes()).values()
+        ),
         "kybern.admin.volumes.volume_requests.in_background": _in_executor,
         "kybern.cli.commands.volume.in_background": _in_executor,
         "kybern.cli.util.trash.open_archive": functools.partial(_open_archive, trash.open_archive),
@@ -133,9 +135,13 @@ def in_place(seed, on_removal):
         "kybern.admin.compose.applying.copying.has_docker": lambda: True,
         "kybern.admin.compose.apply.commit_of": lambda _: "",
         "kybern.admin.compose.storage.local_docker.containers": list,
-        "kybern.admin.compose.storage.local_docker.volume_names": lambda: {compose.DOCKER_VOLUME},
+        "kybern.admin.compose.storage.local_docker.volume_names": lambda: {docker.VOLUME},
         "kybern.admin.compose.storage.local_docker.volume_sizes": dict,
-        "kybern.admin.compose.storage.local_docker.archive": compose.docker_archive,
+        "kybern.admin.compose.storage.local_docker.archive": engine.archive,
+        "kybern.admin.compose.verbs.moving_out.has_docker": lambda: True,
+        "kybern.admin.compose.verbs.moving_out.blockers": mock.Mock(),
+        "kybern.admin.compose.storage.docker_volumes.rename": lambda *_: None,
+        "kybern.admin.compose.storage.docker_volumes.NewVolume": lambda *_, **__: engine,
     }
     with pytest.MonkeyPatch.context() as patch:
         for name, stand_in in stand_ins.items():

@@ -27,7 +27,7 @@ from tests.property.master.volumes.trash_promises import deleted_in
 
 LONG_TTL = 3600
 # A node looks at its disks within this time.
-_ROUND = 11.0
+ROUND = 11.0
 _NO_CACHE: Any = None
 
 
@@ -148,7 +148,7 @@ class Tenants(Actions):
             is_named = outcome.says("--from-trash") or outcome.says("leaves out newer files")
             if self._backups() and newer and outcome.was_calm and not is_named:
                 rig.history.violate(f"back in time: the restore has not named the newer rows in {min(newer)}")
-            await asyncio.sleep(_ROUND)
+            await asyncio.sleep(ROUND)
 
     def _source(self):
         """The destination, with the cluster's states from memory."""
@@ -217,7 +217,7 @@ class Tenants(Actions):
         machine = self._rng.choice([each for each in machines if any(deleted_in(each))] or machines)
         if machine.disk.fill_until(free := self._rng.choice([25, 16, 16, 14, 10, 2]), image=image):
             self._history.did(effect, f"until {machine.name} has {free} % free")
-            await asyncio.sleep(_ROUND * self._rng.random() * 2)
+            await asyncio.sleep(ROUND * self._rng.random() * 2)
 
     async def pull_image(self):
         await self._fill("image pulled", f"image{next(self._rig._ids)}")

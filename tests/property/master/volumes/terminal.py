@@ -1,21 +1,31 @@
 """Runs the product's commands as an administrator would, and keeps what they print."""
 
 import asyncio
+import functools
 from dataclasses import dataclass, field
 from pathlib import Path
 from unittest import mock
 
 import typer
 
+from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api.errors import StatusError
 from kybern.backups.errors import BackupError
+from kybern.cli.commands import namespace as namespace_commands
+from kybern.cli.main import application
 from kybern.cli.util import claims, compose_project
+from kybern.cli.util.compose_selection import Selection
 from kybern.errors import UserError
 from tests.property.master.volumes.rest import Rest
 
 # After so many seconds the user presses Ctrl-C.
 _PATIENCE = 45.0
+
+
+@functools.cache
+def _commands():
+    return typer.main.get_command(application())
 
 
 @dataclass
@@ -58,6 +68,23 @@ class Terminal:
             self.is_busy = False
         outcome.was_calm = was_calm and history.faults == faults
         return outcome
+
+    async def type(self, line):
+        """Carry out a command line of `kybern compose` or `kybern namespace`."""
+
+        async def command(api):
+            works = []
+
+            def act(selection, project, work, **_):
+                client = ProjectClient(api, project, selection.namespace or project)
+                works.append(work(client, compose_project.TerminalOutput(all_notes=True)))
+
+            edge = {"_run": works.append, "load_access": mock.Mock(), "ObjectsClient": lambda _: api}
+            with mock.patch.object(Selection, "act", act), mock.patch.dict(vars(namespace_commands), edge):
+                _commands().main(line.split(), "kybern", standalone_mode=False)
+                await works[0]
+
+        return await self.run(line, command)
 
     async def volume_command(self, title, function, *arguments, namespace, **options):
         """Call the function of a command that makes requests about claims. It must not start a loop of its own."""

@@ -6,6 +6,7 @@ from tests.property.master.volumes import mixtures, plants, scenario
 from tests.seeds import tiered
 
 ROUND = len(mixtures.TURNS)
+FOUND = {"RETENTION": [1369, 9769], "TRASH": [2988, 4736, 6516, 6840], "APPLY": [5370, 5874]}
 
 
 @pytest.mark.parametrize("first", tiered(range(0, 8 * ROUND, ROUND // 2)))
@@ -33,9 +34,9 @@ def test_a_fault_that_no_longer_fits_the_code_is_an_error(function, right):
         plants.search(plants.Plant(function, right, "", mixtures.RETENTION, "backup removed early"))
 
 
-@pytest.mark.parametrize("seed", [1369, 2988, 4736, 5370, 5874, 6516, 6840, 9769])
-def test_a_run_that_has_found_a_fault_passes(seed):
-    assert scenario.play(seed).effects["row committed"]
+@pytest.mark.parametrize(("mixture", "seed"), [(name, seed) for name, seeds in FOUND.items() for seed in seeds])
+def test_a_run_that_has_found_a_fault_passes(mixture, seed):
+    assert scenario.play(seed, mixture=getattr(mixtures, mixture)).effects["row committed"]
 
 
 @pytest.mark.parametrize(("mixture", "verb"), [(mixtures.COMPOSE, "compose up"), (mixtures.APPLY, "apply --compose")])

@@ -9,6 +9,7 @@ import math
 from collections import Counter
 from datetime import datetime
 
+from kybern.api import quantity
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from tests.property.master.volumes.decisions import TRASH_TTL
@@ -34,6 +35,8 @@ class TrashPromises:
         self.read_from = set[str]()
         # By machine, the claims whose files it has purged ahead of their time.
         self.early = dict[str, set[str]]()
+        # By namespace that is being imported, the entries of its last deletion.
+        self.importing = {}
 
     def set_store_back(self):
         self._set_back_at = self._rig.clock.monotonic()
@@ -90,8 +93,26 @@ class TrashPromises:
             newer = {row for row in rows if number_of(row) > transfer.newest_row}
             if transfer.claim == claim and (newer or deleted_at >= transfer.began):
                 self._violate(f"pushed out by its own restore: {data} with {listed(newer or rows)}")
+        payer, excesses = claim.partition("/")[0], self._excesses(machine)
+        if data in self.importing.get(payer, ()) and (disk.transfers or ended):
+            self._violate(f"pushed out by its own import: {data}")
+        others = excesses.total() - excesses[payer]
+        if others and disk.free + others >= disk.size * _SHORT_SHARE and not disk.transfers:
+            self._violate(f"pays for an overfull claim: {data} is purged, and others are {others} bytes too large")
         agent, shares = self._rig.live_agents.get(machine.name), _shares(machine, data.parent)
+        if excesses[payer]:
+            # A namespace with an overfull claim pays first, however little it has in the trash.
+            shares[payer] = disk.size
         asyncio.get_running_loop().call_later(_MOMENT, self._after_round, machine, agent, claim, shares)
+
+    def _excesses(self, machine):
+        """By namespace, the bytes that its claims have on a machine beyond their sizes."""
+        excesses = Counter[str]()
+        for spec in (volume["spec"] for volume in self._rig.client.stored(PERSISTENT_VOLUMES)):
+            directories = machine.volumes_dir.glob(path_in(spec).rpartition("/")[2].partition("_")[0] + "_*")
+            for used in map(bytes_in, directories):
+                excesses[spec["claimRef"]["namespace"]] += max(used - quantity.whole(spec["capacity"]["storage"]), 0)
+        return excesses
 
     def _after_round(self, machine, agent, claim, before):
         """No namespace pays while another is left with more than the payer had. An entry that is read cannot go."""

@@ -33,11 +33,11 @@ _CREATION_ORDER = (
 _TRANSIENT = ("events", "leases", "csistoragecapacities", "podcertificaterequests")
 # Rollout history. An existing owner would adopt these objects, and might then run an old template.
 HISTORY = ("controllerrevisions", "replicasets")
+# What a user may have set on the `default` ServiceAccount.
+ACCOUNT_FIELDS = ("imagePullSecrets", "automountServiceAccountToken")
 _KEPT_METADATA = ("name", "labels", "annotations")
 _JOB_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
 _SLICE_MANAGERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
-# The field manager of a restored object until its saved managedFields are put back.
-MANAGER = "kybern-restore"
 # On a Namespace whose RoleBindings are still to be restored: the short id of the backup.
 RESTORING = "kybern.io/restoring"
 _HELM_NAMESPACE = "meta.helm.sh/release-namespace"
@@ -281,12 +281,6 @@ def service_variants(document: Document, *, renamed: bool) -> Iterator[Document]
     ports = [{key: value for key, value in port.items() if key != "nodePort"} for port in spec.get("ports") or ()]
     spec = {key: value for key, value in spec.items() if key != "healthCheckNodePort"}
     yield document | {"spec": spec | ({"ports": ports} if ports else {})}
-
-
-def lacks_relations(live: Document, backup: str) -> bool:
-    """Whether a restore of this backup created the object, and has not yet set its owners and field managers."""
-    managers = {entry.get("manager") for entry in live.get("managedFields") or ()}
-    return (live.get("annotations") or {}).get(recovery.RESTORED_FROM) == backup and MANAGER in managers
 
 
 def relations(stored: Stored, uids: Mapping[str, str]) -> Document:

@@ -11,7 +11,7 @@ from kybern.api.helpers.backups.volume_backups import kept_backups
 from kybern.api.helpers.claims_at_stake import describe_claim
 from kybern.api.helpers.volume_binding import claim_key
 from kybern.backups import retention
-from kybern.claims.users import User
+from kybern.claims.users import User, template_claims
 from kybern.claims.whereabouts import Copy, Facts, Place, Whereabouts, locate, locate_all
 from kybern.formatting import ago, count, several
 from kybern.struct import Frozen
@@ -170,10 +170,7 @@ def _spec_of(facts: Facts, kind: str, name: str) -> Mapping[str, Any]:
 
 
 def _ordinals(facts: Facts, name: str, spec: Mapping[str, Any]) -> dict[str, int]:
-    """The existing claims of a StatefulSet's templates, each with the ordinal of its pod."""
-    stems = {f"{each.get('metadata', {}).get('name')}-{name}" for each in spec.get("volumeClaimTemplates") or ()}
-    parts = ((claim.name, *claim.name.rpartition("-")[::2]) for claim in facts.claims)
-    return {claim: int(ordinal) for claim, stem, ordinal in parts if stem in stems and ordinal.isdecimal()}
+    return template_claims(name, spec, (claim.name for claim in facts.claims))
 
 
 def _written_by(facts: Facts, kind: str, name: str) -> Iterator[Whereabouts]:

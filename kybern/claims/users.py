@@ -82,6 +82,18 @@ def claims_of(pod_spec: _Document) -> list[str]:
     return [source["claimName"] for source in sources if source]
 
 
+def claim_prefixes(name: str, spec: _Document) -> list[str]:
+    """The names of the claims that a StatefulSet's templates stand for, without their ordinals."""
+    return [f"{each.get('metadata', {}).get('name')}-{name}-" for each in spec.get("volumeClaimTemplates") or ()]
+
+
+def template_claims(name: str, spec: _Document, claims: Iterable[str]) -> dict[str, int]:
+    """Those claims that a StatefulSet's templates stand for, each with the ordinal of its pod."""
+    prefixes = set(claim_prefixes(name, spec))
+    parts = ((claim, *claim.rpartition("-")[::2]) for claim in claims)
+    return {claim: int(ordinal) for claim, stem, ordinal in parts if f"{stem}-" in prefixes and ordinal.isdecimal()}
+
+
 def _identity(user: User) -> tuple[str, ...]:
     return user.claim, user.kind, user.name, user.container, user.path
 

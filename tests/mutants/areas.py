@@ -167,7 +167,7 @@ AREAS = {
     ),
     "moving": Area(
         {
-            "kybern/admin/moving/access.py": "",
+            "kybern/admin/backups/restoring/creating.py": "",
             "kybern/admin/moving/exporting.py": "export _with_data _begin _go_on _add_volume",
             "kybern/admin/moving/folder.py": "read_index verify",
             "kybern/admin/moving/importing.py": "run _check_target _plan_access _other_objects _newer_data "

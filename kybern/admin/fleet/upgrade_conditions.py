@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Any
 
 from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_COMPOSE_PROJECT
+from kybern.claims.users import claims_of
 
 # These are checked by upgrade_conditions.sh.
 OF_MACHINE = ("swap", "linux-6.12", "before-linux-5.10", "no-dmsetup", "proxy", "firewall", "swarm-live-restore")
@@ -71,8 +72,7 @@ def _pods_by_claims(listed: Lister, tell_apart: Callable[[Any], object]) -> Iter
     """The pods whose claims are not all alike."""
     claims = dict(zip(_names(listed(ApiPath.CLAIMS)), listed(ApiPath.CLAIMS), strict=True))
     for pod in listed(ApiPath.PODS) if len(claims) > 1 else ():
-        sources = filter(None, (volume.get("persistentVolumeClaim") for volume in pod["spec"].get("volumes") or ()))
-        keys = {f"{pod['metadata']['namespace']}/{source['claimName']}" for source in sources}
+        keys = {f"{pod['metadata']['namespace']}/{claim}" for claim in claims_of(pod["spec"])}
         if len({tell_apart(claims[key]) for key in keys & claims.keys()}) > 1:
             yield pod
 

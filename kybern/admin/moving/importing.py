@@ -18,14 +18,16 @@ import msgspec
 from kybern.admin import writers
 from kybern.admin.backups.restoring import images as saved_images
 from kybern.admin.backups.restoring import namespace_plan
-from kybern.admin.moving import access, classes, discovery, folder, objects, restrictions, stopping, tar_pods
+from kybern.admin.backups.restoring.creating import Creator, look
+from kybern.admin.backups.restoring.namespace_plan import Live, Plan
+from kybern.admin.moving import classes, discovery, folder, objects, restrictions, stopping, tar_pods
 from kybern.admin.moving.folder import Archive, Index
 from kybern.admin.moving.objects import CLAIMS
 from kybern.admin.reporting import Notice, Output
 from kybern.admin.volumes import archives
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api import resources, wellknown
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.helpers import default_classes, replication, volume_binding
 from kybern.api.helpers.backups.volume_transfers import PROVISIONAL
 from kybern.api.helpers.imports import IMPORTED_FROM
@@ -38,6 +40,7 @@ from kybern.backups.cluster_state import Stored
 from kybern.backups.helm_releases import ReleaseError
 from kybern.backups.new_cluster import annotate
 from kybern.claims import gathering, stakes
+from kybern.client.interface import PatchType
 from kybern.client.objects import ObjectsClient, path
 from kybern.document import Document
 from kybern.errors import UserError
@@ -77,8 +80,8 @@ class Importer:
         self._index: Index = folder.read_index(source)
         self._namespace = options.namespace or self._index.namespace
         self._is_kybern = False
-        # By `folder.key_of`, the objects that the target has.
-        self._present: dict[str, Document] = {}
+        self._live: Live | None = None
+        self._creator = Creator(api, self._namespace, _MANAGER, (IMPORTED_FROM, self._index.id), _manifest, output.line)
         # The storage classes whose claims Kybern's nodes fill themselves.
         self._built_in = {"", "local", "replicated"}
 
@@ -91,9 +94,8 @@ class Importer:
         namespace, own, saved = await self._read_objects()
         notes = [*stopping.at_rest(own), *await self._map_classes(own)]
         notes += namespace_plan.copy_warnings(saved, self._namespace)
-        await self._check_target(own)
-        additions, withheld = await self._plan_access(saved, own, notes)
-        own = [one for one in own if one not in withheld]
+        plan, additions = await self._plan(saved, own, notes)
+        own = list(plan.objects)
         images = await self._images_to_push(own, notes)
         claims = {one.name: one for one in own if one.plural == CLAIMS and one.name in index.volumes}
         if lacking := sorted(index.volumes.keys() - claims.keys()):
@@ -121,7 +123,11 @@ class Importer:
         for group, like in groups:
             await self._fill(group, like, unfilled)
         await self._complete_namespace(namespace, additions)
-        await self._create_all([one for one in own if one.plural != CLAIMS or one.name not in claims])
+        output.progress("creating the objects")
+        outcome = await self._creator.create([one for one in own if one.plural != CLAIMS or one.name not in claims])
+        if outcome.failed:
+            hint = f"repeat this; if the target refuses an object, edit its file in {self._source / folder.MANIFESTS}"
+            raise UserError("\n".join(["not all objects were created:", *outcome.failed.values()]), hint)
         output.line(f"imported {summary} into namespace {self._namespace}")
 
     async def _read_objects(self) -> tuple[Stored, list[Stored], list[Stored]]:
@@ -148,12 +154,13 @@ class Importer:
                 saved.append(objects.stored(resource, document))
                 one = objects.stored(resource, objects.portable(saved[-1], self._namespace))
                 # An edited RoleBinding that lacks a field is reported here, with its file.
-                list(namespace_plan.access_lines([one], (), self._namespace))
+                namespace_plan.describe_access(one, self._namespace)
             except ReleaseError as error:
                 raise UserError(f"nothing was changed: {file}: {error}") from error
             except (KeyError, TypeError, AttributeError) as error:
                 raise UserError(f"nothing was changed: {file} is not a valid {resource.kind}: {error!r}") from error
             annotate(one.document, {IMPORTED_FROM: self._index.id})
+            one.metadata["managedFields"] = self._index.managers.get(folder.key_of(document))
             if resource.namespaced:
                 own.append(one)
             else:
@@ -191,63 +198,68 @@ class Importer:
             self._built_in |= {""} if storage.default in self._built_in else set()
         return [*notes, *closed]
 
-    async def _check_target(self, own: Sequence[Stored]) -> None:
+    def _check_target(self, own: Sequence[Stored]) -> None:
         """Raise UserError if an object exists that is not of this import, or a claim that was left out does not."""
-        for resource in {*(one.resource for one in own), PERSISTENT_VOLUME_CLAIMS}:
-            for document in await self._api.documents(resource, self._namespace):
-                self._present[folder.key_of(objects.stored(resource, document).document)] = document
         taken = [
             str(one)
             for one in own
-            if (live := self._present.get(folder.key_of(one.document))) is not None
+            if (live := self._present(one)) is not None
             and (_mark_of(live).removesuffix(_FILLING) != self._index.id or "deletionTimestamp" in live["metadata"])
-            and not _is_default_account(one)
+            and (one.plural, one.name) not in namespace_plan.ALWAYS_THERE
             and not (one.plural == CLAIMS and one.name in self._index.skipped)
         ]
         if taken:
             problem = f"namespace {self._namespace} has {several(taken, _MAX_NAMED)}, and an import overwrites nothing"
             raise UserError(f"nothing was changed: {problem}", "name another namespace with -n")
-        if absent := [name for name in self._index.skipped if f"PersistentVolumeClaim/{name}" not in self._present]:
+        present = self._live.objects if self._live is not None else ()
+        if absent := [name for name in self._index.skipped if (CLAIMS, name) not in present]:
             hint = f"create each in namespace {self._namespace} first, or its pods would start without their files"
             raise UserError(f"nothing was changed: the export has left out the claims {', '.join(absent)}", hint)
 
-    async def _plan_access(
-        self, saved: Sequence[Stored], own: Sequence[Stored], notes: list[str]
-    ) -> tuple[Document, list[Stored]]:
-        """What the metadata of a namespace that exists gets, and the objects that are withheld from it."""
-        target, why = self._namespace, namespace_plan.IN_USE
-        live = await self._api.find(resources.NAMESPACES, target)
-        missing = [one for one in own if folder.key_of(one.document) not in self._present]
-        additions: Document = {}
-        withheld: list[Stored] = []
-        if live is not None:
-            is_unconfined, is_own = False, _mark_of(live) == self._index.id
-            for namespace in (one for one in saved if one.plural == "namespaces" and not is_own):
-                additions, lines = namespace_plan.additions(namespace, live["metadata"], "export")
-                if additions and (refusal := await access.refusal_of(self._api, target, additions)):
-                    keys = ", ".join(key for part in additions.values() for key in part)
-                    lines = [f"warning: namespace {target} does not get {keys}: {refusal}"]
-                    is_unconfined, additions = access.confines(additions), {}
-                notes += lines
-            if not self._options.role_bindings and any(one.plural in ("roles", "rolebindings") for one in missing):
-                others = await self._other_objects(own)
-                why = "the namespace lacks its Pod Security level" if is_unconfined else why
-                # Workloads are created after roles, so somebody may have revoked a role that is missing beside them.
-                has_run = any(namespace_objects.pod_spec(one) and one not in missing for one in own)
-                if is_unconfined or has_run or access.is_in_use(live["metadata"], others, self._index):
-                    withheld = access.for_outsiders(missing, others, target)
-        notes += namespace_plan.access_lines((one for one in missing if one not in withheld), withheld, target, why)
-        return additions, withheld
+    def _present(self, one: Stored) -> Document | None:
+        return self._live.get(one) if self._live is not None else None
 
-    async def _other_objects(self, own: Sequence[Stored]) -> list[Stored]:
-        """The target's objects that somebody has created, and that are not of this import."""
-        present = [
-            objects.stored(resource, document)
-            for resource in {*namespace_plan.SIGNS_OF_USE, *(one.resource for one in own)}
-            for document in await self._api.documents(resource, self._namespace)
-            if _mark_of(document).removesuffix(_FILLING) != self._index.id
+    async def _plan(self, saved: Sequence[Stored], own: Sequence[Stored], notes: list[str]) -> tuple[Plan, Document]:
+        """The plan, and what the metadata of a namespace that exists gets."""
+        target, why = self._namespace, ""
+        guards_roles = not self._options.role_bindings and any(one.plural in ("roles", "rolebindings") for one in own)
+        # The role `edit` may list no RoleBindings.
+        signs = namespace_plan.SIGNS_OF_USE if guards_roles else (PERSISTENT_VOLUME_CLAIMS,)
+        kinds = {kind.qualified: kind for kind in (*signs, *(one.resource for one in own))}
+        self._live = live = await look(self._api, target, kinds.values())
+        self._check_target(own)
+        additions: Document = {}
+        if live is not None:
+            why = namespace_plan.IN_USE if self._is_in_use(live, own, kinds) else ""
+            is_own = _mark_of({"metadata": live.metadata}) == self._index.id
+            for namespace in (one for one in saved if one.plural == "namespaces" and not is_own):
+                additions, lines = namespace_plan.additions(namespace, live.metadata, "export")
+                if additions and (refusal := await _refusal_of(self._api, target, additions)):
+                    keys = [key for part in additions.values() for key in part]
+                    additions, lines = {}, [f"warning: namespace {target} does not get {', '.join(keys)}: {refusal}"]
+                    if f"{pod_security.LABEL_PREFIX}enforce" in keys:
+                        why = "the namespace lacks its Pod Security level"
+                notes += lines
+
+        def may_give_access(one: Stored) -> bool:
+            is_for_applications = one.plural == "rolebindings" and not namespace_plan.people_of(one.document, target)
+            return is_for_applications or not (guards_roles and why)
+
+        plan = namespace_plan.of_objects(own, (), live, may_give_access)
+        notes += plan.access_lines(target, why)
+        return plan, additions
+
+    def _is_in_use(self, live: Live, own: Sequence[Stored], kinds: Mapping[str, Resource]) -> bool:
+        """Whether a namespace is the exported one, has run the import's workloads, or has objects of somebody else."""
+        expected = {*namespace_plan.ALWAYS_THERE, *((CLAIMS, name) for name in self._index.skipped)}
+        others = [
+            objects.stored(kinds[kind], document)
+            for (kind, name), document in live.objects.items()
+            if (kind, name) not in expected and _mark_of(document).removesuffix(_FILLING) != self._index.id
         ]
-        return objects.chosen(present, self._namespace)
+        # Workloads are created after roles, so somebody may have revoked a role that is missing beside them.
+        has_run = any(namespace_objects.pod_spec(one) and live.get(one) for one in own)
+        return has_run or live.metadata["uid"] in self._index.origin or bool(objects.chosen(others, self._namespace))
 
     async def _newer_data(self, claims: Collection[str]) -> list[str]:
         """Where the cluster still has files of the claims that are about to be filled."""
@@ -285,25 +297,24 @@ class Importer:
 
     async def _create_namespace(self, namespace: Stored) -> None:
         """Create the namespace if it is missing, without the Pod Security labels, which could refuse tar its root."""
-        if await self._api.find(resources.NAMESPACES, self._namespace) is None:
-            labels = namespace.metadata.get("labels") or {}
-            meta = {
-                "labels": {key: text for key, text in labels.items() if not key.startswith(pod_security.LABEL_PREFIX)}
-            }
-            await self._post(namespace, namespace.document | {"metadata": namespace.metadata | meta})
+        if self._live is None:
+            document, labels = _manifest(namespace), namespace.metadata.get("labels") or {}
+            plain = {key: text for key, text in labels.items() if not key.startswith(pod_security.LABEL_PREFIX)}
+            document["metadata"]["labels"] = plain
+            await self._creator.post(namespace, document)
 
     async def _complete_namespace(self, namespace: Stored, additions: Document) -> None:
         """Give the namespace its Pod Security level, before its users get their rights."""
         if additions:
             await self._api.patch(resources.NAMESPACES, self._namespace, {"metadata": additions})
         live = await self._api.find(resources.NAMESPACES, self._namespace)
-        if live is not None and _mark_of(live) == self._index.id and _lacks_managers(live):
+        if live is not None and self._creator.lacks_relations(live):
             meta = {"labels": namespace.metadata.get("labels") or {}}
             await self._api.patch(resources.NAMESPACES, self._namespace, {"metadata": meta}, manager=_MANAGER)
-            await self._set_managers(namespace, f"Namespace/{self._index.namespace}")
+            await self._creator.relate(namespace)
 
     def _is_filled(self, claim: Stored) -> bool:
-        live = self._present.get(folder.key_of(claim.document))
+        live = self._present(claim)
         if live is None or _mark_of(live) != self._index.id:
             return False
         # A failed import leaves its claim, with only the hold, if a pod names it.
@@ -338,7 +349,7 @@ class Importer:
         elif any(name in unfilled for name in names):
             await self._fill_through_pod(group, like, unfilled)
         for claim in group:
-            await self._set_managers(claim)
+            await self._creator.relate(claim)
 
     async def _send(self, claim: Stored, archive: Archive, node: str) -> None:
         """Fill a claim as `kybern volume import` does."""
@@ -354,7 +365,7 @@ class Importer:
         if (live := await requests.find(claim.name)) is None or not live.spec.get("volumeName"):
             pieces = archives.opened(str(self._source / archive.file), tell)
             results = await requests.run_together(
-                {claim.name: {"action": "import", "node": node}}, {claim.name: claim.document}, pieces,
+                {claim.name: {"action": "import", "node": node}}, {claim.name: _manifest(claim)}, pieces,
                 lambda done: self._output.progress(claim.name, done, archive.size), size=archive.size,
             )  # fmt: skip
             if (result := results[claim.name]).phase == "Failed":
@@ -363,9 +374,9 @@ class Importer:
 
     async def _fill_through_pod(self, group: Sequence[Stored], like: Document, unfilled: Mapping[str, Archive]) -> None:
         api, namespace, names = self._api, self._namespace, [claim.name for claim in group]
-        for claim in (claim for claim in group if folder.key_of(claim.document) not in self._present):
+        for claim in (claim for claim in group if self._present(claim) is None):
             annotate(claim.document, {IMPORTED_FROM: self._index.id + _FILLING})
-            await self._post(claim, claim.document)
+            await self._creator.post(claim, _manifest(claim))
         like = like | ({"nodeSelector": {wellknown.LABEL_HOSTNAME: self._options.node}} if self._options.node else {})
         async with tar_pods.running(
             api, namespace, names, like, self._options.image, self._output, writable=True
@@ -377,66 +388,23 @@ class Importer:
                 await api.patch(PERSISTENT_VOLUME_CLAIMS, name, done, namespace, manager=_MANAGER)
                 self._output.line(f"claim {name}: filled")
 
-    async def _create_all(self, own: Sequence[Stored]) -> None:
-        """Create the objects. One that is refused stops no other."""
-        failures = []
-        for one in own:
-            self._output.progress(f"creating {one}")
-            try:
-                await self._create(one)
-            except StatusError as error:
-                if error.__cause__ is not None:
-                    raise
-                failures.append(f"{one}: {error.message}")
-        if failures:
-            problem = "\n".join([f"the target has refused {count(len(failures), 'object')}:", *failures])
-            raise UserError(
-                problem, f"edit or delete their files in {self._source / folder.MANIFESTS}, and repeat this"
-            )
-
-    async def _create(self, one: Stored) -> None:
-        live = self._present.get(folder.key_of(one.document))
-        if _is_default_account(one):
-            # A controller creates this account, perhaps at this moment.
-            with contextlib.suppress(StatusError):
-                await self._post(one, one.document)
-            live = await self._api.find(one.resource, one.name, self._namespace) or {}
-            if lacking := {f: one.document[f] for f in objects.ACCOUNT_FIELDS if f in one.document and f not in live}:
-                await self._api.patch(one.resource, one.name, lacking, self._namespace)
-        elif live is None:
-            await (self._post_service(one) if one.plural == "services" else self._post(one, one.document))
-            await self._set_managers(one)
-        elif _lacks_managers(live):
-            await self._set_managers(one)
-
-    async def _post_service(self, service: Stored) -> None:
-        """Create a Service, and give up its node ports if the target refuses them."""
-        try:
-            await self._post(service, service.document)
-        except StatusError as error:
-            (without,) = namespace_objects.service_variants(service.document, renamed=True)
-            if error.reason != Reason.INVALID or without == service.document:
-                raise
-            await self._post(service, without)
-            self._output.line(f"note: {service} has other node ports than it had")
-
-    async def _post(self, one: Stored, document: Document) -> None:
-        where = path(one.resource, self._namespace)
-        await self._api.ask("POST", where, {"fieldManager": _MANAGER}, msgspec.json.encode(document))
-
-    async def _set_managers(self, one: Stored, key: str = "") -> None:
-        """Give an object the field managers that it had, in the place of this import."""
-        if managers := self._index.managers.get(key or folder.key_of(one.document)):
-            await self._api.patch(one.resource, one.name, {"metadata": {"managedFields": managers}}, self._namespace)
-
 
 def _mark_of(live: Document) -> str:
     return str((live["metadata"].get("annotations") or {}).get(IMPORTED_FROM, ""))
 
 
-def _lacks_managers(live: Document) -> bool:
-    return any(entry.get("manager") == _MANAGER for entry in live["metadata"].get("managedFields") or ())
+def _manifest(one: Stored) -> Document:
+    """An object gets its field managers only once it exists."""
+    return one.document | {"metadata": {key: value for key, value in one.metadata.items() if key != "managedFields"}}
 
 
-def _is_default_account(one: Stored) -> bool:
-    return (one.plural, one.name) == ("serviceaccounts", "default")
+async def _refusal_of(api: ObjectsClient, namespace: str, additions: Document) -> str:
+    """Why the user may not add to a namespace's metadata; empty if they may. Raises StatusError."""
+    where, body = path(resources.NAMESPACES, "", namespace), msgspec.json.encode({"metadata": additions})
+    try:
+        await api.ask("PATCH", where, {"dryRun": "All"}, body, PatchType.MERGE.value)
+    except StatusError as error:
+        if error.code != 403:
+            raise
+        return error.message
+    return ""

@@ -5,7 +5,6 @@ The rules of a restore choose, order and clean them (`kybern.backups.namespace_o
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from kybern.admin.moving import restrictions
@@ -18,14 +17,13 @@ from kybern.api.resources import Resource
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import Stored
 from kybern.backups.new_cluster import annotate
-from kybern.claims.users import claims_of
+from kybern.claims.users import claims_of, template_claims
 from kybern.document import Document
 from kybern.formatting import several
 
 CLAIMS = "persistentvolumeclaims"
 # The names of the pods through which files pass begin with this.
 POD_PREFIX = "kybern-moving-"
-ACCOUNT_FIELDS = ("imagePullSecrets", "automountServiceAccountToken")
 _BUILT_IN = {(resource.group, resource.plural) for resource in resources.BUILT_IN}
 _DROPPED = (recovery.RESTORED_FROM, IMPORTED_FROM, "deployment.kubernetes.io/revision")
 _MAX_NAMED = 8
@@ -34,8 +32,9 @@ _MAX_NAMED = 8
 def stored(resource: Resource, document: Document) -> Stored:
     """An object of any cluster, with the key that it would have in a backup."""
     is_built_in = (resource.group, resource.plural) in _BUILT_IN or "." not in resource.group
+    name = document["metadata"]["name"]
     within = [document["metadata"]["namespace"]] if resource.namespaced else []
-    parts = ["", "registry", *([] if is_built_in else [resource.group]), resource.plural, *within, "name"]
+    parts = ["", "registry", *([] if is_built_in else [resource.group]), resource.plural, *within, name]
     version = f"{resource.group}/{resource.version}".removeprefix("/")
     return Stored("/".join(parts).encode(), {"apiVersion": version, "kind": resource.kind} | document)
 
@@ -45,7 +44,7 @@ def chosen(objects: Sequence[Stored], namespace: str) -> list[Stored]:
 
     def is_exported(one: Stored) -> bool:
         if (one.plural, one.name) == ("serviceaccounts", "default"):
-            return any(field in one.document for field in ACCOUNT_FIELDS)
+            return any(field in one.document for field in namespace_objects.ACCOUNT_FIELDS)
         if one.plural == "pods" and one.name.startswith(POD_PREFIX):
             return False
         return not one.controller or one.plural in (CLAIMS, "secrets")
@@ -85,11 +84,9 @@ def groups(objects: Iterable[Stored], claims: Collection[str]) -> list[tuple[lis
     result: list[tuple[set[str], Document]] = [({claim}, {}) for claim in claims]
     for one in objects:
         spec = namespace_objects.pod_spec(one)
-        by_ordinal: dict[str, set[str]] = {}
-        for template in (one.spec.get("volumeClaimTemplates") or ()) if one.plural == "statefulsets" else ():
-            pattern = re.escape(f"{template['metadata']['name']}-{one.name}-") + r"(\d+)"
-            for match in filter(None, (re.fullmatch(pattern, claim) for claim in claims)):
-                by_ordinal.setdefault(match[1], set()).add(match[0])
+        by_ordinal: dict[int, set[str]] = {}
+        for claim, ordinal in template_claims(one.name, one.spec if spec else {}, claims).items():
+            by_ordinal.setdefault(ordinal, set()).add(claim)
         for own in by_ordinal.values() or [set[str]()]:
             names = own.union(claims_of(spec))
             if joined := [group for group, _ in result if group & names]:

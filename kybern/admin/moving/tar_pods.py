@@ -8,16 +8,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
-from kybern.admin import reporting
+from kybern.admin import reporting, writers
 from kybern.admin.moving.objects import POD_PREFIX
+from kybern.admin.pod_streams import PodStream
 from kybern.admin.reporting import Output
 from kybern.admin.volumes.exports import Receiver
 from kybern.admin.waiting import HOPELESS, Watched, until
@@ -25,110 +26,52 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.helpers.pods.pod_security import LABEL_PREFIX
 from kybern.api.resources import PODS, SERVICE_ACCOUNTS
-from kybern.client import remote_command
 from kybern.client.objects import ObjectsClient, path
-from kybern.client.remote_command import Streams
 from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats.tar import ATTRIBUTES, PACK, UNPACK
-from kybern.formatting import kubectl, sentence
+from kybern.formatting import kubectl
 
 IMAGE = "docker.io/library/debian:13-slim"
 _ROOT = "/claims"
 _START_TIMEOUT = 300.0
 # The pod of a command that was killed ends by itself.
 _MAX_SECONDS = 7 * 86_400
-_CHUNK_BYTES = 256 << 10
-_MAX_ERROR_BYTES = 1000
 # The exit codes with which runtimes report a program that is missing or cannot be run.
 _CANNOT_RUN = (126, 127, 128)
-
-
-class _MarkedOutput:
-    """Keeps a command's connection open until all of its output has arrived.
-
-    Kubernetes closes the connection when the command ends, and what a slow client has not read by then can be lost. So
-    `shell` appends a mark to the output, and waits for a line that we send when we have seen it.
-    """
-
-    def __init__(self, receive: Callable[[bytes], object]) -> None:
-        self._receive = receive
-        mark = secrets.token_hex(16)
-        self.shell = ("sh", "-c", f'"$@" </dev/null; code=$?; printf {mark}; read -r line; exit $code', "sh")
-        self._mark, self._held = mark.encode(), b""
-        self._arrived = asyncio.Event()
-
-    def take(self, data: bytes) -> None:
-        """Pass on all but the last bytes so far, which may be the mark."""
-        data = self._held + data
-        output, self._held = data[: -len(self._mark)], data[-len(self._mark) :]
-        if output:
-            self._receive(output)
-        if self._held == self._mark:
-            self._arrived.set()
-
-    async def confirmation(self) -> AsyncIterator[bytes]:
-        """The command's input."""
-        await self._arrived.wait()
-        yield b"\n"
 
 
 @dataclass(frozen=True)
 class TarPod:
     """A running pod that has some claims."""
 
-    api: ObjectsClient
-    namespace: str
-    name: str
+    stream: PodStream
     claims: Sequence[str]
-    is_root: bool
 
     async def read(self, claim: str, receiver: Receiver, check: Callable[[], Awaitable[None]]) -> None:
         """Give a claim's archive to a receiver. It is kept only if tar has seen no change, and `check` passes then."""
         receiver.take(Note(begins=0))
-        output = _MarkedOutput(receiver.take)
-        await self._run(
-            [*PACK, *ATTRIBUTES, self._directory(claim), "."], output.take, output.confirmation(), output.shell
-        )
+        await self.stream.read([*PACK, *ATTRIBUTES, f"--directory={self._directory(claim)}", "."], receiver.take)
         await check()
         receiver.take(Note(complete=receiver.size))
 
     async def fill(self, claim: str, archive: Path, progress: Callable[[int], object]) -> None:
         """Unpack an archive in a claim, and wait until the files are on the disk."""
-
-        async def chunks() -> AsyncIterator[bytes]:
-            while data := file.read(_CHUNK_BYTES):
-                yield data
-                progress(file.tell())
-
         with archive.open("rb") as file:
-            await self._run([*UNPACK, "--same-owner", self._directory(claim)], stdin=chunks())
+            await self.stream.write([*UNPACK, "--same-owner", f"--directory={self._directory(claim)}"], file, progress)
             if file.read(1):
-                raise UserError(f"tar in pod {self.name} has ended before {archive} has")
-        await self._run(["sync", "--file-system", self._directory(claim).partition("=")[2]])
+                raise UserError(f"tar in pod {self.stream.pod} has ended before {archive} has")
+        await self.stream.read(["sync", "--file-system", self._directory(claim)], len)
 
     def _directory(self, claim: str) -> str:
-        return f"--directory={_ROOT}/{self.claims.index(claim)}"
+        return f"{_ROOT}/{self.claims.index(claim)}"
 
-    async def _run(
-        self,
-        command: list[str],
-        stdout: Callable[[bytes], object] = len,
-        stdin: AsyncIterator[bytes] | None = None,
-        shell: Sequence[str] = (),
-    ) -> None:
-        said = bytearray()
-        streams = Streams(stdout, lambda data: said.extend(data[: _MAX_ERROR_BYTES - len(said)]), stdin)
-        if code := await remote_command.execute(
-            self.api, self.namespace, self.name, "tar", [*shell, *command], streams
-        ):
-            text = sentence(said.decode(errors="replace")) or f"exit code {code}"
-            raise UserError(f"{command[0]} has failed in pod {self.name}: {text}", self._advice(code, text))
 
-    def _advice(self, code: int, text: str) -> str:
-        if code in _CANNOT_RUN or "option" in text:
-            return "--image must have GNU tar and sh"
-        return _allow_root(self.namespace) if "Permission denied" in text and not self.is_root else ""
+def _advice(namespace: str, pod: Document, code: int, text: str) -> str:
+    if code in _CANNOT_RUN or "option" in text:
+        return "--image must have GNU tar and sh"
+    is_root = "securityContext" not in pod["spec"]
+    return _allow_root(namespace) if "Permission denied" in text and not is_root else ""
 
 
 def manifest(name: str, image: str, claims: Sequence[str], like: Document, *, writable: bool) -> Document:
@@ -228,7 +171,7 @@ async def running(
     )
     try:
         await _start(api, namespace, pod)
-        yield TarPod(api, namespace, name, claims, is_root="securityContext" not in pod["spec"])
+        yield TarPod(PodStream(api, namespace, name, "tar", partial(_advice, namespace, pod)), claims)
     finally:
         try:
             await _remove(api, namespace, name)
@@ -265,13 +208,8 @@ async def _remove(api: ObjectsClient, namespace: str, name: str) -> None:
     """Delete a pod, and wait until its claims are free for the next."""
 
     async def is_gone() -> bool:
-        live = await api.find(PODS, name, namespace)
-        if live is not None and "deletionTimestamp" not in live["metadata"]:
-            await api.delete(PODS, name, namespace)
-        return live is None
+        return await api.find(PODS, name, namespace) is None
 
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_START_TIMEOUT):
-            await until(is_gone, Watched(api, PODS, namespace, name))
-            return
-    raise UserError(f"pod {name} does not end")
+    await writers.delete_pod(api, namespace, name)
+    if not await until(is_gone, Watched(api, PODS, namespace, name), timeout=_START_TIMEOUT):
+        raise UserError(f"pod {name} does not end")

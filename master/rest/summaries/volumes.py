@@ -14,6 +14,7 @@ from kybern.api.helpers.backups import volume_backups, volume_transfers
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES
 from kybern.backups.coverage import omission
+from kybern.claims.users import claim_prefixes, claims_of
 from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import NEVER
 from kybern.explain.cluster_state import AnyObject
@@ -140,10 +141,7 @@ def _users(workloads: Sequence[Workload]) -> dict[Key, set[ApplicationName]]:
     """The applications by claim. The claims of a StatefulSet's template are named without their number."""
     users: dict[Key, set[ApplicationName]] = defaultdict(set)
     for workload in workloads:
-        templates = workload.spec.get("volumeClaimTemplates", ())
-        claims = [f"{template.get('metadata', {}).get('name')}-{workload.name}-" for template in templates]
-        claims += [source["claimName"] for each in workload.volumes if (source := each.get("persistentVolumeClaim"))]
-        for name in claims:
+        for name in (*claim_prefixes(workload.name, workload.spec), *claims_of({"volumes": workload.volumes})):
             users[Key(workload.namespace, name)].add(workload.application)
     return users
 

@@ -7,9 +7,8 @@ import base64
 from kybern.admin.backups.restoring import progress
 from kybern.admin.retrying import retried
 from kybern.api import resources
-from kybern.api.errors import Reason, StatusError
+from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import recovery
-from kybern.api.types import Secret, decode
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 
@@ -35,10 +34,5 @@ async def wait_for_record(api: ObjectsClient) -> recovery.Recovery:
 
 async def read_system_secret(api: ObjectsClient, name: str) -> dict[str, bytes]:
     """Return the decoded data of a Secret in kube-system, which is empty if the Secret does not exist."""
-    try:
-        secret = decode(await api.read(resources.SECRETS, name, recovery.NAMESPACE), Secret)
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-        return {}
-    return {key: base64.b64decode(value) for key, value in secret.data.items()}
+    secret = await api.find(resources.SECRETS, name, recovery.NAMESPACE) or {}
+    return {key: base64.b64decode(value) for key, value in (secret.get("data") or {}).items()}

@@ -5,18 +5,17 @@ Each object that it creates names the backup in an annotation, so a second run c
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 import msgspec
 
 from kybern.admin import reporting
 from kybern.admin.backups.restoring import images, namespace_plan
+from kybern.admin.backups.restoring.creating import Creator, Outcome, look
 from kybern.admin.backups.restoring.namespace_plan import Choice, Live, Plan
 from kybern.admin.backups.restoring.source import Source, describe, keyring_of
 from kybern.admin.reporting import Report
-from kybern.admin.retrying import is_transient
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import volume_binding
@@ -26,12 +25,10 @@ from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.backups.volume_transfers import Grant
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES
-from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
-from kybern.api.resources import Resource
+from kybern.api.kinds.rbac import CLUSTER_ROLES
 from kybern.api.types import Object, decode
 from kybern.backups import namespace_objects, saved_claims
 from kybern.backups.cluster_state import SavedState, Stored, objects_in, unreadable
-from kybern.backups.helm_releases import ReleaseError
 from kybern.backups.new_cluster import annotate
 from kybern.claims import gathering, stakes
 from kybern.claims.whereabouts import Facts, Place, locate
@@ -41,24 +38,7 @@ from kybern.errors import UserError
 from kybern.formatting import count
 from kybern.key import Key
 
-# The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
-_RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
-
-
-@dataclass(slots=True)
-class _Outcome:
-    """The result of creating a namespace's objects: which were created, which failed, and which existed already."""
-
-    # By key in the backup.
-    created: dict[bytes, Stored] = field(default_factory=dict)
-    failed: dict[bytes, str] = field(default_factory=dict)
-    existing: list[Stored] = field(default_factory=list)
-    # Objects outside the namespace that exist with another content.
-    differing: list[Stored] = field(default_factory=list)
-    # The objects that lack their owners and managers: created now, or by a run that was interrupted.
-    unrelated: dict[bytes, Stored] = field(default_factory=dict)
-    # The UIDs that the objects have now, by those that they had.
-    uids: dict[str, str] = field(default_factory=dict)
+_MANAGER = "kybern-restore"
 
 
 async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Report) -> list[str]:
@@ -74,11 +54,10 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     tell(f"Restoring namespace {choice.namespace} from {describe(backup)}.")
     for warning in backup.warnings:
         tell(reporting.warning(warning))
-    live = await _look(api, choice.target, namespace_objects.chosen(objects, choice.namespace))
+    kinds = [stored.resource for stored in namespace_objects.chosen(objects, choice.namespace)]
+    live = await look(api, choice.target, [*kinds, *namespace_plan.SIGNS_OF_USE, CLUSTER_ROLES])
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
     own = list(plan.objects)
-    for warning in namespace_plan.copy_warnings(own, choice.target):
-        tell(warning)
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])
     facts = await gathering.gather(api, choice.namespace, backups=())
@@ -89,16 +68,19 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     retained = _retained_volumes(facts, claims, awaited) if choice.target == choice.namespace else {}
     only = {claim.name for claim in claims} if choice.only else None
     newer = stakes.of_namespace_restore(facts, backup.time, choice.target, retained.values(), only)
-    for line in (*plan.lines(choice.target), *newer):
+    for line in (*namespace_plan.copy_warnings(own, choice.target), *plan.lines(choice.target), *newer):
         tell(line)
     if choice.dry_run:
         return []
-    restorer = _Restorer(api, objects, backup, choice, awaited, retained, tell)
-    await restorer.create_namespace(plan, live)
+    rewrite = _rewriter(objects, choice.target, backup.short_id, awaited, retained)
+    creator = Creator(api, choice.target, _MANAGER, (recovery.RESTORED_FROM, backup.short_id), rewrite, tell, objects)
+    await _create_namespace(api, creator, saved, plan, live, backup.short_id)
+    if live is not None and not choice.only:
+        await _complete_namespace(api, saved, live.metadata, tell)
     if awaited:
         await _grant(api, source, choice, awaited.values())
     failures = await images.push_missing(api, source, state, backup, own, tell)
-    outcome = await restorer.create([*plan.needed, *own])
+    outcome = await creator.create([*plan.needed, *own])
     if plan.fills and all(s.key in outcome.created for s in plan.missing if s.plural == "rolebindings"):
         await api.patch(
             resources.NAMESPACES, choice.target, {"metadata": {"annotations": {namespace_objects.RESTORING: None}}}
@@ -118,7 +100,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     return [*failures, *outcome.failed.values()]
 
 
-def _tell_outcome(outcome: _Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Report) -> None:
+def _tell_outcome(outcome: Outcome, choice: Choice, awaited: dict[Key, Awaited], tell: Report) -> None:
     """Report how many objects were restored, and which were left as they are."""
     created = sum(bool(stored.namespace) for stored in outcome.created.values())
     tell(f"namespace {choice.target}: {count(created, 'object')} restored")
@@ -194,30 +176,6 @@ async def find_backup(source: Source, choice: Choice) -> tuple[Backup, SavedStat
     raise UserError(f"--namespace: there is no namespace {choice.namespace} in {which}")
 
 
-async def _look(api: ObjectsClient, target: str, own: Iterable[Stored]) -> Live | None:
-    """Read the target namespace, with its objects of the saved kinds and of those that show it is in use."""
-    try:
-        metadata = msgspec.json.decode(await api.read(resources.NAMESPACES, target))["metadata"]
-    except StatusError as error:
-        if error.reason != Reason.NOT_FOUND:
-            raise
-        return None
-    if "deletionTimestamp" in metadata:
-        raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
-    usual = namespace_plan.SIGNS_OF_USE
-    listed: dict[str, Sequence[bytes]] = {}
-    for name, resource in {r.qualified: r for r in (*(stored.resource for stored in own), *usual)}.items():
-        try:
-            listed[name] = (await api.list(resource, target)).items
-        except StatusError as error:
-            # A custom resource's definition or conversion webhook may come only with the restore.
-            if resource in usual or (error.code != 404 and error.code < 500):
-                raise
-    objects = {(name, decode(item, Object).name) for name, items in listed.items() for item in items}
-    roles = {decode(item, Object).name for item in (await api.list(CLUSTER_ROLES)).items}
-    return Live(metadata, objects, [msgspec.json.decode(item) for item in listed[ROLE_BINDINGS.qualified]], roles)
-
-
 async def _grant(api: ObjectsClient, source: Source, choice: Choice, awaited: Iterable[Awaited]) -> None:
     """Write the Secret that permits the target namespace to read its claims' backups.
 
@@ -237,7 +195,7 @@ async def _grant(api: ObjectsClient, source: Source, choice: Choice, awaited: It
     owner = {"apiVersion": "v1", "kind": "Namespace", "name": namespace.name, "uid": namespace.uid}
     secret["metadata"]["ownerReferences"] = [owner]
     try:
-        await _post(api, resources.SECRETS, recovery.NAMESPACE, secret)
+        await api.create(resources.SECRETS, secret, recovery.NAMESPACE)
     except StatusError as error:
         if error.reason != Reason.ALREADY_EXISTS:
             raise
@@ -253,199 +211,52 @@ async def drop_grant(api: ObjectsClient, namespace: str) -> None:
             raise
 
 
-async def _post(api: ObjectsClient, resource: Resource, namespace: str, document: Document) -> Object:
-    """Create an object through the API, with the restore as its field manager."""
-    body = msgspec.json.encode(document)
-    return decode(
-        await api.ask("POST", path(resource, namespace), {"fieldManager": namespace_objects.MANAGER}, body), Object
-    )
-
-
 def _listed(items: Iterable[Stored | str]) -> str:
     """Join objects or names with commas."""
     return ", ".join(map(str, items))
 
 
-class _Restorer:
-    """Creates a namespace and its objects from a backup through the API, and collects the outcome."""
-
-    def __init__(
-        self,
-        api: ObjectsClient,
-        objects: Sequence[Stored],
-        backup: Backup,
-        choice: Choice,
-        awaited: dict[Key, Awaited],
-        retained: Mapping[str, str],
-        tell: Report,
-    ) -> None:
-        self._api = api
-        self._by_uid = {stored.metadata.get("uid"): stored for stored in objects}
-        self._outside = {(stored.plural, stored.name): stored for stored in objects if not stored.namespace}
-        self._backup = backup.short_id
-        self._choice = choice
-        self._awaited = awaited
-        self._retained = retained
-        self._tell = tell
-        self._outcome = _Outcome()
-
-    async def create_namespace(self, plan: Plan, live: Live | None) -> None:
-        """Create the target namespace from the backup, or add the missing labels and annotations if it exists.
-
-        Either fails if another namespace has got the name since the plan was made.
-        """
-        stored, target = self._outside["namespaces", self._choice.namespace], self._choice.target
-        notes: dict[str, str | None] = {namespace_objects.RESTORING: self._backup} if plan.fills else {}
-        if plan.inherited:
-            before = live.lineage - {live.metadata["uid"]} if live is not None else frozenset()
-            notes[namespace_uids.EARLIER_UIDS] = ",".join(sorted(before | plan.inherited))
-        if live is None:
-            document = namespace_objects.rewritten(stored, target, self._backup)
-            annotate(document, notes)
-            await _post(self._api, resources.NAMESPACES, "", document)
-            # The field managers say whose namespace this is, such as a Compose project's.
-            if relations := namespace_objects.relations(stored, {}):
-                await self._api.patch(resources.NAMESPACES, target, {"metadata": relations})
-            return
+async def _create_namespace(
+    api: ObjectsClient, creator: Creator, saved: Stored, plan: Plan, live: Live | None, backup: str
+) -> None:
+    """Create the target namespace, or mark the one that exists. Fails if another has got the name since the plan."""
+    notes: dict[str, str | None] = {namespace_objects.RESTORING: backup} if plan.fills else {}
+    if plan.inherited:
+        before = live.lineage - {live.metadata["uid"]} if live is not None else frozenset()
+        notes[namespace_uids.EARLIER_UIDS] = ",".join(sorted(before | plan.inherited))
+    if live is None:
+        document = namespace_objects.rewritten(saved, creator.target, backup)
+        annotate(document, notes)
+        await creator.post(saved, document)
+        # The field managers say whose namespace this is, such as a Compose project's.
+        await creator.relate(saved)
+    else:
         meta = {"uid": live.metadata["uid"], "annotations": notes}
-        await self._api.patch(resources.NAMESPACES, target, {"metadata": meta})
-        if not self._choice.only:
-            await self._complete_namespace(stored, live.metadata)
+        await api.patch(resources.NAMESPACES, creator.target, {"metadata": meta})
 
-    async def _complete_namespace(self, stored: Stored, live: Document) -> None:
-        """Give a namespace that exists its labels and annotations back, before its users get their rights back."""
-        added, lines = namespace_plan.additions(stored, live, "backup")
-        if added:
-            await self._api.patch(resources.NAMESPACES, self._choice.target, {"metadata": added})
-        for line in lines:
-            self._tell(line)
 
-    async def create(self, objects: Sequence[Stored]) -> _Outcome:
-        """Create the objects in order, and then set their owners.
+async def _complete_namespace(api: ObjectsClient, saved: Stored, live: Document, tell: Report) -> None:
+    """Give a namespace that exists its labels and annotations back, before its users get their rights back."""
+    added, lines = namespace_plan.additions(saved, live, "backup")
+    if added:
+        await api.patch(resources.NAMESPACES, live["name"], {"metadata": added})
+    for line in lines:
+        tell(line)
 
-        A failure stops nothing else, unless a claim fails: its workload would then create an empty claim.
-        """
-        claims = [number for number, stored in enumerate(objects) if stored.plural == "persistentvolumeclaims"]
-        border, failed = max(claims, default=-1) + 1, self._outcome.failed
-        await self._create_with_retries(objects[:border])
-        if any(objects[number].key in failed for number in claims):
-            failed[b""] = f"{len(objects) - border} further objects, the workloads among them, wait for that claim"
-        else:
-            await self._create_with_retries(objects[border:])
-        for stored in self._outcome.unrelated.values():
-            await self._set_owners(stored)
-        return self._outcome
 
-    async def _create_with_retries(self, objects: Sequence[Stored]) -> None:
-        """Create the objects, record each failure, and retry a few times those that fail for a transient reason."""
-        for delay in (0.0, *_RETRY_DELAYS):
-            await asyncio.sleep(delay)
-            again = []
-            for stored in objects:
-                try:
-                    await self._create(stored)
-                    self._outcome.failed.pop(stored.key, None)
-                except ReleaseError as error:
-                    self._outcome.failed[stored.key] = f"{stored}: {error}"
-                except StatusError as error:
-                    self._outcome.failed[stored.key] = f"{stored}: {error.message}"
-                    again += [stored] if error.code == 404 or is_transient(error) else []
-            if not (objects := again):
-                return
+def _rewriter(
+    objects: Sequence[Stored], target: str, backup: str, awaited: Mapping[Key, Awaited], retained: Mapping[str, str]
+) -> Callable[[Stored], Document]:
+    """Rewrites a saved object for the target namespace, and puts a hold on it if it is a claim. Pure."""
+    volumes = {stored.name: stored for stored in objects if stored.plural == "persistentvolumes"}
 
-    async def _create(self, stored: Stored) -> None:
-        """Create one object unless it exists, and record in the outcome which was the case."""
-        target = self._choice.target if stored.namespace else ""
-        if stored.plural in namespace_objects.HISTORY and await self._has_owner(stored):
-            return
-        try:
-            uid = (await self._post_rewritten(stored, target)).uid
-            self._outcome.created[stored.key] = self._outcome.unrelated[stored.key] = stored
-        except StatusError as error:
-            if error.reason != Reason.ALREADY_EXISTS:
-                raise
-            if (stored.plural, stored.name) == ("serviceaccounts", "default"):
-                await self._complete_default_account(stored)
-                return
-            document = msgspec.json.decode(await self._api.read(stored.resource, stored.name, target))
-            live = document["metadata"]
-            uid = live["uid"]
-            if "deletionTimestamp" in live:
-                self._tell(reporting.warning(f"{stored} is being deleted, and can be restored only once it is gone"))
-            if not stored.namespace and namespace_objects.differs(stored, document):
-                self._outcome.differing.append(stored)
-            if namespace_objects.lacks_relations(live, self._backup):
-                self._outcome.unrelated[stored.key] = stored
-            # A claim that waits for its data is still being restored.
-            if recovery.AWAITED not in (live.get("annotations") or ()):
-                self._outcome.existing.append(stored)
-        if stored.namespace:
-            self._outcome.uids[stored.metadata.get("uid", "")] = uid
-
-    async def _post_rewritten(self, stored: Stored, target: str) -> Object:
-        """Rewrite a saved object for the target namespace, put a hold on it if it is a claim, and create it."""
-        document = namespace_objects.rewritten(stored, target, self._backup)
+    def rewrite(stored: Stored) -> Document:
+        document = namespace_objects.rewritten(stored, target if stored.namespace else "", backup)
         if stored.plural == "persistentvolumeclaims":
-            awaited = self._awaited.get(Key(stored.namespace, stored.name))
-            volume = self._outside.get(("persistentvolumes", stored.spec.get("volumeName", "")))
-            granted = awaited and msgspec.structs.replace(awaited, granted=True)
-            namespace_objects.hold_claim(document, volume, granted, self._retained.get(stored.name, ""))
-        if stored.plural != "services":
-            return await _post(self._api, stored.resource, target, document)
-        return await self._post_service(stored, target, document)
+            data = awaited.get(Key(stored.namespace, stored.name))
+            granted = data and msgspec.structs.replace(data, granted=True)
+            volume = volumes.get(stored.spec.get("volumeName", ""))
+            namespace_objects.hold_claim(document, volume, granted, retained.get(stored.name, ""))
+        return document
 
-    async def _post_service(self, stored: Stored, target: str, document: Document) -> Object:
-        """Create a Service, giving up its saved cluster IP and then its node ports if the API refuses them."""
-        renamed = target != stored.namespace
-        variants = list(namespace_objects.service_variants(document, renamed=renamed))
-        for variant in variants:
-            try:
-                created = await _post(self._api, stored.resource, target, variant)
-                break
-            except StatusError as error:
-                if error.reason != Reason.INVALID or variant is variants[-1]:
-                    raise
-        if not renamed and variant["spec"].get("clusterIP") != stored.spec.get("clusterIP"):
-            self._tell(f"note: {stored} has another cluster IP than {stored.spec['clusterIP']}")
-        if variant["spec"].get("ports") != stored.spec.get("ports"):
-            self._tell(f"note: {stored} has other node ports than it had")
-        return created
-
-    async def _has_owner(self, stored: Stored) -> bool:
-        """Whether the controller of a saved object exists already in the target namespace."""
-        if (owner := self._by_uid.get(stored.controller.get("uid"))) is None:
-            return False
-        try:
-            await self._api.read(owner.resource, owner.name, self._choice.target)
-        except StatusError as error:
-            if error.code != 404:
-                raise
-            return False
-        # This is also right after an interrupted run, which has created the object before its owner.
-        return True
-
-    async def _complete_default_account(self, stored: Stored) -> None:
-        """Add the saved fields that the `default` ServiceAccount lacks.
-
-        A controller has already created the account.
-        """
-        live = msgspec.json.decode(await self._api.read(stored.resource, stored.name, self._choice.target))
-        fields = ("imagePullSecrets", "automountServiceAccountToken")
-        patch = {name: stored.document[name] for name in fields if name in stored.document and name not in live}
-        if any(live[name] != stored.document.get(name) for name in fields if name in live):
-            self._outcome.existing.append(stored)
-        for part in ("labels", "annotations"):
-            if stored.metadata.get(part) and not live["metadata"].get(part):
-                patch.setdefault("metadata", {})[part] = stored.metadata[part]
-        if patch:
-            await self._api.patch(stored.resource, stored.name, patch, self._choice.target)
-
-    async def _set_owners(self, stored: Stored) -> None:
-        """Give a restored object its saved owner references and field managers."""
-        if relations := namespace_objects.relations(stored, self._outcome.uids):
-            try:
-                await self._api.patch(stored.resource, stored.name, {"metadata": relations}, self._choice.target)
-            except StatusError as error:
-                # A controller may have pruned an old revision already.
-                if error.reason != Reason.NOT_FOUND:
-                    self._outcome.failed[stored.key] = f"{stored}: its owners were not set: {error.message}"
+    return rewrite

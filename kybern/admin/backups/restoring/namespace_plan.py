@@ -5,12 +5,12 @@ The import of a namespace follows the same rules.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from kybern.api.helpers.backups import namespace_uids
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
-from kybern.api.kinds.rbac import ROLE_BINDINGS
+from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.resources import BUILT_IN, CONFIG_MAPS, PODS, SECRETS
 from kybern.backups import namespace_objects, per_node_volumes
 from kybern.backups.cluster_state import Stored
@@ -44,12 +44,19 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Live:
-    """The target namespace as it is: its metadata, its objects by qualified resource and name, and its RoleBindings."""
+    """The target namespace as it is: its metadata, and objects by qualified resource and name."""
 
     metadata: Document
-    objects: Collection[tuple[str, str]]
-    bindings: Sequence[Document]
-    cluster_roles: Collection[str]
+    objects: Mapping[tuple[str, str], Document]
+
+    def get(self, stored: Stored) -> Document | None:
+        """The object that has the kind and name of a saved one."""
+        return self.objects.get(_identity(stored))
+
+    @property
+    def bindings(self) -> list[Document]:
+        """Its RoleBindings."""
+        return [each for (kind, _), each in self.objects.items() if kind == ROLE_BINDINGS.qualified]
 
     @property
     def lineage(self) -> frozenset[str]:
@@ -59,7 +66,7 @@ class Live:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a restore does."""
+    """What a restore or an import does."""
 
     # The namespace's objects in the order of their creation, and those of them that it lacks.
     objects: Sequence[Stored]
@@ -69,11 +76,11 @@ class Plan:
     # The missing objects that stay away, because they would give somebody access.
     withheld: Sequence[Stored]
     # The UIDs that the target gets, so that the saved namespace's backups and trash are its own.
-    inherited: frozenset[str]
+    inherited: frozenset[str] = frozenset()
     # Whether the target has only the saved namespace's name.
-    is_namesake: bool
+    is_namesake: bool = False
     # Whether the restore fills an empty namespace, so that a second run may complete its RoleBindings.
-    fills: bool
+    fills: bool = False
 
     def lines(self, target: str) -> Iterator[str]:
         """The plan in words."""
@@ -81,24 +88,33 @@ class Plan:
             yield f"warning: the backup is of an earlier namespace {target}, and its objects go into the present one"
         plain = [stored for stored in self.missing if stored.plural not in namespace_objects.HISTORY]
         yield f"to restore: {', '.join(map(str, plain)) or 'nothing'}"
-        yield from access_lines(self.missing, self.withheld, target)
+        yield from self.access_lines(target)
+
+    def access_lines(self, target: str, why: str = IN_USE) -> Iterator[str]:
+        """Who gets access through saved objects, and who does not."""
+        for stored in self.missing:
+            if stored.plural == "rolebindings":
+                yield f"access comes back: {describe_access(stored, target)}"
+        for stored in self.withheld:
+            yield f"not restored without --role-bindings, because {why}: {describe_access(stored, target)}"
 
 
-def access_lines(
-    created: Iterable[Stored], withheld: Iterable[Stored], target: str, why: str = IN_USE
-) -> Iterator[str]:
-    """Who gets access through saved objects, and who does not."""
-    for stored in created:
-        if stored.plural == "rolebindings":
-            yield f"access comes back: {_access(stored, target)}"
-    for stored in withheld:
-        yield f"not restored without --role-bindings, because {why}: {_access(stored, target)}"
-
-
-def giving_access(missing: Iterable[Stored], bindings: Iterable[Document]) -> list[Stored]:
-    """The missing RoleBindings, and the missing roles that one of the present `bindings` names."""
-    bound = {(one["roleRef"]["kind"], one["roleRef"]["name"]) for one in bindings}
-    return [one for one in missing if one.plural == "rolebindings" or (one.document["kind"], one.name) in bound]
+def of_objects(
+    objects: Sequence[Stored], state: Sequence[Stored], live: Live | None, may_give_access: Callable[[Stored], bool]
+) -> Plan:
+    """Plan the creation of a namespace's objects, and of what they need of the cluster's saved `state`."""
+    present = {*ALWAYS_THERE, *(live.objects if live is not None else ())}
+    missing = [stored for stored in objects if _identity(stored) not in present]
+    withheld = []
+    if live is not None:
+        outside = [stored for stored in namespace_objects.needed(state, objects) if live.get(stored) is None]
+        bound = {(one["roleRef"]["kind"], one["roleRef"]["name"]) for one in live.bindings}
+        gives = (s for s in (*missing, *outside) if s.plural == "rolebindings" or (s.document["kind"], s.name) in bound)
+        withheld = [stored for stored in gives if not may_give_access(stored)]
+    away = {stored.key for stored in withheld}
+    objects, missing = ([stored for stored in some if stored.key not in away] for some in (objects, missing))
+    needed = [stored for stored in namespace_objects.needed(state, objects) if stored.key not in away]
+    return Plan(objects, missing, needed, withheld)
 
 
 def people_of(binding: Document, namespace: str) -> set[str]:
@@ -154,24 +170,17 @@ def make(saved: Stored, state: Sequence[Stored], live: Live | None, choice: Choi
     # Whoever names another cluster's destination knows that its namespace is another one.
     if live is not None and is_namesake and not (choice.merge or choice.foreign):
         _require_same_people(own, live, choice.target, backup)
-    present = live.objects if live is not None else ()
+    present = [key for key in live.objects if key[0] != CLUSTER_ROLES.qualified] if live is not None else []
     is_resumed = (
         live is not None and (live.metadata.get("annotations") or {}).get(namespace_objects.RESTORING) == backup
     )
     fills = is_resumed or not (is_same or set(present) - ALWAYS_THERE)
     objects = _with_dependents(own, choice.only) if choice.only else list(own)
-    missing = [stored for stored in objects if _identity(stored) not in {*ALWAYS_THERE, *present}]
-    withheld = []
-    if live is not None and not (fills or choice.role_bindings):
-        roles = [s for s in namespace_objects.needed(state, objects) if s.name not in live.cluster_roles]
-        gives = giving_access((*missing, *roles), live.bindings)
-        withheld = [stored for stored in gives if not any(is_named(stored, word) for word in choice.only)]
-    away = {stored.key for stored in withheld}
-    objects, missing = ([stored for stored in some if stored.key not in away] for some in (objects, missing))
-    needed = [stored for stored in namespace_objects.needed(state, objects) if stored.key not in away]
+    gives_all = fills or choice.role_bindings
+    plan = of_objects(objects, state, live, lambda one: gives_all or any(is_named(one, word) for word in choice.only))
     inherits = same_name and not (is_namesake and choice.only)
     inherited = uids - (live.lineage if live is not None else frozenset()) if inherits else frozenset()
-    return Plan(objects, missing, needed, withheld, inherited, is_namesake, fills and not choice.only)
+    return replace(plan, inherited=inherited, is_namesake=is_namesake, fills=fills and not choice.only)
 
 
 def is_named(stored: Stored, word: str) -> bool:
@@ -227,7 +236,8 @@ def _subjects(binding: Document, namespace: str) -> Iterator[str]:
         yield f"{subject['kind'].lower()} {home}{subject['name']}"
 
 
-def _access(stored: Stored, target: str) -> str:
+def describe_access(stored: Stored, target: str) -> str:
+    """Whom a RoleBinding or a role gives access."""
     if stored.plural != "rolebindings":
         return f"{stored} is named by a RoleBinding that exists"
     binding = namespace_objects.rewritten(stored, target, "")

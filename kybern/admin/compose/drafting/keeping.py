@@ -23,6 +23,7 @@ from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.ownership import Document, field_manager
 from kybern.admin.compose.project import Project, did_you_mean
+from kybern.claims.users import template_claims
 from kybern.errors import UserError
 
 _OUTSIDE_OF_PODS = {"replicas", "minReadySeconds", "progressDeadlineSeconds", "backoffLimit"}
@@ -132,18 +133,9 @@ def keeping(converted: ConvertedProject, state: State, kept: Mapping[ObjectName,
     return replace(converted, shared=list(shared.values()), workloads=workloads)
 
 
-def claim_prefixes(workloads: Collection[Document]) -> tuple[str, ...]:
-    """How the names of the claims begin that the templates of these workloads stand for."""
-    return tuple(
-        f"{template['metadata']['name']}-{workload['metadata']['name']}-"
-        for workload in workloads
-        for template in workload["spec"].get("volumeClaimTemplates", ())
-    )
-
-
 def _template_claims(workloads: Collection[Document], among: Collection[ObjectName]) -> set[ObjectName]:
-    prefixes = claim_prefixes(workloads)
-    return {name for name in among if name[0] == CLAIM and name[1].startswith(prefixes)}
+    claims = [name for kind, name in among if kind == CLAIM]
+    return {(CLAIM, claim) for each in workloads for claim in template_claims(name_of(each)[1], each["spec"], claims)}
 
 
 def last_applied(state: State, stored: Document) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from typing import Any
 from kybern.admin.compose.notes import DataNote
 from kybern.admin.compose.service.pod_builder import ProjectBuilder
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
+from kybern.claims import users
 from kybern.document import Document
 from kybern.formatting import several
 
@@ -21,8 +22,7 @@ _CLASSES_ON_A_NODE = (None, "local", "replicated")
 
 def claims_of(workload: Mapping[str, Any]) -> set[str]:
     """The names of the claims that a workload mounts."""
-    volumes = workload["spec"]["template"]["spec"].get("volumes", ())
-    return {volume["persistentVolumeClaim"]["claimName"] for volume in volumes if "persistentVolumeClaim" in volume}
+    return set(users.claims_of(workload["spec"]["template"]["spec"]))
 
 
 def place_together(building: ProjectBuilder, workloads: Sequence[Document]) -> None:

@@ -6,7 +6,7 @@ import os
 import posixpath
 import shutil
 import tarfile
-from collections.abc import AsyncIterator, Collection
+from collections.abc import Collection
 from pathlib import Path, PurePosixPath
 from typing import IO, Literal
 
@@ -15,7 +15,6 @@ from kybern.errors import UserError
 Kind = Literal["folder", "file", "absent"]
 # The name, size, time and link of an archive's member.
 Entry = tuple[str, int, int, str]
-_CHUNK_BYTES = 64 * 1024
 
 
 def split(argument: str) -> tuple[str, str]:
@@ -76,13 +75,6 @@ def pack(source: Path, name: str, archive: IO[bytes], *, follow: bool, owners: b
     with tarfile.open(fileobj=archive, mode="w|", format=tarfile.GNU_FORMAT) as writer:
         for path, called in [(source, name)] if name else [(each, each.name) for each in sorted(source.iterdir())]:
             writer.add(path, called, filter=plain)
-
-
-async def chunks(archive: IO[bytes]) -> AsyncIterator[bytes]:
-    """An archive from its start, as a container's input."""
-    archive.seek(0)
-    while data := archive.read(_CHUNK_BYTES):
-        yield data
 
 
 def entry_of(member: tarfile.TarInfo) -> Entry:

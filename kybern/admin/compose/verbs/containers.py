@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -12,13 +12,10 @@ from kybern.admin.compose.cluster.status import ServiceStatus, project_status
 from kybern.admin.compose.ownership import Document
 from kybern.admin.writers import is_stopped
 from kybern.claims.users import has_ended
-from kybern.client import remote_command
-from kybern.client.remote_command import Streams
 from kybern.errors import UserError
-from kybern.formatting import count, printable
+from kybern.formatting import count
 
 STATES = ("created", "running", "restarting", "removing", "exited")
-_MAX_COMPLAINT_BYTES = 2000
 
 
 class Container(msgspec.Struct, frozen=True, rename="pascal"):
@@ -111,18 +108,3 @@ async def overview(client: ProjectClient, *, explained: bool) -> tuple[list[Cont
     found = await containers(client)
     statuses = await project_status(client, ()) if explained and any(not each.one_off for each in found) else ()
     return found, {each.service: each for each in statuses}
-
-
-async def run_tar(
-    client: ProjectClient,
-    pod: str,
-    container: str,
-    command: Sequence[str],
-    stdout: Callable[[bytes], object],
-    stdin: AsyncIterator[bytes] | None = None,
-) -> None:
-    """Run a container's side of a copy. Raises UserError with its complaint, and StatusError."""
-    complaint = bytearray()
-    streams = Streams(stdout, lambda data: complaint.extend(data[: _MAX_COMPLAINT_BYTES - len(complaint)]), stdin)
-    if await remote_command.execute(client.api, client.namespace, pod, container, command, streams):
-        raise UserError(f"the copy failed in {pod}: {printable(complaint.decode(errors='replace').strip())}")

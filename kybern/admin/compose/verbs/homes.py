@@ -6,7 +6,6 @@ says which claim belongs to each.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
@@ -21,6 +20,7 @@ from kybern.admin.compose.project import Project
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.storage import claim_names, drivers
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
+from kybern.claims.users import template_claims
 from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formatting import printable
@@ -166,6 +166,7 @@ def _anonymous_mounts(state: State) -> Iterator[tuple[str, int, str, str]]:
                 if source := volumes.get(mount["name"], {}).get("persistentVolumeClaim"):
                     yield container["name"], 1, mount["mountPath"], source["claimName"]
                 elif mount["name"] not in volumes:
-                    pattern = re.escape(f"{mount['name']}-{workload['metadata']['name']}-") + r"(\d+)"
-                    for match in filter(None, (re.fullmatch(pattern, claim) for claim in state.claims)):
-                        yield container["name"], int(match[1]) + 1, mount["mountPath"], match[0]
+                    name = workload["metadata"]["name"]
+                    for claim, ordinal in template_claims(name, workload["spec"], state.claims).items():
+                        if claim == f"{mount['name']}-{name}-{ordinal}":
+                            yield container["name"], ordinal + 1, mount["mountPath"], claim

@@ -11,7 +11,7 @@ import io
 import os
 import tarfile
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ from typing import Any
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.mounted import Kind, Record
 from kybern.admin.compose.verbs import archives
-from kybern.admin.compose.verbs.containers import run_tar
+from kybern.admin.pod_streams import PodStream, chunks
 from kybern.admin.reporting import warning
 from kybern.api.helpers.pods import like_docker
 from kybern.client import remote_command
@@ -141,7 +141,7 @@ class Copies:
                 self._sent.update(map(archives.entry_of, members))
                 self.report(f"copying {path.source} ({size(sum(member.size for member in members))})")
                 command = ["tar", "-x", "-f", "-", "-C", _ROOT]
-                await run_tar(self.client, self.pod, BEFORE, command, lambda _: None, archives.chunks(spool))
+                await PodStream(self.client.api, self.client.namespace, self.pod, BEFORE).write(command, spool)
         await self._release(BEFORE)
 
     async def fetch(self) -> None:
@@ -151,12 +151,11 @@ class Copies:
                 continue
             with tempfile.TemporaryFile() as spool:
                 command = ["tar", "-c", "-f", "-", "-C", _ROOT, str(number)]
-                await run_tar(self.client, self.pod, AFTER, command, spool.write)
+                await PodStream(self.client.api, self.client.namespace, self.pod, AFTER).read(command, spool.write)
                 spool.seek(0)
                 await asyncio.to_thread(archives.unpack, spool, path.source, owners=False, unchanged=self._sent)
         await self._release(AFTER)
 
     async def _release(self, container: str) -> None:
-        line: AsyncIterator[bytes] = archives.chunks(io.BytesIO(b"\n"))
-        streams = Streams(lambda _: None, lambda _: None, line)
+        streams = Streams(lambda _: None, lambda _: None, chunks(io.BytesIO(b"\n")))
         await remote_command.attach(self.client.api, self.client.namespace, self.pod, container, streams)

@@ -19,8 +19,9 @@ from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.notes import Output
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.verbs import archives, running
-from kybern.admin.compose.verbs.containers import Container, containers, of_pod, replicas, run_tar
+from kybern.admin.compose.verbs.containers import Container, containers, of_pod, replicas
 from kybern.admin.compose.verbs.executing import captured
+from kybern.admin.pod_streams import PodStream
 from kybern.admin.reporting import warning
 from kybern.errors import UserError
 from kybern.formatting import several
@@ -137,12 +138,13 @@ async def _fetch(
         raise UserError(f"{asked.service}:{asked.remote} does not exist")
     folder, name = posixpath.split(real)
     command = ["tar", "-c", "-f", "-", "-C", folder, "--", name or "."]
+    stream = PodStream(client.api, client.namespace, source.name, source.service)
     if asked.local == "-":
-        await run_tar(client, source.name, source.service, command, standard.write)
+        await stream.read(command, standard.write)
         standard.flush()
         return
     destination = archives.place_for(asked.remote, kind, asked.local)
-    await run_tar(client, source.name, source.service, command, spool.write)
+    await stream.read(command, spool.write)
     spool.seek(0)
     for skipped in await asyncio.to_thread(archives.unpack, spool, destination, owners=asked.owners):
         output.line(warning(f"{skipped} is no file, folder or link, so it was left out"))
@@ -165,4 +167,4 @@ async def _send(client: ProjectClient, target: Container, asked: Transfer, spool
         await asyncio.to_thread(archives.pack, Path(asked.local), name, spool, follow=follow, owners=asked.owners)
 
     command = ["tar", "-x", "-f", "-", "-C", folder]
-    await run_tar(client, target.name, target.service, command, lambda _: None, archives.chunks(spool))
+    await PodStream(client.api, client.namespace, target.name, target.service).write(command, spool)

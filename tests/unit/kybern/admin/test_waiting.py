@@ -16,7 +16,7 @@ from tests.virtual_time import virtual
 
 # The sleeps that `until` and `retried` cannot replace.
 SLEEPS = {
-    "backups/restoring/namespace.py": "a number of rounds over many objects, however long each takes",
+    "backups/restoring/creating.py": "a number of rounds over many objects, however long each takes",
     "compose/cluster/lock.py": "renews a lease",
     "host/systemd.py": "waits for a process in blocking code",
     "keys/replacing_cas.py": "nothing shows whether pods have read their files",

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from kybern.admin.backups.restoring import images
+from kybern.admin.backups.restoring.creating import Creator
 from kybern.api.helpers.backups import recovery
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import helm_releases, namespace_objects
@@ -62,10 +63,14 @@ def test_owners_are_set_afterwards_with_their_new_uids():
 
 
 def test_only_an_object_of_an_interrupted_run_gets_its_relations_from_the_next():
-    live = {"annotations": {recovery.RESTORED_FROM: "abc"}, "managedFields": [{"manager": namespace_objects.MANAGER}]}
-    assert namespace_objects.lacks_relations(live, "abc")
-    assert not namespace_objects.lacks_relations(live, "other")
-    assert not namespace_objects.lacks_relations(live | {"managedFields": [{"manager": "kubectl"}]}, "abc")
+    def lacks_relations(metadata, backup):
+        creator = Creator(Mock(), "shop", "restore", (recovery.RESTORED_FROM, backup), Mock(), print)
+        return creator.lacks_relations({"metadata": metadata})
+
+    live = {"annotations": {recovery.RESTORED_FROM: "abc"}, "managedFields": [{"manager": "restore"}]}
+    assert lacks_relations(live, "abc")
+    assert not lacks_relations(live, "other")
+    assert not lacks_relations(live | {"managedFields": [{"manager": "kubectl"}]}, "abc")
 
 
 def test_a_helm_release_and_role_bindings_follow_the_new_name():

@@ -1,0 +1,203 @@
+"""Creates saved objects in a namespace of any Kubernetes, for a restore or an import. It replaces none."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kybern.admin import reporting
+from kybern.admin.backups.restoring.namespace_plan import Live
+from kybern.admin.reporting import Report
+from kybern.admin.retrying import is_transient
+from kybern.api import resources
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups import recovery
+from kybern.api.resources import Resource
+from kybern.api.types import Object, decode
+from kybern.backups import namespace_objects
+from kybern.backups.cluster_state import Stored
+from kybern.backups.helm_releases import ReleaseError
+from kybern.client.objects import ObjectsClient, path
+from kybern.document import Document
+from kybern.errors import UserError
+
+# The waits before the objects that failed for a passing reason are tried again: a CRD or a webhook may be starting.
+_RETRY_DELAYS = (1.0, 2.0, 5.0, 10.0, 20.0)
+_BUILT_IN = {resource.qualified for resource in resources.BUILT_IN}
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The result of creating a namespace's objects: which were created, which failed, and which existed already."""
+
+    # By key in the backup.
+    created: dict[bytes, Stored] = field(default_factory=dict)
+    failed: dict[bytes, str] = field(default_factory=dict)
+    existing: list[Stored] = field(default_factory=list)
+    # Objects outside the namespace that exist with another content.
+    differing: list[Stored] = field(default_factory=list)
+    # The objects that lack their owners and managers: created now, or by a run that was interrupted.
+    unrelated: dict[bytes, Stored] = field(default_factory=dict)
+    # The UIDs that the objects have now, by those that they had.
+    uids: dict[str, str] = field(default_factory=dict)
+
+
+async def look(api: ObjectsClient, target: str, kinds: Iterable[Resource]) -> Live | None:
+    """Read a namespace, with its objects of these kinds. Raises UserError and StatusError."""
+    if (namespace := await api.find(resources.NAMESPACES, target)) is None:
+        return None
+    if "deletionTimestamp" in namespace["metadata"]:
+        raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
+    objects = {}
+    for name, resource in {kind.qualified: kind for kind in kinds}.items():
+        try:
+            objects |= {(name, each["metadata"]["name"]): each for each in await api.documents(resource, target)}
+        except StatusError as error:
+            # A custom resource's definition or conversion webhook may come only with the restore.
+            if resource.qualified in _BUILT_IN or (error.code != 404 and error.code < 500):
+                raise
+    return Live(namespace["metadata"], objects)
+
+
+@dataclass
+class Creator:
+    """Creates objects in the namespace `target`, and collects the outcome. Methods raise StatusError."""
+
+    api: ObjectsClient
+    target: str
+    # The field manager of a new object, until it gets those that it had.
+    manager: str
+    # The annotation by which a second run knows the objects of the first.
+    mark: tuple[str, str]
+    # Gives the document with which a saved object is created, which has that annotation.
+    rewrite: Callable[[Stored], Document]
+    tell: Report
+    # The saved objects that may own rollout history.
+    owners: Sequence[Stored] = ()
+    _outcome: Outcome = field(default_factory=Outcome)
+
+    async def create(self, objects: Sequence[Stored]) -> Outcome:
+        """Create the objects in order, and then set their owners.
+
+        A failure stops nothing else, unless a claim fails: its workload would then create an empty claim.
+        """
+        claims = [number for number, stored in enumerate(objects) if stored.plural == "persistentvolumeclaims"]
+        border, failed = max(claims, default=-1) + 1, self._outcome.failed
+        await self._create_with_retries(objects[:border])
+        if any(objects[number].key in failed for number in claims):
+            failed[b""] = f"{len(objects) - border} further objects, the workloads among them, wait for that claim"
+        else:
+            await self._create_with_retries(objects[border:])
+        for stored in self._outcome.unrelated.values():
+            await self.relate(stored)
+        return self._outcome
+
+    async def _create_with_retries(self, objects: Sequence[Stored]) -> None:
+        """Create the objects, record each failure, and retry a few times those that fail for a transient reason."""
+        for delay in (0.0, *_RETRY_DELAYS):
+            await asyncio.sleep(delay)
+            again = []
+            for stored in objects:
+                try:
+                    await self._create(stored)
+                    self._outcome.failed.pop(stored.key, None)
+                except ReleaseError as error:
+                    self._outcome.failed[stored.key] = f"{stored}: {error}"
+                except StatusError as error:
+                    self._outcome.failed[stored.key] = f"{stored}: {error.message}"
+                    again += [stored] if error.code == 404 or is_transient(error) else []
+            if not (objects := again):
+                return
+
+    async def _create(self, stored: Stored) -> None:
+        """Create one object unless it exists, and record in the outcome which was the case."""
+        if stored.plural in namespace_objects.HISTORY and await self._has_owner(stored):
+            return
+        # A full quota would refuse even an object that exists.
+        if (live := await self.api.find(stored.resource, stored.name, self.target)) is None:
+            try:
+                post = self._post_service if stored.plural == "services" else self.post
+                uid = (await post(stored, self.rewrite(stored))).uid
+            except StatusError as error:
+                if error.reason != Reason.ALREADY_EXISTS:
+                    raise
+                live = msgspec.json.decode(await self.api.read(stored.resource, stored.name, self.target), type=dict)
+        if stored.namespace:
+            self._outcome.uids[stored.metadata.get("uid", "")] = uid if live is None else live["metadata"]["uid"]
+        if live is None:
+            self._outcome.created[stored.key] = self._outcome.unrelated[stored.key] = stored
+        elif (stored.plural, stored.name) == ("serviceaccounts", "default"):
+            await self._complete_default_account(stored, live)
+        else:
+            self._note_existing(stored, live)
+
+    def _note_existing(self, stored: Stored, live: Document) -> None:
+        if "deletionTimestamp" in live["metadata"]:
+            self.tell(reporting.warning(f"{stored} is being deleted, and can be restored only once it is gone"))
+        if not stored.namespace and namespace_objects.differs(stored, live):
+            self._outcome.differing.append(stored)
+        if self.lacks_relations(live):
+            self._outcome.unrelated[stored.key] = stored
+        # A claim that waits for its data is still being restored.
+        if recovery.AWAITED not in (live["metadata"].get("annotations") or ()):
+            self._outcome.existing.append(stored)
+
+    def lacks_relations(self, live: Document) -> bool:
+        """Whether this run or an earlier one has created an object, and not yet set its owners and field managers."""
+        managers = {entry.get("manager") for entry in live["metadata"].get("managedFields") or ()}
+        return self.mark in (live["metadata"].get("annotations") or {}).items() and self.manager in managers
+
+    async def post(self, stored: Stored, document: Document) -> Object:
+        """Create a saved object with this document."""
+        where, body = path(stored.resource, self.target), msgspec.json.encode(document)
+        return decode(await self.api.ask("POST", where, {"fieldManager": self.manager}, body), Object)
+
+    async def _post_service(self, stored: Stored, document: Document) -> Object:
+        """Create a Service, giving up its saved cluster IP and then its node ports if the API refuses them."""
+        renamed = self.target != stored.namespace
+        variants = list(namespace_objects.service_variants(document, renamed=renamed))
+        for variant in variants:
+            try:
+                created = await self.post(stored, variant)
+                break
+            except StatusError as error:
+                if error.reason != Reason.INVALID or variant is variants[-1]:
+                    raise
+        if not renamed and variant["spec"].get("clusterIP") != stored.spec.get("clusterIP"):
+            self.tell(f"note: {stored} has another cluster IP than {stored.spec['clusterIP']}")
+        if variant["spec"].get("ports") != stored.spec.get("ports"):
+            self.tell(f"note: {stored} has other node ports than it had")
+        return created
+
+    async def _has_owner(self, stored: Stored) -> bool:
+        """Whether the controller of a saved object exists already in the target namespace."""
+        uid = stored.controller.get("uid")
+        owner = next((each for each in self.owners if uid and each.metadata.get("uid") == uid), None)
+        # This is also right after an interrupted run, which has created the object before its owner.
+        return owner is not None and await self.api.find(owner.resource, owner.name, self.target) is not None
+
+    async def _complete_default_account(self, stored: Stored, live: Document) -> None:
+        """Add the saved fields that the `default` ServiceAccount lacks, which a controller has created."""
+        fields = namespace_objects.ACCOUNT_FIELDS
+        patch = {name: stored.document[name] for name in fields if name in stored.document and name not in live}
+        if any(live[name] != stored.document.get(name) for name in fields if name in live):
+            self._outcome.existing.append(stored)
+        for part in ("labels", "annotations"):
+            if stored.metadata.get(part) and not live["metadata"].get(part):
+                patch.setdefault("metadata", {})[part] = stored.metadata[part]
+        if patch:
+            await self.api.patch(stored.resource, stored.name, patch, self.target)
+
+    async def relate(self, stored: Stored) -> None:
+        """Give a restored object its saved owner references and field managers."""
+        if relations := namespace_objects.relations(stored, self._outcome.uids):
+            name = self.target if stored.plural == "namespaces" else stored.name
+            try:
+                await self.api.patch(stored.resource, name, {"metadata": relations}, self.target)
+            except StatusError as error:
+                # A controller may have pruned an old revision already.
+                if error.reason != Reason.NOT_FOUND:
+                    self._outcome.failed[stored.key] = f"{stored}: its owners were not set: {error.message}"

@@ -1,0 +1,85 @@
+"""Streams files through a program in a container, such as tar. The container needs `sh`."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
+from typing import IO
+
+from kybern.client import remote_command
+from kybern.client.objects import ObjectsClient
+from kybern.client.remote_command import Streams
+from kybern.errors import UserError
+from kybern.formatting import sentence
+
+_CHUNK_BYTES = 256 << 10
+_MAX_ERROR_BYTES = 1000
+
+
+@dataclass(frozen=True)
+class PodStream:
+    """A running container. Methods raise UserError with the program's complaint, and StatusError."""
+
+    api: ObjectsClient
+    namespace: str
+    pod: str
+    container: str
+    # Gives the hint for an exit code and a complaint.
+    advice: Callable[[int, str], str] = lambda *_: ""
+
+    async def read(self, command: Sequence[str], receive: Callable[[bytes], object]) -> None:
+        """Run a command, and pass on all of its output."""
+        output = _MarkedOutput(receive)
+        await self._run([*output.shell, *command], output.take, output.confirmation())
+
+    async def write(self, command: Sequence[str], file: IO[bytes], progress: Callable[[int], object] = int) -> None:
+        """Run a command with a file as its input."""
+        await self._run(command, len, chunks(file, progress))
+
+    async def _run(
+        self, command: Sequence[str], stdout: Callable[[bytes], object], stdin: AsyncIterator[bytes]
+    ) -> None:
+        said = bytearray()
+        streams = Streams(stdout, lambda data: said.extend(data[: _MAX_ERROR_BYTES - len(said)]), stdin)
+        if code := await remote_command.execute(self.api, self.namespace, self.pod, self.container, command, streams):
+            text = sentence(said.decode(errors="replace")) or f"exit code {code}"
+            raise UserError(f"the copy failed in {self.pod}: {text}", self.advice(code, text))
+
+
+async def chunks(file: IO[bytes], progress: Callable[[int], object] = int) -> AsyncIterator[bytes]:
+    """A file from its start, as a container's input. `progress` gets the bytes so far."""
+    file.seek(0)
+    while data := file.read(_CHUNK_BYTES):
+        yield data
+        progress(file.tell())
+
+
+class _MarkedOutput:
+    """Keeps a command's connection open until all of its output has arrived.
+
+    Kubernetes closes the connection when the command ends, and what a slow client has not read by then can be lost. So
+    `shell` appends a mark to the output, and waits for a line that we send when we have seen it.
+    """
+
+    def __init__(self, receive: Callable[[bytes], object]) -> None:
+        self._receive = receive
+        mark = secrets.token_hex(16)
+        self.shell = ("sh", "-c", f'"$@" </dev/null; code=$?; printf {mark}; read -r line; exit $code', "sh")
+        self._mark, self._held = mark.encode(), b""
+        self._arrived = asyncio.Event()
+
+    def take(self, data: bytes) -> None:
+        """Pass on all but the last bytes so far, which may be the mark."""
+        data = self._held + data
+        output, self._held = data[: -len(self._mark)], data[-len(self._mark) :]
+        if output:
+            self._receive(output)
+        if self._held == self._mark:
+            self._arrived.set()
+
+    async def confirmation(self) -> AsyncIterator[bytes]:
+        """The command's input."""
+        await self._arrived.wait()
+        yield b"\n"

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
 from kybern.admin.compose.cluster.status import ServiceStatus, project_status
 from kybern.admin.compose.ownership import Document
-from kybern.client import remote_command
-from kybern.client.remote_command import Streams
+from kybern.admin.writers import is_stopped
+from kybern.claims.users import has_ended
 from kybern.errors import UserError
-from kybern.formatting import count, printable
+from kybern.formatting import count
 
 STATES = ("created", "running", "restarting", "removing", "exited")
-_MAX_COMPLAINT_BYTES = 2000
 
 
 class Container(msgspec.Struct, frozen=True, rename="pascal"):
@@ -53,7 +51,7 @@ async def containers(client: ProjectClient) -> list[Container]:
     found = [each for pod in documents if pod["kind"] == "Pod" for each in of_pod(pod)]
     present = {each.service for each in found if not each.one_off}
     for workload in (each for each in documents if each["kind"] != "Pod"):
-        state = "exited" if stopping.is_stopped(workload) or stopping.has_ended(workload) else "created"
+        state = "exited" if is_stopped(workload) or has_ended(workload) else "created"
         for spec in (spec for spec in containers_of(workload) if spec["name"] not in present):
             found.append(Container(spec["name"], spec["name"], client.project, spec["image"], state))
     # Numbers compare by their length first, so that web-10 follows web-9.
@@ -110,18 +108,3 @@ async def overview(client: ProjectClient, *, explained: bool) -> tuple[list[Cont
     found = await containers(client)
     statuses = await project_status(client, ()) if explained and any(not each.one_off for each in found) else ()
     return found, {each.service: each for each in statuses}
-
-
-async def run_tar(
-    client: ProjectClient,
-    pod: str,
-    container: str,
-    command: Sequence[str],
-    stdout: Callable[[bytes], object],
-    stdin: AsyncIterator[bytes] | None = None,
-) -> None:
-    """Run a container's side of a copy. Raises UserError with its complaint, and StatusError."""
-    complaint = bytearray()
-    streams = Streams(stdout, lambda data: complaint.extend(data[: _MAX_COMPLAINT_BYTES - len(complaint)]), stdin)
-    if await remote_command.execute(client.api, client.namespace, pod, container, command, streams):
-        raise UserError(f"the copy failed in {pod}: {printable(complaint.decode(errors='replace').strip())}")

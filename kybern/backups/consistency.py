@@ -7,12 +7,17 @@ from collections.abc import Iterator, Sequence
 from kybern.api.helpers.backups.volume_backups import Backup
 
 NOT_CONSISTENT = "not consistent"
+NOT_ONE_MOMENT = "not of one moment"
+# The longest pause of a pod that has not asked for one, in seconds. Clustered databases often fail over after 5.
+MAX_AUTOMATIC_PAUSE = 4.0
 SWITCH_ON = "kybern config set volume_backup_pause=auto"
 
 
-def word(consistent: bool | None) -> str:
+def word(backup: Backup) -> str:
     """Return the word for a table's column CONSISTENT."""
-    return "unknown" if consistent is None else "yes" if consistent else "no"
+    if backup.consistent:
+        return "alone" if backup.apart else "yes"
+    return "unknown" if backup.consistent is None else "no"
 
 
 def of_moment(backups: Sequence[Backup], named: Backup, claim: str) -> Backup:
@@ -41,6 +46,11 @@ def restore_warnings(chosen: Sequence[Backup], backups: Sequence[Backup]) -> Ite
             if good:
                 instead = f"the newest consistent one is {good[-1].short_id} of {good[-1].time:%Y-%m-%d %H:%M} UTC"
             yield f"{name} is {NOT_CONSISTENT}, so a database may be damaged in it; {instead}"
+        elif backup.apart:
+            whole = [b for b in backups if b.claim_uid == backup.claim_uid and b.consistent and not b.apart]
+            whole = [b for b in whole if set(backup.apart) <= set(b.together)]
+            instead = f"; the newest that is of one moment is {whole[-1].short_id}" if whole else ""
+            yield f"{name} is {NOT_ONE_MOMENT} with {', '.join(backup.apart)}, so their files may not agree{instead}"
         if apart := [claim for claim in backup.together if moments.get(claim) != backup.moment]:
             yield (
                 f"{name} was made together with a backup of {', '.join(apart)}, which is not being restored, "

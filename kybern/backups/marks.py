@@ -41,6 +41,7 @@ class Notes(msgspec.Struct, frozen=True, omit_defaults=True):
     consistent: bool | None = None
     together: tuple[str, ...] = ()
     moment: str = ""
+    apart: tuple[str, ...] = ()
 
     def packed(self) -> str:
         """Encode the notes as the value of a restic tag, which must not contain a comma."""
@@ -149,5 +150,6 @@ def _backup(snapshot: pb.VolumeBackup, mark: pb.VolumeBackup | None, cluster: st
         consistent=notes.consistent,
         together=notes.together,
         moment=notes.moment,
+        apart=notes.apart,
         namespace_uid=tags.get(namespace_uids.TAG, ""),
     )

@@ -42,12 +42,14 @@ def expired(
 def _not_retained(newest_first: list[Backup], keep: Mapping[str, int]) -> list[Backup]:
     """Return the backups of one claim that no retention rule keeps.
 
-    The newest backup is always kept. So is the newest consistent one, or else the newest that may be consistent.
+    The newest backup is always kept. So is the newest consistent one, or else the newest that may be consistent, and
+    the newest that is also of one moment with the other claims.
     """
     kept = {backup.id for backup in newest_first[: max(keep.get("last", 1), 1)]}
     consistent = [backup.id for backup in newest_first if backup.consistent]
     unknown = [backup.id for backup in newest_first if backup.consistent is None]
-    kept.update((consistent or unknown)[:1])
+    whole = [backup.id for backup in newest_first if backup.consistent and not backup.apart]
+    kept.update((consistent or unknown)[:1], whole[:1])
     for period, pattern in _PERIODS.items():
         newest_of: dict[str, str] = {}
         for backup in newest_first:

@@ -279,7 +279,7 @@ class Cluster(_Config):
     acme: Annotated[Acme, OMIT_DEFAULT] = msgspec.field(default_factory=Acme)
     # Where and when volumes are backed up.
     volume_backup: Annotated[VolumeBackup, OMIT_DEFAULT] = msgspec.field(default_factory=VolumeBackup)
-    # With `auto`, a pod that writes during a backup is paused for at most 10 s, so that the backup is consistent.
+    # With `auto`, a pod that writes during a backup is paused for at most 4 s at a time, to make it consistent.
     volume_backup_pause: Annotated[Literal["auto", "never"], OMIT_DEFAULT] = "never"
     # With `strict`, a tenant's restore or import uses only nodes that are known to be open to the namespace's pods.
     # With `lenient`, it uses all that are not known to be closed.

@@ -12,14 +12,16 @@ import hashlib
 import math
 import os
 import stat
+import time
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
 from kybern.backups.errors import BackupError
+from node.backup import processes
 from node.backup.processes import FileKey
 from node.volumes.fs import tree
 from node.volumes.fs.prober import PROBE_TIMEOUT
@@ -74,6 +76,20 @@ async def watched(work: Callable[[Tick], T], timeout: float = PROBE_TIMEOUT) -> 
     finally:
         wanted = False
         task.cancel()
+
+
+@dataclass(frozen=True, slots=True)
+class Mappings:
+    """The result of `processes.mapped_files`. The first write through another mapping sets a time after `since_ns`."""
+
+    since_ns: int
+    files: Mapping[FileKey, bool]
+
+
+async def find_mappings(frozen: Collection[str] = ()) -> Mappings:
+    """Look at every process of the host. That may take seconds, so it is never done during a pause."""
+    since = time.time_ns() - CLOCK_LAG_NS
+    return Mappings(since, await watched(lambda _: processes.mapped_files(frozen)))
 
 
 @dataclass(slots=True)

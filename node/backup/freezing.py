@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -29,6 +29,7 @@ log = logging.getLogger(__name__)
 _FREEZE_INTERVAL = 0.02
 # Seconds that a runtime may take to notice that a container has ended.
 _EXIT_DELAY = 1.0
+_RUNTIME_TIMEOUT = 30.0
 # A pause ends this share of its timeout early, but at most a second, which leaves the time to thaw.
 _THAW_SHARE = 0.1
 _MAX_THAW_TIME = 1.0
@@ -42,10 +43,21 @@ class PauseError(BackupError):
 
 @dataclass(slots=True)
 class Pause:
-    """The state of one pause: the ids of the containers that are frozen, and the longest time that any was."""
+    """The state of one pause."""
 
-    frozen: set[str] = field(default_factory=set)
+    hooks: Sequence[pb.BackupHook]
+    # By the UID of its pod and its name, the id and the freezer of each container that runs.
+    targets: dict[tuple[str, str], tuple[str, processes.Freezer]] = field(default_factory=dict)
+    # By the id of each frozen container, what thaws it.
+    frozen: dict[str, Callable[[], None]] = field(default_factory=dict)
+    # The longest time that any container was frozen, and whether one was thawed early in order to be stopped.
     seconds: float = 0.0
+    is_interrupted: bool = False
+
+    @property
+    def containers(self) -> list[str]:
+        """The ids of the containers."""
+        return [container_id for container_id, _ in self.targets.values()]
 
 
 def strictest_of(hooks: Sequence[pb.BackupHook]) -> pb.BackupHook:
@@ -76,29 +88,64 @@ class Freezing:
             await _thaw(record)
 
     @contextlib.asynccontextmanager
-    async def paused(self, hooks: Sequence[pb.BackupHook], pause: Pause) -> AsyncIterator[None]:
-        """Keep the hooks' running containers frozen for the duration of the block, and keep `pause` up to date.
+    async def prepared(self, hooks: Sequence[pb.BackupHook]) -> AsyncIterator[Pause]:
+        """Yield a pause of the hooks' running containers, for which nothing is left to do but to freeze them.
 
-        A container may be thawed early, in order to be stopped.
+        Finding a container takes the runtime, a look at all processes and a write to the disk. No other container
+        should be frozen meanwhile.
+
+        Raises:
+            PauseError: when a container cannot be found.
+        """
+        pause = Pause(hooks)
+        async with contextlib.AsyncExitStack() as stack:
+            # A backup and an export may read at the same time, and the end of one's pause would end the other's.
+            for pod_uid in sorted({hook.container.pod_uid for hook in hooks}):
+                await stack.enter_async_context(self._turns.setdefault(pod_uid, asyncio.Lock()))
+            for hook in hooks:
+                with _blamed(hook):
+                    await self._find(hook, pause, stack)
+            yield pause
+
+    async def _find(self, hook: pb.BackupHook, pause: Pause, stack: contextlib.AsyncExitStack) -> None:
+        """Add a hook's container to a pause if it is running, and keep a record of it until `stack` is closed."""
+        ref = hook.container
+        try:
+            async with asyncio.timeout(_RUNTIME_TIMEOUT):
+                container_id = await running_id(self._runtime, ref.pod_uid, ref.container)
+        except TimeoutError:
+            raise BackupError("the container runtime does not answer") from None
+        if not container_id:
+            return
+        async with self._unless_exited(ref, container_id):
+            freezer = next(iter((await run_in_thread(lambda: processes.of_container(container_id))).values()), None)
+            if freezer is None:
+                raise BackupError("its cgroup was not found")
+            record = self._folder / f"{secrets.token_hex(8)}.frozen"
+            await run_in_thread(lambda: atomic_file.write(record, f"{freezer.thaw} {freezer.control}".encode()))
+            stack.push_async_callback(_thaw, record)
+            pause.targets[ref.pod_uid, ref.container] = container_id, freezer
+
+    @contextlib.asynccontextmanager
+    async def paused(self, pause: Pause) -> AsyncIterator[None]:
+        """Keep a prepared pause's containers frozen for the duration of the block, and keep `pause` up to date.
 
         Raises:
             PauseError: when a container cannot be frozen, or the block outlasts a hook's timeout.
         """
-        # A backup and an export may read at the same time, and the end of one's pause would end the other's unnoticed.
-        turn = self._turns.setdefault(hooks[0].container.namespace, asyncio.Lock())
-        async with turn, self._all_paused(hooks, pause):
-            yield
-
-    @contextlib.asynccontextmanager
-    async def _all_paused(self, hooks: Sequence[pb.BackupHook], pause: Pause) -> AsyncIterator[None]:
-        """As `paused`, once no other pause of the namespace is on."""
-        strictest, now = strictest_of(hooks), asyncio.get_running_loop().time
+        strictest, now = strictest_of(pause.hooks), asyncio.get_running_loop().time
         deadline = now() + strictest.timeout - min(strictest.timeout * _THAW_SHARE, _MAX_THAW_TIME)
         try:
             async with contextlib.AsyncExitStack() as stack, asyncio.timeout_at(deadline):
-                for hook in hooks:
-                    await stack.enter_async_context(self._paused(hook, pause, deadline))
-                yield
+                try:
+                    for hook in pause.hooks:
+                        with _blamed(hook):
+                            await self._freeze(hook, pause, deadline, stack)
+                    yield
+                finally:
+                    # All at once, because the stack waits for one after the other.
+                    for thaw in list(pause.frozen.values()):
+                        thaw()
                 # An agent that was held up may get here before its timeout fires, but after the thaw.
                 if now() < deadline:
                     return
@@ -107,41 +154,30 @@ class Freezing:
                 raise
         raise too_long(strictest, "took longer")
 
-    @contextlib.asynccontextmanager
-    async def _paused(self, hook: pb.BackupHook, pause: Pause, deadline: float) -> AsyncIterator[None]:
-        """Keep one hook's container frozen during the block, unless the container is not running."""
-        async with contextlib.AsyncExitStack() as stack:
-            try:
-                await self._freeze(hook, pause, deadline, stack)
-            except (BackupError, ContainerRuntimeError, OSError) as error:
-                name = name_of(hook.container.container, hook.container.pod)
-                raise PauseError(f"{name} cannot be paused: {error}") from error
-            yield
-
     async def _freeze(
         self, hook: pb.BackupHook, pause: Pause, deadline: float, stack: contextlib.AsyncExitStack
     ) -> None:
         """Freeze a hook's container if it is running, until `stack` is closed."""
         ref = hook.container
-        if container_id := await running_id(self._runtime, ref.pod_uid, ref.container):
-            try:
-                await stack.enter_async_context(self._frozen(hook, container_id, pause, deadline))
-            except BackupError:
-                await asyncio.sleep(_EXIT_DELAY)
-                # A container that has just exited cannot write either, so that is not an error.
-                if await running_id(self._runtime, ref.pod_uid, ref.container) == container_id:
-                    raise
+        if target := pause.targets.get((ref.pod_uid, ref.container)):
+            async with self._unless_exited(ref, target[0]):
+                await stack.enter_async_context(self._frozen(hook, *target, pause, deadline))
+
+    @contextlib.asynccontextmanager
+    async def _unless_exited(self, ref: pb.ContainerRef, container_id: str) -> AsyncIterator[None]:
+        """Ignore the block's failure if the container has just exited, because then it cannot write either."""
+        try:
+            yield
+        except BackupError:
+            await asyncio.sleep(_EXIT_DELAY)
+            if await running_id(self._runtime, ref.pod_uid, ref.container) == container_id:
+                raise
 
     @contextlib.asynccontextmanager
     async def _frozen(
-        self, hook: pb.BackupHook, container_id: str, pause: Pause, deadline: float
+        self, hook: pb.BackupHook, container_id: str, freezer: processes.Freezer, pause: Pause, deadline: float
     ) -> AsyncIterator[None]:
         """Freeze a container through a separate process, wait until it is frozen, and thaw it after the block."""
-        freezer = next(iter((await run_in_thread(lambda: processes.of_container(container_id))).values()), None)
-        if freezer is None:
-            raise BackupError("its cgroup was not found")
-        record = self._folder / f"{secrets.token_hex(8)}.frozen"
-        await run_in_thread(lambda: atomic_file.write(record, f"{freezer.thaw} {freezer.control}".encode()))
         frozen, now = pause.frozen, asyncio.get_running_loop().time
         began = now()
         # A timeout of 0 would mean none.
@@ -154,13 +190,18 @@ class Freezing:
             """Thaw the container by closing the input of the process that keeps it frozen."""
             if container_id in frozen:
                 pause.seconds = max(pause.seconds, min(now(), deadline) - began)
-            frozen.discard(container_id)
+            frozen.pop(container_id, None)
             if keeper.stdin is not None:
                 keeper.stdin.close()
 
-        with self._pauses.pausing(hook.container.pod_uid, thaw):
+        def interrupt() -> None:
+            """Thaw the container early."""
+            pause.is_interrupted |= container_id in frozen
+            thaw()
+
+        with self._pauses.pausing(hook.container.pod_uid, interrupt):
             try:
-                frozen.add(container_id)
+                frozen[container_id] = thaw
                 while container_id in frozen and not _is_frozen(freezer):
                     if keeper.returncode is not None:
                         raise BackupError(f"{freezer.control} cannot be written")
@@ -169,7 +210,16 @@ class Freezing:
             finally:
                 thaw()
                 await keeper.wait()
-                await _thaw(record)
+
+
+@contextlib.contextmanager
+def _blamed(hook: pb.BackupHook) -> Iterator[None]:
+    """Turn the block's failure into a PauseError that names a hook's container."""
+    try:
+        yield
+    except (BackupError, ContainerRuntimeError, OSError) as error:
+        name = name_of(hook.container.container, hook.container.pod)
+        raise PauseError(f"{name} cannot be paused: {error}") from error
 
 
 def _is_frozen(freezer: processes.Freezer) -> bool:

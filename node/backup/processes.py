@@ -105,7 +105,7 @@ def kill_orphans(container_id: str, commands: Collection[int]) -> None:
 def mapped_files(frozen: Collection[str] = ()) -> dict[FileKey, bool]:
     """Return the files on this host that are mapped for writing, and for each whether an unfrozen process maps it.
 
-    `frozen` has the ids of the frozen containers. A write through mmap need not change the file's timestamps.
+    `frozen` has the ids of the containers to be frozen. A write through mmap need not change the file's timestamps.
     """
     files: dict[FileKey, bool] = {}
     for process in cgroups.PROC.glob("[0-9]*"):

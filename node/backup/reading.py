@@ -4,6 +4,8 @@ Volumes are read while their pods run. If nothing has changed meanwhile, that is
 paused, and each volume's changes go either into a local copy, which restic reads after the pause, or straight to
 restic. A scan before and after decides whether the result is consistent, whatever was done to make it so.
 
+Backups of one moment meet between those two scans (`meeting.py`).
+
 An export reads in the same way, with tar in the place of restic.
 """
 
@@ -21,16 +23,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kybern import atomic_file
+from kybern.backups.consistency import MAX_AUTOMATIC_PAUSE
 from kybern.backups.errors import BackupError
 from kybern.backups.marks import PARTIAL
 from kybern.backups.restic import Restic, Saved
 from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.tasks import spawn
 from node.agent.prober.pauses import Pauses
-from node.backup import contents, processes
-from node.backup.contents import Contents
+from node.backup import contents
+from node.backup.contents import Contents, Mappings
 from node.backup.freezing import Freezing, Pause, PauseError, strictest_of, too_long
 from node.backup.hooks import Hooks
+from node.backup.meeting import Seat, Seats, Stage
 from node.backup.packing import Packer
+from node.backup.processes import FileKey
 from node.backup.scratch import Copy, Disks, NoCopyError, Scratch
 from node.runtime.interface import Runtime
 from node.volumes.fs.confinement import Confinement, confined
@@ -54,6 +60,13 @@ _QUICK_PASS_TIME = 2.0
 _MAX_PASSES = 3
 # No pod is paused if even the quickest pass has taken this multiple of the timeout.
 _HOPELESS_FACTOR = 2
+# How often a pause may fail. The second number is for pods that allow more than the automatic pause.
+_MAX_SHORT_PAUSES = 4
+_MAX_LONG_PAUSES = 2
+# Seconds between two pauses, in which the pods answer the heartbeats that have waited.
+_REST_TIME = 2.0
+# Frozen pods wait for the other backups of their moment during this share of the automatic pause.
+_HOLD_SHARE = 0.5
 _OTHER_WRITER = "something that was not paused wrote to the volume, such as another pod or a container that started"
 
 
@@ -105,6 +118,7 @@ class Reader:
         self._hooks = Hooks(folder, runtime)
         self._freezing = Freezing(folder, runtime, pauses)
         self.scratch = Scratch(folder, disks)
+        self.seats = Seats()
 
     async def recover(self) -> None:
         """Thaw the containers that a previous run of the agent left frozen, and finish its other work."""
@@ -123,12 +137,13 @@ class Reader:
         volume that cannot be read is left out, with the reason in its response.
         """
         first, left, warnings = volumes[0], list(volumes), list[str]()
+        seat = self.seats.of(first.request)
         async with self._hooks.around(first.request.hooks, warnings):
             while True:
                 try:
                     async with contextlib.AsyncExitStack() as stack:
                         parts = [_Part(volume, first.request.read_all, saver, self._folder) for volume in left]
-                        snapshots = await _Reading(parts, self._freezing, self.scratch, stack).run()
+                        snapshots = await _Reading(parts, self._freezing, self.scratch, seat, stack).run()
                     break
                 except _VolumeFailedError as error:
                     if error.volume is first:
@@ -171,24 +186,23 @@ class _Part:
                 raise
             raise _VolumeFailedError(self.volume, error) from error
 
-    async def begin(self) -> None:
+    async def begin(self, mappings: Mappings) -> None:
         """Scan the volume for the first time, and note what a restore would not give back."""
-        self._since_ns = time.time_ns() - contents.CLOCK_LAG_NS
-        self.latest = await self._scan((), audit=self._is_backup)
+        self._since_ns = mappings.since_ns
+        self.latest = await self._scan(mappings, audit=self._is_backup)
         self._losses = self.latest.losses
 
-    async def rescan(self, frozen: Collection[str] = ()) -> bool:
+    async def rescan(self, mappings: Mappings) -> bool:
         """Scan the volume again, and return whether it has changed since the latest scan."""
-        before, self.latest = self.latest, await self._scan(frozen)
+        before, self.latest = self.latest, await self._scan(mappings)
         return self.latest.fingerprint != before.fingerprint
 
-    async def _scan(self, frozen: Collection[str], *, audit: bool = False) -> Contents:
+    async def _scan(self, mappings: Mappings, *, audit: bool = False) -> Contents:
         """Scan the volume's files, and note on the node's disk if any of them is mapped for writing."""
         root, since = self.volume.files.directory, self._since_ns
         with self._blamed():
-            mapped = await contents.watched(lambda _: processes.mapped_files(tuple(frozen)))
             scan = await contents.watched(
-                lambda tick: contents.measure(root, tick, since_ns=since, mapped=mapped, audit=audit)
+                lambda tick: contents.measure(root, tick, since_ns=since, mapped=mappings.files, audit=audit)
             )
             if scan.mapped and self._is_backup and not self._was_mapped:
                 self._was_mapped = True
@@ -196,41 +210,45 @@ class _Part:
                     await run_in_thread(lambda: atomic_file.write(self._mark, b""))
         return scan
 
+    async def has_any(self, files: Collection[FileKey]) -> bool:
+        """Whether any of these mapped files is in the volume."""
+        return bool(files) and bool((await self._scan(Mappings(0, dict.fromkeys(files, False)))).mapped)
+
     async def save_running(self) -> None:
         """Have restic read the volume while its pods run."""
         with self._blamed():
             await self._save(self.volume.files, read_all=self._read_all or await run_in_thread(self._mark.exists))
 
-    async def prepare_paused(self, frozen: Collection[str]) -> None:
+    async def prepare_paused(self, mappings: Mappings) -> None:
         """Scan the volume at the start of a pause, and make sure that restic will notice all changes."""
-        await self.rescan(frozen)
+        await self.rescan(mappings)
         if self.copy is not None or (earlier := self.snapshot) is None or self._is_saved() or not self._is_backup:
             return
         # A file may have been mapped, written and unmapped between two scans. Its first write has changed its time.
         path, mapped = self.volume.files.path, earlier.scan.mapped | self.latest.mapped
         with self._blamed():
             await contents.watched(lambda tick: contents.touch(path, tick, since_ns=earlier.since_ns, inodes=mapped))
-        await self.rescan(frozen)
+        await self.rescan(mappings)
 
     def _is_saved(self) -> bool:
         """Whether the snapshot has the files as the latest scan has found them."""
         scan = self.snapshot.scan if self.snapshot is not None else None
         return scan is not None and scan.fingerprint == self.latest.fingerprint and not scan.mapped | self.latest.mapped
 
-    async def save_paused(self) -> None:
+    async def save_paused(self, mappings: Mappings) -> None:
         """Bring the copy or else the snapshot up to date, while the pods are paused."""
         if self.copy is not None:
-            await self.update_copy()
+            await self.update_copy(mappings)
         elif not self._is_saved():
             self.has_changed = True
             with self._blamed():
                 await self._save(self.volume.files)
 
-    async def update_copy(self) -> None:
+    async def update_copy(self, mappings: Mappings) -> None:
         """Bring the copy up to date. Raises NoCopyError, after which the volume has no copy."""
         with self._blamed(), self._giving_up_copy():
             if self.copy is not None:
-                await self.copy.update(self.volume.files.directory)
+                await self.copy.update(self.volume.files.directory, mappings)
 
     async def save_copy(self) -> None:
         """Have restic read the copy, if there is one, at the volume's path. Raises NoCopyError as `update_copy`."""
@@ -292,11 +310,12 @@ class _Reading:
     """One attempt to read volumes at one moment. `stack` removes their copies."""
 
     def __init__(
-        self, parts: Sequence[_Part], freezing: Freezing, scratch: Scratch, stack: contextlib.AsyncExitStack
+        self, parts: Sequence[_Part], freezing: Freezing, scratch: Scratch, seat: Seat, stack: contextlib.AsyncExitStack
     ) -> None:
         self._parts = parts
         self._freezing = freezing
         self._scratch = scratch
+        self._seat = seat
         self._stack = stack
         self._response = parts[0].volume.response
         self._pausing = [hook for hook in parts[0].volume.request.hooks if hook.pause or hook.may_pause]
@@ -304,8 +323,10 @@ class _Reading:
     async def run(self) -> list[_Snapshot]:
         """Return a snapshot of each volume, and note in the first volume's response how they were read."""
         self._response.ClearField("pause_failure")
+        self._response.held_at = 0
+        mappings = await contents.find_mappings()
         for part in self._parts:
-            await part.begin()
+            await part.begin(mappings)
         if self._pausing and any(_is_recent(part.latest) for part in self._parts):
             # Reading a busy volume now would only upload files that are about to be replaced.
             await asyncio.sleep(_WATCH_TIME)
@@ -313,14 +334,40 @@ class _Reading:
             await self._copy(only_cheap=True)
         await self._save_running()
         is_exact = not await self._rescan() and all(part.copy is None for part in self._parts)
-        if self._pausing and not is_exact:
-            is_exact = await self._read_paused()
+        # These stay good if the volumes change while they wait for other backups, and no pause catches up with that.
+        exact = self._snapshots(is_exact=True) if is_exact else []
+        if not (is_exact and await self._stays_idle()) and self._pausing and await self._read_paused():
+            exact = self._snapshots(is_exact=True)
+        self._seat.leave()
+        is_exact = bool(exact)
         self._response.consistent, self._response.changed = is_exact, not is_exact
+        return exact or self._snapshots(is_exact=False)
+
+    def _snapshots(self, *, is_exact: bool) -> list[_Snapshot]:
+        """Return the latest snapshot of each volume."""
         return [part.check_complete(is_exact=is_exact) for part in self._parts]
+
+    async def _stays_idle(self) -> bool:
+        """Attend the meeting without a pause, and return whether the volumes have not changed until its end."""
+        seat, held_at = self._seat, 0
+        while not seat.has_left:
+            await seat.meet(Stage.GATHERED)
+            if await self._rescan():
+                return False
+            await seat.meet(Stage.READY)
+            held_at = await seat.meet(Stage.HELD)
+            await seat.meet(Stage.THAWED)
+            if await self._rescan():
+                await seat.end_round(again=bool(self._pausing))
+                return False
+            await seat.end_round(again=not held_at)
+        self._response.held_at = held_at
+        return True
 
     async def _rescan(self) -> bool:
         """Scan all volumes again, and return whether any has changed since its latest scan."""
-        changed = [part for part in self._parts if await part.rescan()]
+        mappings = await contents.find_mappings()
+        changed = [part for part in self._parts if await part.rescan(mappings)]
         for part in changed:
             part.has_changed = True
         return bool(changed)
@@ -329,7 +376,8 @@ class _Reading:
         """Have restic read the volumes that have neither a copy nor a snapshot."""
         for part in self._parts:
             if part.copy is None and part.snapshot is None:
-                await part.save_running()
+                async with self._seat.uploads:
+                    await part.save_running()
 
     async def _copy(self, *, only_cheap: bool) -> bool:
         """Copy the volumes that have changed, where that is possible. Return whether there is a new copy."""
@@ -339,26 +387,33 @@ class _Reading:
                 try:
                     copying = self._scratch.copy_of(part.volume.files.path, part.latest)
                     part.copy = await self._stack.enter_async_context(copying)
-                    await part.update_copy()
+                    await part.update_copy(await contents.find_mappings())
                 except NoCopyError as error:
                     part.no_copy = str(error)
         return any(part.copy is not None for part in due)
 
     async def _read_paused(self) -> bool:
-        """Pause the pods, at most twice, and return whether the snapshots are consistent.
+        """Pause the pods, again if that may help, and return whether the snapshots are consistent.
 
         Raises:
             PauseError: if the pause fails and the pods' annotations demand it.
         """
         await self._copy(only_cheap=True)
-        for is_last in (False, True):
+        is_short = strictest_of(self._pausing).timeout <= MAX_AUTOMATIC_PAUSE
+        for tries_left in reversed(range(_MAX_SHORT_PAUSES if is_short else _MAX_LONG_PAUSES)):
             try:
-                return await self._pause_once()
+                return await self._pause_and_save()
             except (PauseError, NoCopyError) as error:
                 failure = error
-            # A second pause is worth its cost only if it reads the volumes in another way.
-            if is_last or not (await self._copy(only_cheap=False) or isinstance(failure, NoCopyError)):
+            # A short pause may have met a busy second. Otherwise another is worth its cost only in another way.
+            may_pass = is_short and all(part.copy is not None for part in self._parts if part.has_changed)
+            if not tries_left or not (
+                await self._copy(only_cheap=False) or may_pass or isinstance(failure, NoCopyError)
+            ):
                 break
+            await self._seat.end_round(again=True)
+            await asyncio.sleep(_REST_TIME)
+        self._seat.leave()
         reasons = [f"claim {part.volume.request.claim}: {part.no_copy}" for part in self._parts if part.no_copy]
         text = "; ".join([*([str(failure)] if isinstance(failure, PauseError) else []), *reasons])
         if all(hook.pause for hook in self._pausing):
@@ -371,26 +426,72 @@ class _Reading:
         await self._rescan()
         return False
 
-    async def _pause_once(self) -> bool:
-        """Read the volumes' last changes during one pause, and return whether nothing wrote meanwhile."""
-        await self._catch_up()
-        await self._save_running()
-        pause = Pause()
-        try:
-            async with self._freezing.paused(self._pausing, pause):
-                for part in self._parts:
-                    await part.prepare_paused(pause.frozen)
-                for part in self._parts:
-                    await part.save_paused()
-                is_exact = not [part for part in self._parts if await part.rescan(pause.frozen)]
-        finally:
-            self._response.paused = max(self._response.paused, pause.seconds)
-            claims = ", ".join(part.volume.request.claim for part in self._parts)
-            log.info("the pods that write to %s were paused for %.1f s", claims, pause.seconds)
+    async def _pause_and_save(self) -> bool:
+        """Pause the pods in each round of the meeting, save the copies, and return whether they are consistent."""
+        while True:
+            is_exact, held_at = await self._pause_once()
+            # A long pause is not repeated for the sake of other claims.
+            may_repeat = is_exact and self._response.paused <= MAX_AUTOMATIC_PAUSE
+            if not may_repeat or not await self._seat.end_round(again=not held_at):
+                break
+            await asyncio.sleep(_REST_TIME)
+            await self._copy(only_cheap=True)
+        self._seat.leave()
         for part in self._parts:
-            await part.save_copy()
+            async with self._seat.uploads:
+                await part.save_copy()
+        self._response.held_at = held_at if is_exact else 0
         self._response.pause_failure = "" if is_exact else _OTHER_WRITER
         return is_exact
+
+    async def _pause_once(self) -> tuple[bool, int]:
+        """Read the volumes' last changes during one pause.
+
+        Return whether nothing wrote meanwhile, and the point at which the other backups were met.
+        """
+        if await self._seat.meet(Stage.GATHERED):
+            # The wait may have been long.
+            await self._rescan()
+            await self._copy(only_cheap=True)
+        await self._catch_up()
+        await self._save_running()
+        async with self._freezing.prepared(self._pausing) as pause:
+            mappings = await contents.find_mappings(pause.containers)
+            await self._seat.meet(Stage.READY)
+            try:
+                is_exact, held_at = await self._read_frozen(pause, mappings)
+            finally:
+                self._response.paused = max(self._response.paused, pause.seconds)
+                claims = ", ".join(part.volume.request.claim for part in self._parts)
+                log.info("the pods that write to %s were paused for %.1f s", claims, pause.seconds)
+        await self._seat.meet(Stage.THAWED)
+        return not await self._has_missed_mappings(pause, mappings) and is_exact, held_at
+
+    async def _read_frozen(self, pause: Pause, mappings: Mappings) -> tuple[bool, int]:
+        """Do the work of `_pause_once` for which the pods are frozen."""
+        now = asyncio.get_running_loop().time
+        hold_until = now() + _HOLD_SHARE * min(strictest_of(self._pausing).timeout, MAX_AUTOMATIC_PAUSE)
+        async with self._freezing.paused(pause):
+            for part in self._parts:
+                await part.prepare_paused(mappings)
+            holding = spawn(self._seat.hold(max(hold_until - now(), 0)), name="meeting of backups")
+            try:
+                for part in self._parts:
+                    await part.save_paused(mappings)
+                held_at = await holding
+            finally:
+                holding.cancel()
+            return not [part for part in self._parts if await part.rescan(mappings)], held_at
+
+    async def _has_missed_mappings(self, pause: Pause, before: Mappings) -> bool:
+        """Whether a process may have written during a pause through a mapping whose file the scans have not hashed."""
+        after = (await contents.find_mappings(pause.containers)).files
+        running = {*before.files, *after} if pause.is_interrupted else {key for key, runs in after.items() if runs}
+        for part in self._parts:
+            # This notes for the next backup that the volume has mapped files.
+            await part.has_any(() if part.latest.mapped else after.keys() - before.files.keys())
+        missed = {key for key in running if not before.files.get(key)}
+        return bool([part for part in self._parts if await part.has_any(missed)])
 
     async def _catch_up(self) -> None:
         """Update the copies until a pass is quick, so that little is left for the pause, and that is in the cache.
@@ -400,10 +501,10 @@ class _Reading:
         """
         now, quickest = asyncio.get_running_loop().time, math.inf
         for _ in range(_MAX_PASSES):
-            began = now()
+            mappings, began = await contents.find_mappings(), now()
             for part in self._parts:
                 with contextlib.suppress(NoCopyError):
-                    await part.update_copy()
+                    await part.update_copy(mappings)
             if (quickest := min(quickest, now() - began)) <= _QUICK_PASS_TIME:
                 return
         if quickest > _HOPELESS_FACTOR * (strictest := strictest_of(self._pausing)).timeout:

@@ -11,7 +11,6 @@ import logging
 import os
 import secrets
 import threading
-import time
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
@@ -23,8 +22,8 @@ from kybern import atomic_file
 from kybern.api.helpers.replication import is_replicated
 from kybern.backups.errors import BackupError
 from kybern.tasks import spawn
-from node.backup import contents, processes
-from node.backup.contents import Contents, Tick
+from node.backup import contents
+from node.backup.contents import Contents, Mappings, Tick
 from node.backup.mirror import Mirror
 from node.disk.owner import Holder
 from node.disk.policy import Amount, Item, Kind
@@ -111,16 +110,15 @@ class Copy:
             self._use.reschedule(asyncio.get_running_loop().time())
         self._is_given_up = True
 
-    async def update(self, volume: int) -> None:
+    async def update(self, volume: int, mappings: Mappings) -> None:
         """Make the copy equal to the volume with this descriptor. Raises NoCopyError."""
-        since = time.time_ns() - contents.CLOCK_LAG_NS
+        mapped = {inode for inode, _ in mappings.files}
 
         def update(tick: Tick) -> None:
             """Run one pass. This blocks."""
-            mapped = {inode for inode, _ in processes.mapped_files()}
             with self._lock:
                 tick()
-                self._mirror.update(volume, tick, since_ns=since, mapped=mapped)
+                self._mirror.update(volume, tick, since_ns=mappings.since_ns, mapped=mapped)
 
         try:
             async with self.in_use():

@@ -88,6 +88,7 @@ class VolumeSteps:
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
             step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
             step.LIST_FILES: self._list_files, step.WRITE_FILE: self._write_file, step.FINGERPRINT: self._fingerprint,
+            step.MEET: self.reader.seats.answer,
         }  # fmt: skip
         self._trash_steps = trash = TrashSteps(keeper) if keeper else None
         if trash is not None:

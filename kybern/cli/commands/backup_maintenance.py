@@ -29,7 +29,7 @@ from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.syntax import names
 from kybern.api.types import Object, Secret, decode
 from kybern.backups import keys
-from kybern.backups.consistency import NOT_CONSISTENT
+from kybern.backups.consistency import NOT_CONSISTENT, NOT_ONE_MOMENT
 from kybern.backups.destination import CLUSTER, IMAGES, OWNER
 from kybern.cli.util.claims import TimeoutOption, run_requests, tell
 from kybern.cli.util.confirmation import YesOption, confirm
@@ -325,6 +325,7 @@ def _each_claim(
             *([] if newest.own else [f"from {newest.origin}"]),
             *_unknown(name, newest),
             *([NOT_CONSISTENT] if newest.consistent is False else ["has warnings"] if newest.warnings else []),
+            *([NOT_ONE_MOMENT] if newest.apart else []),
         ]
         facts = str(len(backups)), newest.short_id, _age(newest.time, now), format_size(newest.size), checked
         yield *_what(name, claim), *facts, "; ".join(notes)

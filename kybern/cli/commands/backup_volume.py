@@ -54,7 +54,7 @@ def run_backup(
 ) -> None:
     """Back claims up now, with the hooks of the pods that use them.
 
-    The other claims that such a pod writes to are backed up at the same moment.
+    The other claims of such a pod, and of the same Compose project, are backed up at the same moment.
 
     The destination is a setting: kybern config set volume_backup.destination=/mnt/backup
     """
@@ -180,7 +180,7 @@ def _table(backups: Sequence[Backup]) -> str:
     now = datetime.now(UTC)
     rows = [
         (printable(b.claim), b.short_id, f"{b.time:%Y-%m-%d %H:%M:%S}",
-         format_age(max((now - b.time).total_seconds(), 0)), format_size(b.size), consistency.word(b.consistent))
+         format_age(max((now - b.time).total_seconds(), 0)), format_size(b.size), consistency.word(b))
         for b in sorted(backups, key=lambda b: (b.claim, b.time))
     ]  # fmt: skip
     return render([("CLAIM", "BACKUP", "TIME (UTC)", "AGE", "SIZE", "CONSISTENT"), *rows])

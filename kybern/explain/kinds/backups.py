@@ -199,7 +199,7 @@ def findings(
 def _pause_off() -> Finding:
     """That the cluster's setting keeps backups from pausing pods."""
     cause = "Backups do not pause the pods that write, so the backup of a busy database may be damaged."
-    step = Next("Let backups pause such pods, for at most 10 s", consistency.SWITCH_ON)
+    step = Next("Let backups pause such pods, for at most 4 s", consistency.SWITCH_ON)
     return Finding(reasons.BACKUP_PAUSE_OFF, cause, step, CLUSTER, severity=Severity.WARNING)
 
 
@@ -213,7 +213,7 @@ def _inconsistent(claim: AnyObject, now: datetime, *, is_on: bool = False) -> Fi
     cause = f"The claim's last backup, {age} old, is {sentence(said or consistency.NOT_CONSISTENT, 600)}."
     step = Next("Remove the cause, and back the claim up again", _command(claim.namespace, "run", claim.name))
     if last.pause_was_off and not is_on:
-        step = Next("Let backups pause the pods that write, for at most 10 s", consistency.SWITCH_ON)
+        step = Next("Let backups pause the pods that write, for at most 4 s", consistency.SWITCH_ON)
     about = ref(claim, "PersistentVolumeClaim")
     return Finding(reasons.BACKUP_NOT_CONSISTENT, cause, step, about, severity=Severity.WARNING)
 

@@ -34,6 +34,7 @@ _TIMEOUTS = {
     **dict.fromkeys((Step.FIND, Step.INSPECT, Step.REPOSITORIES, Step.LIST_FILES, Step.WRITE_FILE), _SHORT_TIMEOUT),
     **dict.fromkeys((Step.SNAPSHOTS, Step.INIT, Step.FIND_KEY), _RESTIC_TIMEOUT),
     Step.FINGERPRINT: _SHORT_TIMEOUT,
+    Step.MEET: _SHORT_TIMEOUT,
     Step.FORECAST: 600.0,
 }
 # A busy node must not lose an hour's work to one late ping.

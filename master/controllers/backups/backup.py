@@ -1,4 +1,4 @@
-"""Backs up the claims that a pod writes to, and checks that the backups would outlive their node.
+"""Backs up the claims of a pod or a Compose project, and checks that the backups would outlive their node.
 
 Writes the claims' annotations.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import secrets
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -44,9 +45,12 @@ from kybern.config.models import VolumeBackup
 from kybern.config.rules.volume_backup import is_directory
 from kybern.key import Key
 from kybern.pb.v1 import node_agent_pb2 as pb
-from master.controllers.backups import planning
+from kybern.tasks import spawn, stop
+from master.controllers.backups import moments, planning
 from master.controllers.backups.agents import AskNode, ask_node
-from master.controllers.backups.hooks import hooks_of, warnings_of, would_pause, written_together
+from master.controllers.backups.hooks import hooks_of, warnings_of, would_pause
+from master.controllers.backups.meeting import Meeting
+from master.controllers.backups.moments import Moment, Party
 from master.controllers.backups.repository import Destinations, OwnDestination
 from master.controllers.backups.state import ClusterCaches
 from master.controllers.backups.turns import NodeTurns
@@ -104,18 +108,17 @@ class VolumeRepository:
             await ask_node(self.nodes, node, request)
 
 
-@dataclass(frozen=True, slots=True)
-class _Reading:
-    """What a node has read at one moment: its response for each claim, and what those backups have in common."""
+@dataclass(slots=True)
+class _Run:
+    """The backups of one moment, while they are made."""
 
-    node: Node
+    destination: OwnDestination
+    repository: Repository
+    listing: Listing
     began: datetime
-    responses: Sequence[tuple[Item, pb.VolumeResponse]]
-    consistent: bool | None
-    warnings: Sequence[str]
-    moment: str
-    pause_was_off: bool
-    paused: float
+    moment: Moment
+    meeting: Meeting
+    stopped: bool
 
 
 class Backups:
@@ -182,17 +185,21 @@ class Backups:
             raise BackupError(f"no pod has used claim {claim.name} yet, so it has no data")
         return directory, node
 
-    async def run(self, claim: Item, *, init: bool = False, stopped: bool = False) -> LastBackup:
-        """Back a claim up, together with the other claims that its pods write to, and record the outcome on each.
+    async def run(
+        self, claim: Item, *, init: bool = False, stopped: bool = False, along: Sequence[str] = ()
+    ) -> LastBackup:
+        """Back a claim up, with those of its pods, its project and `along`, and record the outcome on each.
 
         Only a failure of the claim itself is raised.
 
         `stopped` means that the claim's pods are stopped for a move, so the backup must be exact.
         """
         try:
-            # Pods that are stopped do not wait for a turn.
-            async with contextlib.nullcontext() if stopped else self._turns.take(self.source(claim)[1].name):
-                outcome = await self._back_up(claim, init=init, stopped=stopped)
+            async with contextlib.AsyncExitStack() as turns:
+                # Pods that are stopped do not wait for a turn.
+                for node in () if stopped else sorted({party.node.name for party in self._plan(claim, along).parties}):
+                    await turns.enter_async_context(self._turns.take(node))
+                outcome = await self._back_up(claim, along, init=init, stopped=stopped)
         except BackupError as error:
             if self.settings.destination:
                 await self.record_failure(claim, error)
@@ -205,8 +212,7 @@ class Backups:
     async def _record_success(self, claim: Item, outcome: LastBackup) -> None:
         """Record a completed backup in the claim's annotation and in an event."""
         await self._record(claim, outcome)
-        pause = f"; its pods were paused for {outcome.paused:.1f} s" if outcome.paused else ""
-        message = f"Backup {outcome.id[:8]} is in {outcome.destination}{pause}"
+        message = f"Backup {outcome.id[:8]} is in {outcome.destination}{outcome.pause_note}"
         self.controller.events.record(claim, "BackupSucceeded", message)
 
     async def record_start(self, claim: Item, request: str = "") -> None:
@@ -253,101 +259,120 @@ class Backups:
                 kept = {"attempted": last.attempted, "error": last.error, "destination": last.destination}
                 await self._record(claim, msgspec.structs.replace(outcome, **kept))
 
-    async def _back_up(self, claim: Item, *, init: bool, stopped: bool) -> LastBackup:
-        """Have the claim's node take snapshots, check and commit them as backups, and apply retention."""
+    async def _back_up(self, claim: Item, along: Sequence[str], *, init: bool, stopped: bool) -> LastBackup:
+        """Have the nodes take snapshots, check and commit them as backups, and apply retention."""
         began, settings, uids = self.controller.clock.now(), self.settings, self.uids_in(claim.namespace)
         destination = await self.destinations.open()
         repository = destination.repository(claim.namespace)
         _, node = self.source(claim)
-        # A wrong annotation is refused before anything is written.
-        self._hooks([] if stopped else self._pods([claim], node), [claim])
         listing = await self._prepare(destination, repository, claim, node, init=init)
         # Retention also runs before the backup, because a backup to a full destination would fail first.
         with contextlib.suppress(BackupError):
             if retention.expired(listing.backups, retention.policy_of(settings), uids):
                 listing = await destination.tidy(repository, listing, settings, uids)
+        # Pods may have come and gone during the wait for the turns.
+        alone = Moment("", [claim.name], [Party(self.source(claim)[1], [claim], [self._request(claim)])])
+        moment = alone if stopped else self._plan(claim, along)
+        run = _Run(destination, repository, listing, began, moment, Meeting(p.name for p in moment.parties), stopped)
         try:
-            reading = await self._read(destination, repository, claim, began, stopped=stopped)
+            outcome = await self._read_and_commit(run)
         except NoSpaceError as error:
             # The failed backup's data is pruned, or it would leave no room for the other namespaces either.
             with contextlib.suppress(BackupError):
                 await destination.check_owner()
                 await repository.remove(listing.leftovers)
             raise NoSpaceError(f"{error}; keep fewer backups, or make room with `kybern backup remove`") from error
-        (outcome, *others), listing = await self._commit(destination, repository, listing, reading)
-        for (other, _), done in zip(reading.responses[1:], others, strict=True):
-            with _unless_refused(other):
-                await self._record_success(other, done)
         try:
-            await destination.tidy(repository, listing, settings, uids)
+            await destination.tidy(repository, run.listing, settings, uids)
         except BackupError as error:
             warnings = (*outcome.warnings, f"old backups were not removed: {error}")
             return msgspec.structs.replace(outcome, warnings=warnings)
         return outcome
 
-    async def _read(
-        self, destination: OwnDestination, repository: Repository, claim: Item, began: datetime, *, stopped: bool
-    ) -> _Reading:
-        """Have a node take snapshots of a claim and of the claims that go with it. Records the others' failures."""
-        _, node = self.source(claim)
-        others, failures = ([], []) if stopped else self._others(claim, node)
-        pods = [] if stopped else self._pods([claim, *others], node)
-        hooks, first = self._hooks(pods, [claim, *others]), self._request(claim)
-        response = await VolumeRepository(destination, repository, self.ask).ask(
-            node, Step.BACK_UP, directory=first.directory, claim=first.claim, tags=first.tags, hooks=hooks,
-            others=[self._request(other) for other in others],
-            read_all=stopped or not destination.tended(repository).sound,
-        )  # fmt: skip
-        if response.changed and stopped:
-            raise BackupError("files in the volume still change although no pod has its claim")
-        responses = [(claim, response)]
-        # Legacy (0.3.0): its agents read only the first claim, so the others get their own turns.
-        for other, answer in zip(others, response.others, strict=False):
-            if answer.missing:
-                failures.append((other, f"on node {node.name}: {answer.missing}"))
-            else:
-                responses.append((other, answer))
-        consistent = response.consistent if response.HasField("consistent") else None
-        names = [member.name for member, _ in responses]
-        is_off = consistent is False and not self._may_pause and would_pause(pods, names)
-        warnings = warnings_of(response, hooks, pause_is_off=is_off)
-        for other, failure in failures:
-            warnings.append(f"claim {other.name}, which its pod also writes to, was not backed up with it")
-            with _unless_refused(other):
-                await self.record_failure(other, BackupError(failure))
-        moment = secrets.token_hex(8) if len(responses) > 1 else ""
-        return _Reading(node, began, responses, consistent, warnings, moment, is_off, round(response.paused, 2))
+    async def _read_and_commit(self, run: _Run) -> LastBackup:
+        """Back all parties up side by side. Return the first claim's outcome, and record those of the others.
 
-    async def _commit(
-        self, destination: OwnDestination, repository: Repository, listing: Listing, reading: _Reading
-    ) -> tuple[list[LastBackup], Listing]:
-        """Turn the snapshots into backups. Return the outcome for each claim, and the updated listing."""
-        outcomes, node = [], reading.node
+        If the first claim fails, the others are called off. Its retries would push their older backups out.
+        """
+        parties, outcomes = run.moment.parties, dict[str, LastBackup]()
+        reads = {p: spawn(self._read(run, p), name="backup", expected=(Exception,)) for p in parties}
+        over = spawn(run.meeting.over.wait(), name="end of a meeting of backups")
+        try:
+            await asyncio.wait([reads[parties[0]], over], return_when=asyncio.FIRST_COMPLETED)
+            if reads[parties[0]].done():
+                reads[parties[0]].result()
+            await over
+            # The marks of the others do not wait for a party that the meeting has given up.
+            for party in sorted(parties, key=lambda party: not reads[party].done()):
+                try:
+                    await reads[party]
+                    outcomes |= await self._commit(run, party)
+                except BackupError as error:
+                    if party is parties[0]:
+                        raise
+                    # The party's other claims may be sound, and get their own turns.
+                    run.moment.failures.append((party.claims[0], str(error)))
+        finally:
+            await stop(over, *reads.values(), expected=(Exception,))
+        for claim, failure in run.moment.failures:
+            with _unless_refused(claim):
+                await self.record_failure(claim, BackupError(failure))
+        return outcomes[parties[0].name]
+
+    async def _read(self, run: _Run, party: Party) -> None:
+        """Have a node take snapshots of a party's claims, in step with the other parties."""
+        first, *others = party.requests
+        meeting = run.moment.id if len(run.moment.parties) > 1 else ""
+
+        async def exchange(answer: pb.MeetingPoint) -> pb.MeetingPoint:
+            """Run the step MEET."""
+            request = pb.VolumeRequest(step=Step.MEET, meeting=meeting, directory=first.directory, point=answer)
+            return (await ask_node(self.ask, party.node, request)).point
+
+        async with run.meeting.attending(party.name, exchange if meeting else None):
+            party.response = await VolumeRepository(run.destination, run.repository, self.ask).ask(
+                party.node, Step.BACK_UP, directory=first.directory, claim=first.claim, tags=first.tags,
+                hooks=party.hooks, others=others, meeting=meeting,
+                read_all=run.stopped or not run.destination.tended(run.repository).sound,
+            )  # fmt: skip
+        if party.response.changed and run.stopped:
+            raise BackupError("files in the volume still change although no pod has its claim")
+        run.moment.failures += [(c, f"on node {party.node.name}: {a.missing}") for c, a in party.answers() if a.missing]
+
+    async def _commit(self, run: _Run, party: Party) -> dict[str, LastBackup]:
+        """Turn a party's snapshots into backups. Return the outcomes, and record all but that of the first claim."""
+        outcomes, node, saved, moment = {}, party.node, party.saved(), run.moment
+        first = saved[0][1]
+        consistent = first.consistent if first.HasField("consistent") else None
+        is_off = consistent is False and not self._may_pause and would_pause(party.pods, [c.name for c, _ in saved])
+        common = warnings_of(first, party.hooks, pause_is_off=is_off) + moment.warnings_of(party, run.meeting.absences)
         # All snapshots are checked first, so that a failure is unlikely to leave only some of them marked.
-        shared = [await self._is_shared(repository, node, answer.backups[0].id) for _, answer in reading.responses]
-        for claim, response in reading.responses:
-            snapshot, warnings = response.backups[0], [*reading.warnings, *response.warnings]
+        shared = [await self._is_shared(run.repository, node, answer.backups[0].id) for _, answer in saved]
+        for claim, response in saved:
+            snapshot, warnings = response.backups[0], [*common, *response.warnings]
             if response.same_disk:
                 warnings.append(
                     f"the backup is on the same disk as the volume on node {node.name}, and is lost with it"
                 )
             elif not all(shared):
                 warnings.append(f"no other node is ready to confirm that the backup outlives node {node.name}")
-            together = tuple(other.name for other, _ in reading.responses if other is not claim)
             notes = msgspec.structs.replace(
-                _notes(claim, warnings), consistent=reading.consistent, together=together, moment=reading.moment
-            )
-            backup, listing = await destination.commit(
-                repository, listing, snapshot.id, reading.began, tags=snapshot.tags, host=claim.name,
+                _notes(claim, warnings), consistent=consistent, moment=moment.id, apart=moment.apart_from(party),
+                together=tuple(name for name in moment.saved() if name != claim.name),
+            )  # fmt: skip
+            backup, run.listing = await run.destination.commit(
+                run.repository, run.listing, snapshot.id, run.began, tags=snapshot.tags, host=claim.name,
                 path=snapshot.path, warnings=warnings, notes=notes,
             )  # fmt: skip
             # A mark's time has whole seconds only.
-            outcome = msgspec.structs.replace(
-                _outcome_of(backup, destination.location), attempted=reading.began, succeeded=reading.began,
-                pause_was_off=reading.pause_was_off, paused=reading.paused,
+            outcomes[claim.name] = msgspec.structs.replace(
+                _outcome_of(backup, run.destination.location), attempted=run.began, succeeded=run.began,
+                pause_was_off=is_off, paused=math.ceil(first.paused * 100) / 100,
             )  # fmt: skip
-            outcomes.append(outcome)
-        return outcomes, listing
+        for claim, _ in saved[1:] if party is moment.parties[0] else saved:
+            with _unless_refused(claim):
+                await self._record_success(claim, outcomes[claim.name])
+        return outcomes
 
     def _request(self, claim: Item) -> pb.VolumeRequest:
         """Return the fields of the step BACK_UP that describe one claim."""
@@ -362,33 +387,40 @@ class Backups:
         ]
         return pb.VolumeRequest(directory=message_of(self.directory(claim)), claim=claim.name, tags=tags)
 
-    def _others(self, claim: Item, node: Node) -> tuple[list[Item], list[tuple[Item, str]]]:
-        """Return the claims that are read at one moment with a claim, and those that should be, each with its error."""
-        here = {
+    def _plan(self, claim: Item, along: Sequence[str]) -> Moment:
+        """Return the claims that are read at one moment with a claim. Fail if that claim itself cannot be read."""
+        claims = {
             other.name: other
             for other in self.caches.claims_in(claim.namespace)
-            if not schedule.is_left_out(other) and self._has_data_on(other, node)
-        }
-        names = written_together(claim.name, self._pods([claim, *here.values()], node), here.__contains__)
-        others: list[Item] = []
-        failures: list[tuple[Item, str]] = []
-        for other in (here[name] for name in names[: MAX_GROUP - 1]):
+            if (other.name in along or not schedule.is_left_out(other)) and self._has_data(other)
+        } | {claim.name: claim}
+        pods = {pod.uid: pod for one in claims.values() for pod in self.caches.pods_of(one.key) if pod.spec.node_name}
+        names = moments.of_one_moment([claim.name, *along], claims.values(), pods.values())
+        moment, nodes = Moment(secrets.token_hex(8) if len(names) > 1 else "", names), {}
+        for member in (claims[name] for name in names[:MAX_GROUP]):
+            node = None
             try:
-                # The wrong annotation of another claim's pod must not keep this claim from being backed up.
-                self._hooks(self._pods([other], node), [other])
+                _, node = self.source(member)
+                self._hooks(self._pods([member], node), [member])
+                nodes[member.name] = node
             except BackupError as error:
-                failures.append((other, str(error)))
-            else:
-                others.append(other)
-        return others, failures
+                if member is claim:
+                    raise
+                # A claim whose node is away stays due, and waits for the node.
+                moment.failures += [(member, str(error))] if node is not None else []
+        for part in moments.split({name: node.name for name, node in nodes.items()}, pods.values()):
+            members, node = [claims[name] for name in part], nodes[part[0]]
+            users, requests = self._pods(members, node), [self._request(member) for member in members]
+            moment.parties.append(Party(node, members, requests, users, self._hooks(users, members)))
+        return moment
 
-    def _has_data_on(self, claim: Item, node: Node) -> bool:
-        """Whether a claim has a directory on a node that a backup may read."""
+    def _has_data(self, claim: Item) -> bool:
+        """Whether a claim has a directory that a backup may read."""
         volume = self.caches.volume_of(claim)
         if volume is None or VOLUME_HOLD in volume.metadata.annotations:
             return False
         directory = planning.directory_of(volume)
-        return directory is not None and directory.node == node.name and bool(directory.identity)
+        return directory is not None and bool(directory.identity)
 
     def _pods(self, claims: Sequence[Item], node: Node) -> list[Pod]:
         """Return the pods on a node that use any of these claims."""
@@ -461,8 +493,9 @@ def _unless_refused(claim: Item) -> Iterator[None]:
 def _outcome_of(backup: Backup, destination: str) -> LastBackup:
     """Return the record of a claim whose last attempt has made this backup."""
     return LastBackup(
-        backup.time, "", backup.time, backup.id, destination, backup.warnings, backup.consistent, backup.moment
-    )
+        backup.time, "", backup.time, backup.id, destination, backup.warnings, backup.consistent, backup.moment,
+        apart=backup.apart,
+    )  # fmt: skip
 
 
 def _notes(claim: Item, warnings: list[str]) -> Notes:

@@ -1,38 +1,31 @@
-"""Decides which claims, hooks and pauses go with a backup, and what its user is warned of. Pure."""
+"""Decides which hooks and pauses go with a backup, and what its user is warned of. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
 from kybern.api.helpers.backups import volume_transfers
 from kybern.api.types import Container, Pod
-from kybern.backups.consistency import NOT_CONSISTENT, SWITCH_ON
+from kybern.backups.consistency import MAX_AUTOMATIC_PAUSE, NOT_CONSISTENT, SWITCH_ON
 from kybern.backups.errors import BackupError
 from kybern.duration import parse_duration
 from kybern.pb.v1 import node_agent_pb2 as pb
 
 DEFAULT_HOOK_TIMEOUT = 60.0
 MAX_HOOK_TIMEOUT = 3600.0
-# The longest pause of a pod that has not asked for one, in seconds.
-MAX_AUTOMATIC_PAUSE = 10.0
 _HOOK_KEYS = (volume_transfers.PRE_HOOK, volume_transfers.POST_HOOK, volume_transfers.PAUSE)
 
 
-def written_together(claim: str, pods: Sequence[Pod], is_eligible: Callable[[str], bool]) -> list[str]:
-    """Return the other eligible claims that are read at one moment with a claim, because a pod may write to both.
+def written_by(pod: Pod) -> set[str]:
+    """Return the claims that a pod may write to."""
+    return {name for name, writers in _writers(pod).items() if writers}
 
-    The relation is transitive, since two pods that share a claim must both be paused for it.
-    """
-    of_pods = [{name for name, writers in _writers(pod).items() if writers} for pod in pods]
-    group, unvisited = {claim}, [claim]
-    while unvisited:
-        visited = unvisited.pop()
-        added = set(filter(is_eligible, {name for names in of_pods if visited in names for name in names} - group))
-        group |= added
-        unvisited += added
-    return sorted(group - {claim})
+
+def held_by(pod: Pod) -> set[str]:
+    """Return the claims whose backup may pause a pod or run its hooks. Hooks also run if it only reads."""
+    return set(_writers(pod)) if any(key in pod.metadata.annotations for key in _HOOK_KEYS[:2]) else written_by(pod)
 
 
 def uses(pod: Pod, claim: str) -> bool:

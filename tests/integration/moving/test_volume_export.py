@@ -259,7 +259,7 @@ async def test_the_pauses_of_a_backup_and_an_export_take_turns(tmp_path: Path) -
     freezing, hooks, order = steps_in(tmp_path).reader._freezing, [pb.BackupHook(timeout=60)], []
 
     async def pause(name: str) -> None:
-        async with freezing.paused(hooks, Pause()):
+        async with freezing.prepared(hooks):
             order.append(name)
             await asyncio.sleep(0.05)
             order.append(name)

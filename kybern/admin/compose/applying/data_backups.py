@@ -52,7 +52,7 @@ async def back_up(client: ProjectClient, claims: Sequence[str], timeout: float, 
         if result.phase != "Succeeded" or last is None or not last.id:
             raise BackupFailedError(name, result.message)
         noted[name] = last.id
-        report(f"volume {name} backed up: {last.id[:8]}")
+        report(f"volume {name} backed up: {last.id[:8]}{last.pause_note}")
         for text in result.warnings:
             report(warning(f"volume {name}: {text}"))
     return noted

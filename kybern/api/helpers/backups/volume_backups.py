@@ -62,11 +62,18 @@ class LastBackup(Record, frozen=True):
     pause_was_off: bool = False
     # For how many seconds pods were paused for it.
     paused: float = 0.0
+    # As in `Backup`.
+    apart: tuple[str, ...] = ()
+
+    @property
+    def pause_note(self) -> str:
+        """The pause in words that end a sentence about the backup; empty without one."""
+        return f"; its pods were paused for {max(self.paused, 0.1):.1f} s" if self.paused else ""
 
     @property
     def summary(self) -> str:
-        """Where the backup is, in words for the user."""
-        return f"backup {self.id[:8]} is in {self.destination}"
+        """Where the backup is and what it has cost, in words for the user."""
+        return f"backup {self.id[:8]} is in {self.destination}{self.pause_note}"
 
 
 class Unfinished(Record, frozen=True):
@@ -112,6 +119,8 @@ class Backup(Record, frozen=True):
     namespace_uid: str = ""
     # In a listing: it is of an earlier namespace, whose name another one has. Only administrators see such backups.
     earlier: bool = False
+    # The claims that should have been read at the same moment, and are not known to have been.
+    apart: tuple[str, ...] = ()
 
     @property
     def order(self) -> tuple[int, datetime, str]:

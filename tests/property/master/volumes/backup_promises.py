@@ -10,7 +10,7 @@ from tests.property.master.volumes.disks import LARGE
 from tests.property.master.volumes.ledger import HEAD, is_torn
 from tests.property.master.volumes.store import is_deleting
 
-_MAX_PAUSE = 10.0
+_MAX_PAUSE = 4.0
 
 
 class BackupPromises:

@@ -51,7 +51,7 @@ PLANTS = {
     ),
     "retention-removes-the-last-consistent-backup": Plant(
         "kybern.backups.retention:_not_retained",
-        "kept.update((consistent or unknown)[:1])", "pass", RETENTION, "last consistent backup removed",
+        "kept.update((consistent or unknown)[:1], whole[:1])", "pass", RETENTION, "last consistent backup removed",
     ),
     "shorter-retention-returns-with-the-store": Plant(
         "kybern.config.retention:Retention.in_force",

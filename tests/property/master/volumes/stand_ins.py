@@ -108,6 +108,7 @@ def in_place(seed, on_removal):
         "node.backup.steps._device": str,
         "node.backup.steps.SystemClock": LoopClock,
         "node.backup.trash_steps._Export._pack": programs.pack,
+        "node.backup.freezing.Freezing._find": lambda *_: system_call(),
         "node.backup.freezing.Freezing._freeze": programs.freeze,
         "node.backup.processes.mapped_files": lambda *_: {},
         "node.backup.reading.confined": _unconfined,

@@ -177,7 +177,7 @@ async def test_the_next_agent_removes_the_copy_that_a_crash_has_left(volume, tmp
     (volume / "rows").write_text("1")
     async with Scratch(tmp_path / "state", Disks(volume.parent)).copy_of(volume, contents.measure(volume)) as copy:
         with opened(volume) as descriptor:
-            await copy.update(descriptor)
+            await copy.update(descriptor, contents.Mappings(0, {}))
         assert len(leftovers(tmp_path)) == 2
         await Scratch(tmp_path / "state", None).recover()
         assert (leftovers(tmp_path), (volume / "rows").read_text()) == ([], "1")
@@ -207,4 +207,4 @@ async def test_a_copy_makes_room_for_a_restore_before_the_trash_does(volume, tmp
         await owner.make_room(volume.parent, 45)
         assert (len(entries_in(disk.root / FOLDER)), copy.path.exists()) == (1, False)
         with pytest.raises(NoCopyError, match="short of room"):
-            await copy.update(0)
+            await copy.update(0, contents.Mappings(0, {}))

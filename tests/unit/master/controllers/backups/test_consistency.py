@@ -87,7 +87,7 @@ async def test_a_claim_that_fails_or_wants_no_backups_does_not_keep_another_from
         del rig.disks[rig.node(LOG)][rig.path(LOG)]
         result = await rig.run("backup")
         assert (result.phase, [(b.claim, b.together) for b in stored(rig)]) == ("Succeeded", [(CLAIM, ())])
-        assert f"claim {LOG}, which its pod also writes to, was not backed up with it" in result.warnings
+        assert f"not of one moment with {LOG}: {LOG} was not backed up" in result.warnings
         assert "data is missing" in rig.last_backup(LOG).error
 
 

@@ -8,7 +8,7 @@ from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.types import Node, Pod
 from kybern.backups.errors import BackupError
 from kybern.pb.v1 import node_agent_pb2 as pb
-from master.controllers.backups import hooks, placement
+from master.controllers.backups import hooks, moments, placement
 from tests.unit.master.cluster import node
 from tests.unit.master.controllers.backups.rig import NOW
 
@@ -52,9 +52,9 @@ def writer(name, claims, annotations=None, read_only=()):
 @pytest.mark.parametrize(
     ("annotations", "pauses"),
     [
-        ({}, [("may", 10)]),
+        ({}, [("may", 4)]),
         ({volume_transfers.HOOK_TIMEOUT: "30s"}, [("may", 30)]),
-        ({volume_transfers.POST_HOOK: "true"}, [("may", 10)]),
+        ({volume_transfers.POST_HOOK: "true"}, [("may", 4)]),
         ({volume_transfers.PAUSE: "true"}, [("must", 60)]),
         ({volume_transfers.PAUSE: "false"}, []),
         ({volume_transfers.PRE_HOOK: "dump"}, []),
@@ -68,7 +68,8 @@ def test_annotations_take_precedence_over_the_automatic_pause(annotations, pause
 def test_claims_go_together_through_the_pods_that_may_write_to_them():
     pods = [writer("a", ["data", "log", "fonts"], read_only=["fonts"]), writer("b", ["log", "index", "cache"])]
     pods += [writer("c", ["cache", "other"]), writer("d", ["fonts", "more"])]
-    assert hooks.written_together("data", pods, lambda name: name != "cache") == ["index", "log"]
+    claims = dict.fromkeys(["data", "log", "index", "fonts", "other", "more"], "n1")
+    assert moments.split(claims, pods) == [["data", "index", "log"], ["fonts", "more"], ["other"]]
     assert not any(hook.may_pause for hook in hooks.hooks_of(pods[0], "fonts", automatic=True))
 
 

@@ -1,0 +1,114 @@
+"""Lets the backups of one moment wait for each other, on whichever nodes they run.
+
+The nodes decide where they wait and for how long (`node/backup/meeting.py`). Each point is passed only once, so all
+backups that have met there were waiting at the same instant. No clocks are compared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+
+from kybern.backups.errors import BackupError
+from kybern.pb.v1 import node_agent_pb2 as pb
+from kybern.tasks import spawn, stop
+from master.controllers.backups.agents import AgentTooOldError
+
+# Gives a backup the latest answer, and returns where it waits. Raises BackupError.
+Exchange = Callable[[pb.MeetingPoint], Awaitable[pb.MeetingPoint]]
+
+_RETRY_INTERVAL = 1.0
+
+
+class Meeting:
+    """The backups of one moment, each known by a name."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._present = set(names)
+        self._waiting: dict[str, tuple[pb.MeetingPoint, asyncio.Future[pb.MeetingPoint]]] = {}
+        self._passed = 0
+        self._awaited = set(self._present)
+        # Set once every backup has ended, apart from those that were given up as too slow or unreachable.
+        self.over = asyncio.Event()
+        # Why backups could not take part.
+        self.absences: dict[str, str] = {}
+
+    @contextlib.asynccontextmanager
+    async def attending(self, name: str, exchange: Exchange | None) -> AsyncIterator[None]:
+        """Keep a backup in step with the others, while the block runs it. One that is alone needs no `exchange`."""
+        relays = [spawn(self._relay(name, exchange), name="meeting of backups")] if exchange else []
+        try:
+            yield
+        finally:
+            await stop(*relays)
+            self._forget(name)
+
+    async def _relay(self, name: str, exchange: Exchange) -> None:
+        """Pass a backup's arrivals on. This goes on after it has left, because its step may be started again."""
+        answer = pb.MeetingPoint()
+        while True:
+            try:
+                arrival = await exchange(answer)
+            except AgentTooOldError:
+                # Legacy (0.4.0): its agents read their volumes without waiting for others.
+                self.absences[name] = "its agent is too old to wait for other claims"
+                self._leave(name)
+                return
+            except BackupError:
+                self._give_up(name, "its agent did not answer")
+                arrival = pb.MeetingPoint(left=True)
+            if arrival.left or name not in self._present:
+                self._leave(name)
+                answer = pb.MeetingPoint(left=True)
+                await asyncio.sleep(_RETRY_INTERVAL)
+            elif arrival.number > answer.number:
+                answer = await self._arrive(name, arrival)
+
+    async def _arrive(self, name: str, arrival: pb.MeetingPoint) -> pb.MeetingPoint:
+        """Wait until a backup may pass a point."""
+        if arrival.number <= self._passed:
+            return pb.MeetingPoint(number=arrival.number)
+        answer: asyncio.Future[pb.MeetingPoint] = asyncio.get_running_loop().create_future()
+        self._waiting[name] = arrival, answer
+        self._advance()
+        while not answer.done():
+            await asyncio.wait([answer], timeout=arrival.patience)
+            if answer.done():
+                break
+            if arrival.frozen:
+                # Those that are late may ask for another round.
+                self._pass(arrival.number)
+            else:
+                for late in sorted(self._present - self._waiting.keys()):
+                    self._give_up(late, f"it was not ready within {arrival.patience:g} s")
+        return answer.result()
+
+    def _advance(self) -> None:
+        """If all wait, let those at the earliest point pass. The others have skipped it."""
+        if self._waiting and self._present <= self._waiting.keys():
+            self._pass(min(arrival.number for arrival, _ in self._waiting.values()))
+
+    def _pass(self, number: int) -> None:
+        self._passed = max(self._passed, number)
+        there = {name: each for name, each in self._waiting.items() if each[0].number == number}
+        again = any(arrival.again for arrival, _ in there.values())
+        for name, (_, answer) in there.items():
+            del self._waiting[name]
+            answer.set_result(pb.MeetingPoint(number=number, met=True, again=again))
+
+    def _leave(self, name: str) -> None:
+        self._present.discard(name)
+        self._waiting.pop(name, None)
+        self._advance()
+
+    def _give_up(self, name: str, reason: str) -> None:
+        if name in self._present:
+            self.absences[name] = reason
+            self._forget(name)
+
+    def _forget(self, name: str) -> None:
+        self._leave(name)
+        self._awaited.discard(name)
+        if not self._awaited:
+            self.over.set()

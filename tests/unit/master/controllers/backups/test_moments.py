@@ -1,0 +1,152 @@
+"""The claims of a project are read at one moment, or marked. The nodes' seats are real, and their reading is not."""
+
+import asyncio
+import contextlib
+
+import msgspec
+import pytest
+
+from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.backups.volume_backups import SCHEDULE
+from kybern.api.kinds.apps import STATEFUL_SETS
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_IDENTITY
+from kybern.api.wellknown import LABEL_COMPOSE_PROJECT
+from kybern.backups import consistency, marks, retention
+from kybern.backups.errors import BackupError
+from kybern.backups.steps import UNKNOWN_STEP
+from kybern.clock import run_virtual
+from node.backup.meeting import Seats, Stage
+from tests.unit.master.cluster import NAMESPACE
+from tests.unit.master.controllers.backups.rig import Rig, Step
+
+A, B, C = CLAIMS = tuple(f"data-db-{number}" for number in range(3))
+
+
+class Project(Rig):
+    """Three pods on three nodes, each with a claim. `trouble` says what is wrong with the last."""
+
+    def __init__(self, trouble=""):
+        super().__init__()
+        self.trouble, self.seats = trouble, Seats()
+        # By claim, when each of its pauses began and ended.
+        self.pauses = {name: [] for name in CLAIMS}
+
+    @contextlib.asynccontextmanager
+    async def started(self, labelled=CLAIMS):
+        async with self.database():
+            await self.client.patch(STATEFUL_SETS, "db", {"spec": {"replicas": 3}}, NAMESPACE)
+            await self.until(lambda: len(self.ready()) == 3)
+            assert len(set(map(self.node, CLAIMS))) == 3
+            for name in CLAIMS:
+                self.disks[self.node(name)][self.path(name)] = ("first", "rows")
+                patch = {"metadata": {"annotations": {VOLUME_IDENTITY: "first"}}}
+                await self.client.patch(PERSISTENT_VOLUMES, self.volume(name)["metadata"]["name"], patch)
+                patch = {"metadata": {"labels": {LABEL_COMPOSE_PROJECT: "shop" if name in labelled else name}}}
+                await self.client.patch(PERSISTENT_VOLUME_CLAIMS, name, patch, NAMESPACE)
+            if self.trouble == "lost":
+                await self.lose(self.node(C))
+            yield self
+
+    async def step_on(self, name, request):
+        trouble = self.trouble if name == self.node(C) and request.step in (Step.MEET, Step.BACK_UP) else ""
+        if trouble == "silent":
+            await asyncio.sleep(60 if request.step == Step.MEET else 3000)
+            raise StatusError(502, Reason.INTERNAL, "its agent does not answer")
+        if request.step == Step.MEET:
+            await asyncio.sleep(0.05)
+            if trouble == "old":
+                raise BackupError(f"this node {UNKNOWN_STEP} 50")
+            return await self.seats.answer(request)
+        if trouble == "broken":
+            raise BackupError("its disk fails")
+        held_at = await self._read(request, trouble) if request.step == Step.BACK_UP and trouble != "old" else 0
+        response = await super().step_on(name, request)
+        response.held_at = held_at
+        return response
+
+    async def _read(self, request, trouble):
+        seat, pauses = self.seats.of(request), self.pauses[request.claim]
+        await asyncio.sleep(3000 if trouble == "slow" else 20 * CLAIMS.index(request.claim))
+        while True:
+            await seat.meet(Stage.READY)
+            await asyncio.sleep(30 if trouble == "late" or (trouble == "late once" and not pauses) else 0)
+            began = self.clock.monotonic()
+            held_at = await seat.hold(2)
+            pauses.append((began, self.clock.monotonic()))
+            if not await seat.end_round(again=not held_at):
+                return held_at
+
+    def backups(self):
+        return marks.sort_out([one for one, _ in self.repositories["/mnt/backup/default", ""].snapshots]).backups
+
+
+@pytest.mark.parametrize("trouble", ["", "late once"])
+def test_a_schedule_reads_a_project_once_and_at_one_moment(trouble):
+    async def story():
+        async with Project(trouble).started() as rig:
+            for name in CLAIMS:
+                await rig.annotate(SCHEDULE, "@every 10m", name)
+            await asyncio.sleep(900)
+            assert [(b.apart, len(b.together), b.warnings) for b in rig.backups()] == [((), 2, ())] * 3
+            starts, ends = zip(*(pauses[-1] for pauses in rig.pauses.values()), strict=True)
+            assert max(starts) <= min(ends)
+
+    run_virtual(story())
+
+
+@pytest.mark.parametrize(
+    ("trouble", "reason"),
+    [
+        ("old", "too old"),
+        ("late", "could not be paused at the same time"),
+        ("slow", "not ready within"),
+        ("silent", "did not answer"),
+        ("broken", "was not backed up"),
+        ("lost", "was not backed up"),
+    ],
+)
+def test_the_others_go_on_without_a_claim_in_trouble_and_are_marked(trouble, reason):
+    async def story():
+        async with Project(trouble).started() as rig:
+            await rig.submit("backup")
+            await asyncio.sleep(900)
+            backups = [backup for backup in rig.backups() if backup.claim != C]
+            assert [(consistency.word(backup), backup.apart) for backup in backups] == [("alone", (C,))] * 2
+            assert f"not of one moment with {C}" in next(consistency.restore_warnings(backups, backups))
+            assert all(end - start < consistency.MAX_AUTOMATIC_PAUSE for start, end in rig.pauses[A])
+            await asyncio.sleep(3000)
+            result = await rig.result()
+            assert (result.phase, reason in result.warnings[0]) == ("Succeeded", True)
+            is_saved = trouble in ("old", "late", "slow")
+            assert [backup.apart for backup in rig.backups() if backup.claim == C] == [(A, B)] * is_saved
+
+    run_virtual(story())
+
+
+def test_the_retries_of_a_broken_claim_push_out_no_backups_of_the_others():
+    async def story():
+        async with Project("broken").started() as rig:
+            assert ((await rig.run("backup", C)).phase, rig.backups()) == ("Failed", [])
+
+    run_virtual(story())
+
+
+@pytest.mark.parametrize(("group", "saved"), [((), [A, B]), ((C,), [A, B, C])])
+def test_another_project_takes_part_only_on_request(group, saved):
+    async def story():
+        async with Project().started(labelled=(A, B)) as rig:
+            await rig.run("backup", group=group)
+            assert [(backup.claim, backup.apart) for backup in rig.backups()] == [(name, ()) for name in saved]
+
+    run_virtual(story())
+
+
+def test_retention_spares_the_newest_backup_of_one_moment():
+    async def story():
+        async with Project().started() as rig:
+            await rig.run("backup")
+            return rig.backups()[0]
+
+    whole = run_virtual(story())
+    later = [msgspec.structs.replace(whole, id=str(n), sequence=n, apart=(B,), own=True) for n in (8, 9)]
+    assert retention.expired([whole, *later], {"last": 1}) == later[:1]

@@ -11,7 +11,7 @@ from kybern.api import errors, resources
 from kybern.api.helpers.backups.volume_files import FINGERPRINT, NOT_BUILT_IN, UNUSED
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_HOLD
 from kybern.api.syntax import names
-from kybern.api.types import Node, decode
+from kybern.api.types import Node, Pod, decode
 from kybern.client.interface import Client
 from kybern.formats import small_folders
 from kybern.pb.v1 import node_agent_pb2 as pb
@@ -107,7 +107,7 @@ async def locate(client: Client, namespace: str, name: str) -> tuple[Node, pb.Vo
         StatusError: when the claim has no such directory.
     """
     from master.controllers.backups.planning import directory_of  # noqa: PLC0415
-    from master.controllers.util.volumes import Item  # noqa: PLC0415
+    from master.controllers.util.volumes import Item, claims_of  # noqa: PLC0415
 
     claim = decode(await client.get(PERSISTENT_VOLUME_CLAIMS, name, namespace), Item)
     # An export of a namespace takes the first to mean that there is no data.
@@ -125,6 +125,10 @@ async def locate(client: Client, namespace: str, name: str) -> tuple[Node, pb.Vo
     if VOLUME_HOLD in volume.metadata.annotations:
         raise errors.bad_request(f"claim {name} is being restored, moved or imported")
     if not directory.identity:
+        # A restored store may not know of a use, until the node has reported it again.
+        pods = (decode(item, Pod) for item in (await client.list(resources.PODS, namespace)).items)
+        if any(pod.status.phase not in ("", "Pending") and claim.key in claims_of(pod) for pod in pods):
+            raise errors.bad_request(f"node {directory.node} has not reported the files of claim {name} yet; try again")
         raise unused
     node = decode(await client.get(resources.NODES, directory.node), Node)
     return node, pb.VolumeDirectory(path=directory.path, identity=directory.identity)

@@ -23,6 +23,11 @@ def stale_claims(state: State, workloads: Sequence[Document]) -> list[str]:
     return sorted(marked.intersection(user.claim for user in users_in(workloads, marked)))
 
 
+def _has_ready_pods(workload: Document) -> bool:
+    status = workload.get("status", {})
+    return bool(status.get("readyReplicas") or status.get("numberReady"))
+
+
 def _new_name(state: State, claims: Sequence[str]) -> str:
     return printable(state.claims[claims[0]]["metadata"]["annotations"].get(RENAMED_TO, ""))
 
@@ -36,8 +41,9 @@ def warning(state: State, claims: Sequence[str]) -> str:
 
 def notes(state: State, claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Note]:
     """What an apply says about stale claims. It stops unless the user does without this computer's data. Pure."""
-    # kubectl and older clients start a service and leave the mark. The advice would then delete the newest data.
-    running = [each for each in state.workloads if each["kind"] != "Job" and not is_stopped(each)]
+    # A service runs despite the mark under an older agent, or after a restore of the store. The advice would then
+    # delete the newest data.
+    running = [each for each in state.workloads if not is_stopped(each) and _has_ready_pods(each)]
     if not (claims := sorted(set(claims).difference(stale_claims(state, running)))):
         return []
     if not with_data:

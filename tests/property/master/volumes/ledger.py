@@ -136,6 +136,11 @@ class Ledger:
     def replace(self, claim_uid, rows):
         self._replaced[claim_uid] |= rows
 
+    def undelete(self, rows):
+        """These rows pass from a deleted claim to another, whose owner decides about them from now on."""
+        for claim_uid in self._deleted:
+            self.replace(claim_uid, rows)
+
     def go_back(self, claim_uid):
         """The owner has asked for other files in a claim whose node is lost. Its rows stay live on that node."""
         for seen in self._seen.values():

@@ -149,6 +149,7 @@ _LEAVING = {
     Leaver.update: 5, Leaver.move_out: 4, Leaver.move_in: 3, Leaver.start: 1, Leaver.scale_up: 1.5, Leaver.remove: 0.5,
     Leaver.copy: 2, Leaver.set_store_back: 0.5, Leaver.crash_agent: 0.5,
 }  # fmt: skip
+_RENAMES = {Leaver.rename: 4, Leaver.stage: 4, Leaver.update: 1, Leaver.set_store_back: 0.5, Leaver.crash_agent: 0.5}
 
 EVERYTHING = Mixture("everything", Actions, lambda _: Traits(disks_fill=True), _one_database(0.15), 10, _EVERYTHING)
 TRANSFERS = Mixture("transfers", Actions, lambda _: Traits(disks_fill=True), _one_database(0), 10, _TRANSFERS)
@@ -162,23 +163,13 @@ OVERFULL = Mixture(
     "overfull", Exporter, partial(_for_trash, claims_are_tight=True), _two_tenants, 5, {**_TRASH, Exporter.overfill: 12}
 )
 LEAVING = Mixture("leaving", Leaver, partial(_for_compose, has_daemon_sets=True), _global_project, 5, _LEAVING)
+RENAMES = Mixture("renames", Leaver, LEAVING.traits, _global_project, 3, _RENAMES)
 UPDATES = Mixture("updates", Shop, _for_compose, _moved_project, 5, {**_COMPOSE, Shop.undo_update: 12, Shop.down: 3})
 
 # The seeds take turns at these.
 TURNS = (
-    TRASH,
-    RETENTION,
-    COMPOSE,
-    EVERYTHING,
-    EXPORTS,
-    LEAVING,
-    APPLY,
-    TRANSFERS,
-    OVERFULL,
-    RETENTION,
-    TRASH,
-    REPLICAS,
-)
+    TRASH, RETENTION, COMPOSE, EVERYTHING, EXPORTS, LEAVING, APPLY, TRANSFERS, OVERFULL, RENAMES, TRASH, REPLICAS,
+)  # fmt: skip
 
 
 def of_seed(seed):

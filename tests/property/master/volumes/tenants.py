@@ -183,6 +183,8 @@ class Tenants(Actions):
             overwrite=claim is not None,
         )  # fmt: skip
         self._history.effects["undelete"] += outcome.has_succeeded
+        if outcome.has_succeeded and outcome.was_calm:
+            self._rig.ledger.undelete(rows)
         if is_gone and outcome.was_calm:
             self._check_undeleted(outcome, name, data, rows)
         await self.redeploy()

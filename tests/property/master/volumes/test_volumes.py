@@ -6,7 +6,13 @@ from tests.property.master.volumes import mixtures, plants, scenario
 from tests.seeds import tiered
 
 ROUND = len(mixtures.TURNS)
-FOUND = {"RETENTION": [1369, 9769], "TRASH": [2988, 4736, 6516, 6840], "APPLY": [5370, 5874]}
+FOUND = {
+    "RETENTION": [1369, 9769],
+    "TRASH": [2988, 4736, 6516, 6840],
+    "APPLY": [5370, 5874],
+    "EXPORTS": [196],
+    "LEAVING": [893],
+}
 
 
 @pytest.mark.parametrize("first", tiered(range(0, 8 * ROUND, ROUND // 2)))

@@ -76,6 +76,13 @@ def writers_of(documents: Sequence[_Document], claims: Collection[str]) -> list[
     return [each for each in documents if each["kind"] != "Pod" and (each["kind"], each["metadata"]["name"]) in names]
 
 
+def pod_spec_of(document: _Document) -> dict[str, Any]:
+    """The spec of a pod, or of a workload's pods."""
+    spec = document.get("spec") or {}
+    template = document if document["kind"] == "Pod" else spec.get("jobTemplate", {}).get("spec", spec).get("template")
+    return (template or {}).get("spec") or {}
+
+
 def claims_of(pod_spec: _Document) -> list[str]:
     """The claims that a pod names, whether or not a container mounts them."""
     sources = (volume.get("persistentVolumeClaim") for volume in pod_spec.get("volumes") or ())
@@ -117,8 +124,7 @@ def workload_of(pod: _Document) -> tuple[str, str] | None:
 
 def _mounts(document: _Document, known: Mapping[str, Collection[int]]) -> Iterator[User]:
     kind, metadata, spec = document["kind"], document["metadata"], document.get("spec") or {}
-    template = document if kind == "Pod" else spec.get("jobTemplate", {}).get("spec", spec).get("template") or {}
-    pod, pods = template.get("spec") or {}, pods_of(document)
+    pod, pods = pod_spec_of(document), pods_of(document)
     # By volume, each claim behind it, the number of its pods, and whether it is read-only.
     claims = {
         volume["name"]: [(source["claimName"], pods, bool(source.get("readOnly")))]

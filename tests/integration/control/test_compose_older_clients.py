@@ -6,6 +6,7 @@ from kybern.admin.compose.applying import moved_out
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.drafting.older_versions import extras_of
 from kybern.admin.compose.mounted import RULES
+from kybern.admin.compose.session import Session
 from kybern.admin.compose.verbs import moving_out
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.kinds.apps import STATEFUL_SETS
@@ -54,7 +55,8 @@ async def test_a_rename_keeps_the_owner_of_private_files(shop):
 async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):
     await shop.apply("volumes: [/data]")
     await Lifecycle(shop.client, shop).stop(Scope())
-    await moving_out._mark(shop.client, shop.claims().values(), shop)
+    async with Session(shop.client, shop, Scope().command("move-out")) as session:
+        await moving_out._mark(session, shop.claims().values())
     with pytest.raises(UserError, match="move-out"):
         await shop.apply("volumes: [/data]")
     await shop.client.api.patch(STATEFUL_SETS, "db", {"spec": {"replicas": 1}}, "shop")

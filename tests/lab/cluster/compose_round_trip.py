@@ -25,7 +25,7 @@ volumes: {named: }
 PLACES = "/folder /named /anonymous"
 # Stands in for the `docker` command, and kills its caller while that fills a volume.
 KILLER = """#!/bin/sh
-case "$*" in "cp - "*:/data) kill -9 $PPID; exit;; esac
+case "$*" in "cp - "*:/) kill -9 $PPID; exit;; esac
 exec DOCKER "$@"
 """
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
-import tarfile
 from collections.abc import Collection, Mapping, Sequence
 
 from typing_extensions import override
@@ -12,13 +10,11 @@ from typing_extensions import override
 from kybern.admin.compose.storage import local_docker
 from kybern.admin.compose.storage.local_docker import Container, DockerError, docker
 from kybern.admin.compose.storage.model import DockerVolume
+from kybern.admin.compose.storage.nested_archive import NestedArchive
 from kybern.admin.volumes.targets import Pipe
-from kybern.formats.tar import END_OF_ARCHIVE
 
 # Between the name of a volume and the time at which it was set aside.
 ASIDE = "-before-"
-# An archive begins with its top folder, whose headers fit in so many bytes.
-_HEAD_BYTES = 256 << 10
 # On the container through which a volume is filled, with the volume's name. It stays if the command is killed.
 _FILLS = "io.kybern.fills"
 
@@ -33,7 +29,7 @@ class NewVolume:
         self._name = name
         self._labels = labels
         self._undo, self._helpers = contextlib.ExitStack(), contextlib.ExitStack()
-        self._container, self._head = "", b""
+        self._container, self._archive = "", NestedArchive("data")
         self._copying: Pipe | None = None
 
     @override
@@ -51,25 +47,23 @@ class NewVolume:
         self._container = self._helpers.enter_context(
             local_docker.idle_container(f"--volume={self._name}:/data:nocopy", f"--label={_FILLS}={self._name}")
         )
-        self._copying, self._head = Pipe(["docker", "cp", "-", f"{self._container}:/data"]), b""
+        # Told to unpack in /data, Docker would refuse links that lead out of it, and pass over the top folder.
+        self._copying, self._archive = Pipe(["docker", "cp", "-", f"{self._container}:/"]), NestedArchive("data")
         self._helpers.callback(self._copying.close)
 
     def write(self, data: bytes) -> None:
         """Take the next bytes of the archive."""
-        self._head += data[: _HEAD_BYTES - len(self._head)]
         if self._copying is not None:
-            self._copying.write(data)
+            self._copying.write(self._archive.feed(data))
 
     def finish(self) -> Sequence[str]:
         """Keep the volume."""
         if self._copying is not None:
             self._copying.finish()
-        # Docker passes over the archive's top folder, whose owner and mode a database needs.
-        docker("cp", "-", f"{self._container}:/", stdin=_top_as("data", self._head))
         # While the container is there, the volume counts as unfinished.
         docker("rm", self._container)
         self._undo.pop_all()
-        return ()
+        return list(self._archive.warnings())
 
     def close(self) -> None:
         """Remove the helpers, and the volume unless it is finished."""
@@ -88,20 +82,6 @@ def discard(name: str, container: Container) -> None:
     docker("rm", "--", container.name.lstrip("/"))
     docker("volume", "rm", "--", name)
     local_docker.remove("image", container.image_id)
-
-
-def _top_as(name: str, head: bytes) -> bytes:
-    """An archive with only the top folder of the one that begins with `head`, under another name. Pure."""
-    try:
-        with tarfile.open(fileobj=io.BytesIO(head), mode="r|") as reader:
-            top = reader.next()
-    except tarfile.TarError:
-        top = None
-    if top is None or not top.isdir():
-        raise DockerError("the archive does not begin with its folder")
-    folder = tarfile.TarInfo(name)
-    folder.type, folder.mode, folder.uid, folder.gid, folder.mtime = top.type, top.mode, top.uid, top.gid, top.mtime
-    return folder.tobuf() + END_OF_ARCHIVE
 
 
 def rename(name: str, new_name: str) -> None:

@@ -111,6 +111,13 @@ def repository_digests(image: str) -> list[str]:
     return [name for name in names if not name.endswith(f"@{image_id}") or _is_in_registry(name)]
 
 
+def image_names(image: str) -> list[str]:
+    """An image's id and its names with digests; none if Docker lacks it."""
+    with contextlib.suppress(DockerError):
+        return docker("image", "inspect", f"--format={_DIGESTS}", "--", image).split()
+    return []
+
+
 def _is_in_registry(name: str) -> bool:
     try:
         docker("manifest", "inspect", "--", name)

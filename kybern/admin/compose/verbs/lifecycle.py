@@ -68,9 +68,7 @@ class Lifecycle:
     async def stop(self, scope: Scope, grace: int | None = None) -> None:
         """Stop services, each after those that depend on it. `grace` shortens their grace periods."""
         async with self._session(scope.command("stop")) as session:
-            state = await read_state(session.client)
-            recovered = await has_recovered(session.client, state)
-            await session.execute(plan_stop(state, scope.workloads(state), grace, has_recovered=recovered), state)
+            await stop_within(session, scope, grace)
 
     async def start(self, scope: Scope, *, wait: bool = False) -> None:
         """Start stopped services with their dependencies. A task that has ended runs again only if it is named."""
@@ -144,6 +142,13 @@ class Lifecycle:
         for name in (name for name in scope.names if naming.label(name) not in present):
             self._output.line(warning(f"{name} has no container; `kybern compose up -d {name}` creates it"))
         return scope.workloads(state)
+
+
+async def stop_within(session: Session, scope: Scope, grace: int | None = None) -> None:
+    """As `Lifecycle.stop`, for a command that has the lock."""
+    state = await read_state(session.client)
+    recovered = await has_recovered(session.client, state)
+    await session.execute(plan_stop(state, scope.workloads(state), grace, has_recovered=recovered), state)
 
 
 def _given(flags: Mapping[str, bool]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import tempfile
@@ -20,9 +21,9 @@ from kybern.admin.compose.project import Project
 from kybern.admin.compose.session import Session
 from kybern.admin.compose.storage import blockers, claim_names, docker_volumes, local_docker
 from kybern.admin.compose.storage.local_docker import Container
-from kybern.admin.compose.verbs import homes
+from kybern.admin.compose.verbs import homes, left_behind
 from kybern.admin.compose.verbs.homes import Homes, PathHome
-from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
+from kybern.admin.compose.verbs.lifecycle import Scope, stop_within
 from kybern.admin.reporting import warning
 from kybern.admin.volumes import exports, targets
 from kybern.api.errors import StatusError
@@ -38,6 +39,13 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     Raises:
         UserError, StatusError: when something is in the way, or a copy fails.
     """
+    # Without the lock, an apply could start the services between two copies.
+    async with Session(client, output, Command("move-out", ("--set-aside",), has_file=True)) as session:
+        await _move_out(session, project, output, set_aside=set_aside)
+
+
+async def _move_out(session: Session, project: Project, output: Output, *, set_aside: bool) -> None:
+    client = session.client
     state = await read_state(client)
     if not state.owned:
         raise UserError(f"there is no project {client.project} in namespace {client.namespace}")
@@ -48,12 +56,16 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     claims = dict.fromkeys([*(home.claim for home in plan.paths), *(home.claim for home in plan.volumes)])
     for claim in claims:
         await _check_export(client, claim)
-    await Lifecycle(client, output).stop(Scope())
+    # Only running pods tell which images they have.
+    plan.notes += await left_behind.images(client, project, state) if has_docker() else ()
+    await stop_within(session, Scope())
+    plan.notes += (*left_behind.folders(state), *await left_behind.writes(client, claims))
     now = f"{datetime.now(UTC):%Y%m%d-%H%M%S}"
 
     real = _real_paths(plan)
 
     async def copy(claim: str, target: targets.Target) -> None:
+        await session.lock.confirm()
         parts = exports.read(client.api, client.namespace, claim)
         for text in (await exports.receive(parts, target, partial(output.progress, claim))).warnings:
             output.line(warning(f"{claim}: {text}"))
@@ -69,11 +81,13 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
         for volume in plan.volumes:
             if volume.name in present:
                 output.progress(f"setting {volume.name} aside")
-                docker_volumes.rename(volume.name, aside := volume.name + docker_volumes.ASIDE + now)
+                aside = volume.name + docker_volumes.ASIDE + now
+                # The lock is renewed meanwhile.
+                await asyncio.to_thread(docker_volumes.rename, volume.name, aside)
                 output.line(f"Docker's volume {volume.name} is set aside as {aside}")
             await copy(volume.claim, docker_volumes.NewVolume(volume.name, volume.labels))
             output.line(f"copied {volume.claim} to Docker's volume {volume.name}")
-        await _mark(client, claims, output)
+        await _mark(session, claims)
         _hand_over(project, plan, output)
     for note in plan.notes:
         output.line(warning(f"{note}"))
@@ -85,10 +99,10 @@ async def move_out(client: ProjectClient, project: Project, output: Output, *, s
     output.line(f"`docker compose up` runs {client.project} here. The cluster keeps it stopped, with its data.")
 
 
-async def _mark(client: ProjectClient, claims: Iterable[str], output: Output) -> None:
-    marks = [Mark("Docker has its data", (CLAIM, c), "annotations", {MOVED_OUT: client.project}) for c in claims]
-    async with Session(client, output, Command("move-out", ("--set-aside",), has_file=True)) as session:
-        await session.execute(Plan(marks), await read_state(session.client))
+async def _mark(session: Session, claims: Iterable[str]) -> None:
+    mark = {MOVED_OUT: session.client.project}
+    marks = [Mark("Docker has its data", (CLAIM, claim), "annotations", mark) for claim in claims]
+    await session.execute(Plan(marks), await read_state(session.client))
 
 
 def _block(project: Project, every: Sequence[Container], unfinished: Mapping[str, Container], output: Output) -> None:

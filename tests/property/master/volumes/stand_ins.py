@@ -136,6 +136,7 @@ def in_place(seed, on_removal):
         "kybern.admin.compose.storage.local_docker.volume_names": lambda: {compose.DOCKER_VOLUME},
         "kybern.admin.compose.storage.local_docker.volume_sizes": dict,
         "kybern.admin.compose.storage.local_docker.archive": compose.docker_archive,
+        "kybern.admin.compose.storage.local_docker.image_names": lambda _: [],
     }
     with pytest.MonkeyPatch.context() as patch:
         for name, stand_in in stand_ins.items():

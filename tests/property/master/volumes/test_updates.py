@@ -8,6 +8,7 @@ import pytest
 
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.applying.claim_changes import Consent
+from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.service.pod_builder import ConvertOptions
@@ -311,9 +312,16 @@ async def move_out(story):
 
     async def command(api):
         client = ProjectClient(api, PROJECT, PROJECT)
+
+        async def receive(*_):
+            holder = (await read_journal(client))[0].holder
+            assert holder is not None, "the project is not locked during the copy"
+            return mock.Mock(warnings=[])
+
+        exports.receive = receive
         await moving_out.move_out(client, OLD.project(), TerminalOutput(all_notes=True), set_aside=True)
 
-    exports = mock.Mock(check=mock.AsyncMock(), receive=mock.AsyncMock(return_value=mock.Mock(warnings=[])))
+    exports = mock.Mock(check=mock.AsyncMock())
     volumes = mock.Mock(ASIDE="-before-", unfinished=lambda *_: {})
     with mock.patch.multiple(
         moving_out, exports=exports, docker_volumes=volumes, blockers=mock.Mock(), has_docker=lambda: True

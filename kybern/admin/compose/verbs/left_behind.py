@@ -1,0 +1,71 @@
+"""Names what `move-out` does not bring to Docker: images, per-node volumes, and the later writes of other pods."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.objects import ProjectClient, images_of
+from kybern.admin.compose.cluster.state import State
+from kybern.admin.compose.images import pinning
+from kybern.admin.compose.project import Project
+from kybern.admin.compose.storage import local_docker
+from kybern.api.errors import StatusError
+from kybern.backups import per_node_volumes
+from kybern.claims import gathering
+from kybern.claims.folders import folders_in
+from kybern.formatting import several
+from kybern.images import pull, references
+
+
+async def images(client: ProjectClient, project: Project, state: State) -> list[str]:
+    """The services for which Docker may run another image than the one that wrote the data. Raises StatusError."""
+    running, pushed = images_of(state.workloads), pinning.annotated_digests(state.workloads)
+    statuses = [s for pod in await client.labelled("Pod") for s in pod.get("status", {}).get("containerStatuses", ())]
+    lines = []
+    for service, definition in project.services.items():
+        label, name = naming.label(service), definition.get("image")
+        if label not in running or not name or definition.get("build"):
+            continue
+        used = {each["imageID"] for each in statuses if each["name"] == label and each.get("imageID")}
+        if is_pushed := running[label] in pushed:
+            used |= await _image_ids(client, running[label])
+        local = local_docker.image_names(name)
+        if (local or is_pushed) and _digests(local).isdisjoint(_digests(used)):
+            export = f"`kybern namespace export {client.namespace} FOLDER` saves that"
+            advice = export if is_pushed else f"pull {min(used, default=running[label])} first"
+            lines.append(
+                f"Docker's image {name} is not known to be the one that {service} ran in the cluster; {advice}"
+            )
+    return lines
+
+
+def _digests(names: Collection[str]) -> set[str]:
+    return {name.rpartition(":")[2] for name in names}
+
+
+async def _image_ids(client: ProjectClient, name: str) -> set[str]:
+    """The ids that Docker's two image stores give a pushed image."""
+    # Only administrators may read it.
+    with contextlib.suppress(StatusError):
+        if image := await pull.find(client.api, references.parse(name)):
+            return {digest for each in image.variants for digest in (each.digest, each.parsed().config.digest)}
+    return set()
+
+
+def folders(state: State) -> Iterator[str]:
+    """The per-node volumes. Pure."""
+    for place in sorted({folder.place for folder in folders_in(state.workloads)}):
+        if place.startswith(f"{per_node_volumes.FOLDER}/"):
+            yield f"each node keeps its files in {place}, and Docker's volume gets none of them"
+
+
+async def writes(client: ProjectClient, claims: Collection[str]) -> list[str]:
+    """Who may still write to the claims of a project that is stopped. Raises StatusError."""
+    users = (await gathering.gather_live(client.api, client.namespace)).users
+    return [
+        f"{several(names)} may still write to {claim}, and Docker does not get those writes"
+        for claim in claims
+        if (names := sorted({str(user) for user in users.get(claim, ()) if user.is_writing}))
+    ]

@@ -145,12 +145,6 @@ def namespace_changes(stored: Stored, live: Document, part: str) -> tuple[dict[s
     return added, lacking
 
 
-def unclaimed_volumes(stored: Stored) -> list[Document]:
-    """The volumes whose files a workload's pods name without a claim, so that no backup or export has them."""
-    volumes = () if stored.plural in HISTORY else pod_spec(stored).get("volumes") or ()
-    return [volume for volume in volumes if volume.keys() & {"nfs", "csi", "hostPath"}]
-
-
 def bindings_for(objects: Sequence[Stored], namespace: str) -> list[str]:
     """The names of the ClusterRoleBindings that gave rights to a namespace's service accounts."""
     return [

@@ -138,7 +138,8 @@ AREAS = {
             "kybern/admin/compose/cluster/revisions.py": "_is_of_a_project",
             "kybern/admin/compose/applying/moved_out.py": "",
             "kybern/admin/compose/applying/protections.py": "",
-            "kybern/admin/compose/cluster/stopping.py": "wait_for_pods _wait_for delete_pod",
+            "kybern/admin/compose/cluster/stopping.py": "wait_for_pods _wait_for",
+            "kybern/admin/writers.py": "await_end delete_pod",
             "kybern/admin/compose/plans/way_back.py": "",
             "kybern/admin/compose/plans/down.py": "",
             "kybern/admin/compose/plans/failure.py": "",
@@ -167,12 +168,12 @@ AREAS = {
     ),
     "moving": Area(
         {
-            "kybern/admin/backups/restoring/creating.py": "",
+            "kybern/admin/backups/restoring/copies.py": "",
             "kybern/admin/moving/exporting.py": "export _with_data _begin _go_on _add_volume",
             "kybern/admin/moving/folder.py": "read_index verify",
-            "kybern/admin/moving/importing.py": "run _check_target _plan_access _other_objects _newer_data "
-            "_create_namespace _complete_namespace _is_filled _fill _send _fill_through_pod _create",
-            "kybern/admin/moving/objects.py": "chosen portable has_data claims_of writers groups",
+            "kybern/admin/moving/importing.py": "run _check_target _plan _is_in_use _newer_data "
+            "_create_namespace _complete_namespace _is_filled _fill _send _fill_through_pod",
+            "kybern/admin/moving/objects.py": "chosen portable has_data groups",
             "kybern/admin/moving/restrictions.py": "",
             "kybern/admin/moving/stopping.py": "",
             "kybern/backups/per_node_volumes.py": "",
@@ -180,7 +181,9 @@ AREAS = {
         (
             "unit/kybern/admin/moving",
             "property/master/volumes/test_imports.py",
+            "integration/moving/test_copies.py",
             "integration/moving/test_import_rules.py",
+            "integration/moving/test_writers.py",
         ),
         sample=25,
     ),

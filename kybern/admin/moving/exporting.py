@@ -16,6 +16,7 @@ from pathlib import Path
 
 from kybern import atomic_file
 from kybern.admin.backups.restoring import images as saved_images
+from kybern.admin.backups.restoring.namespace_plan import stale_warnings
 from kybern.admin.moving import folder, layout, objects, stopping
 from kybern.admin.moving.folder import Archive, Image, Index
 from kybern.admin.moving.sources import Origin, Snapshot
@@ -109,6 +110,8 @@ def _begin(path: Path, snapshot: Snapshot, own: Sequence[Stored], skip: Collecti
         images=[Image(replace(image, user="", unused=None)) for image in images],
         notes=[*objects.needs(own), *stopping.at_rest(own), *objects.left_out(snapshot.objects, name), *snapshot.notes],
     )  # fmt: skip
+    index.one_moment = snapshot.is_of_one_moment(volumes)
+    index.notes += stale_warnings(own, name)
     index.notes += (_WAY_BACK + command for command in stopping.way_back(snapshot.objects) if stops)
     staging = Path(tempfile.mkdtemp(prefix=f"{path.name[:100]}{targets.PARTIAL}", dir=path.parent))
     try:
@@ -146,8 +149,12 @@ def _go_on(
         # The workloads may have run since the earlier archives were made, and --stop promises their last writes.
         index.volumes = dict.fromkeys(index.volumes)
     index.stopped = stops
+    # Nobody knows what has run since the first archives were read.
+    index.one_moment = snapshot.is_of_one_moment(index.volumes) and (
+        snapshot.is_saved or not any(index.volumes.values())
+    )
     # What was said of a claim that is read again has no more meaning.
-    stale = tuple(f"Claim {claim}: " for claim, archive in index.volumes.items() if archive is None)
+    stale = tuple(f"{folder.OF_CLAIM}{claim}: " for claim, archive in index.volumes.items() if archive is None)
     index.notes = [note for note in index.notes if not note.startswith(stale)]
     _note(index, *(_WAY_BACK + command for command in commands))
     folder.write_index(path, index)
@@ -171,12 +178,12 @@ async def _add_volume(origin: Origin, path: Path, index: Index, claim: str, outp
     with Receiver(target, partial(output.progress, claim)) as receiver:
         has_data = await origin.read_claim(claim, receiver)
     if has_data:
-        index.notes += (f"Claim {claim}: {warning}" for warning in receiver.outcome().warnings)
+        index.notes += (f"{folder.OF_CLAIM}{claim}: {warning}" for warning in receiver.outcome().warnings)
         index.volumes[claim] = Archive(file, receiver.size, target.digest.hexdigest())
         output.line(f"claim {claim}: {size(receiver.size)}")
     else:
         del index.volumes[claim]
-        index.notes.append(f"Claim {claim}: it has no archive, because no pod has used it")
+        index.notes.append(f"{folder.OF_CLAIM}{claim}: it has no archive, because no pod has used it")
     folder.write_index(path, index)
 
 
@@ -199,6 +206,7 @@ def _finish(path: Path, index: Index, output: Output) -> None:
         for entry in index.images
         if entry.archive is not None
     )
+    lines += folder.moment_warnings(index)
     head = (
         f"Namespace {index.namespace}, exported on {index.time:%Y-%m-%d %H:%M} UTC. `kybern namespace import` reads it."
     )

@@ -20,6 +20,7 @@ from kybern.document import Document
 from kybern.errors import UserError
 from kybern.formats import manifest_yaml
 from kybern.formats.tar import PIECE_BYTES
+from kybern.formatting import several
 from kybern.images.manifests import PushedImage
 
 FORMAT = 1
@@ -28,6 +29,8 @@ REPORT = "REPORT.txt"
 MANIFESTS = "manifests"
 VOLUMES = "volumes"
 IMAGES = "images"
+# How the notes on the files of one claim begin.
+OF_CLAIM = "Claim "
 # Leaves room in a file's name for a number, a kind and the temporary name.
 _MAX_NAME_LENGTH = 150
 
@@ -59,6 +62,8 @@ class Index(msgspec.Struct, rename="camel", kw_only=True):
     complete: bool = False
     # Whether all archives of claims were read under `--stop`.
     stopped: bool = False
+    # Whether they are known to be of one moment even without that.
+    one_moment: bool = False
     # The claims that have data, each with its archive once that is written.
     volumes: dict[str, Archive | None] = {}
     # The claims that have data, and that the user has left out.
@@ -72,6 +77,14 @@ class Index(msgspec.Struct, rename="camel", kw_only=True):
 
 class _Version(msgspec.Struct):
     format: int
+
+
+def moment_warnings(index: Index) -> list[str]:
+    """The warning about archives that may not agree with each other. Pure."""
+    if index.stopped or index.one_moment or len(index.volumes) < 2:
+        return []
+    problem = f"the claims {several(list(index.volumes))} are not of one moment, so their files may disagree"
+    return [f"warning: {problem}. An export with --stop avoids that"]
 
 
 def key_of(document: Document) -> str:

@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin import writers
+from kybern.admin.backups.restoring import copies, namespace_plan
 from kybern.admin.backups.restoring import images as saved_images
-from kybern.admin.backups.restoring import namespace_plan
 from kybern.admin.backups.restoring.creating import Creator, look
 from kybern.admin.backups.restoring.namespace_plan import Live, Plan
 from kybern.admin.moving import classes, discovery, folder, objects, restrictions, stopping, tar_pods
@@ -67,6 +67,7 @@ class Options:
     with_images: bool = True
     dry_run: bool = False
     role_bindings: bool = False
+    share: bool = False
 
 
 class Importer:
@@ -93,7 +94,7 @@ class Importer:
         self._is_kybern = await discovery.is_kybern(self._api)
         namespace, own, saved = await self._read_objects()
         notes = [*stopping.at_rest(own), *await self._map_classes(own)]
-        notes += namespace_plan.copy_warnings(saved, self._namespace)
+        notes += (*folder.moment_warnings(index), *(note for note in index.notes if note.startswith(folder.OF_CLAIM)))
         plan, additions = await self._plan(saved, own, notes)
         own = list(plan.objects)
         images = await self._images_to_push(own, notes)
@@ -246,7 +247,9 @@ class Importer:
             return is_for_applications or not (guards_roles and why)
 
         plan = namespace_plan.of_objects(own, (), live, may_give_access)
-        notes += plan.access_lines(target, why)
+        original, share = self._index.namespace, self._options.share
+        plan = await copies.separated(self._api, plan, original, target, notes.append, share=share)
+        notes += (*plan.access_lines(target, why), *namespace_plan.stale_warnings(plan.missing, target))
         return plan, additions
 
     def _is_in_use(self, live: Live, own: Sequence[Stored], kinds: Mapping[str, Resource]) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from kybern.admin.moving import restrictions
 from kybern.api import resources, wellknown
 from kybern.api.helpers.backups import recovery, volume_transfers
+from kybern.api.helpers.backups.volume_backups import SCHEDULE
 from kybern.api.helpers.imports import IMPORTED_FROM
 from kybern.api.helpers.pods import like_docker
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
@@ -17,6 +18,7 @@ from kybern.api.resources import Resource
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import Stored
 from kybern.backups.new_cluster import annotate
+from kybern.claims.folders import folders_in
 from kybern.claims.users import claims_of, template_claims
 from kybern.document import Document
 from kybern.formatting import several
@@ -26,6 +28,7 @@ CLAIMS = "persistentvolumeclaims"
 POD_PREFIX = "kybern-moving-"
 _BUILT_IN = {(resource.group, resource.plural) for resource in resources.BUILT_IN}
 _DROPPED = (recovery.RESTORED_FROM, IMPORTED_FROM, "deployment.kubernetes.io/revision")
+_BACKUP_SETTINGS = "backup.kybern.io/"
 _MAX_NAMED = 8
 
 
@@ -61,7 +64,7 @@ def portable(one: Stored, namespace: str) -> Document:
     document["metadata"]["namespace"] = namespace
     if one.plural == CLAIMS:
         kept = volume_transfers.kept_annotations(document["metadata"].pop("annotations", {}))
-        annotate(document, {key: value for key, value in kept.items() if not key.startswith("backup.kybern.io/")})
+        annotate(document, {key: value for key, value in kept.items() if not key.startswith(_BACKUP_SETTINGS)})
         for field in ("volumeName", "dataSource", "dataSourceRef", "selector"):
             document["spec"].pop(field, None)
     elif one.plural == "services":
@@ -138,6 +141,7 @@ def needs(own: Sequence[Stored]) -> Iterator[str]:
             for tls in one.spec.get("tls") or ()
             for host in tls.get("hosts") or ()
         ),
+        "backups, whose schedules are not exported, for": (str(one) for one in own if SCHEDULE in one.annotations),
         "load balancers": (
             one.name for one in own if one.plural == "services" and one.spec.get("type") == "LoadBalancer"
         ),
@@ -150,7 +154,7 @@ def needs(own: Sequence[Stored]) -> Iterator[str]:
             name for name, spec in specs if spec.get("nodeSelector") or "nodeAffinity" in (spec.get("affinity") or {})
         ),
         "the files of hostPath, nfs and csi volumes, which are not exported, for": (
-            str(one) for one in own if namespace_objects.unclaimed_volumes(one)
+            str(one) for one in own if namespace_objects.pod_spec(one) and any(folders_in([one.document]))
         ),
         "Kybern's imitation of Docker, such as users by name and volumes filled from the image, for": (
             str(one) for one in own if like_docker.ANNOTATION in _template_annotations(one)

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import os
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -29,13 +29,16 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.helpers.backups.volume_files import NOT_BUILT_IN, UNUSED
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
+from kybern.api.kinds.rbac import CLUSTER_ROLE_BINDINGS
 from kybern.api.resources import Resource
 from kybern.backups import archives as saved_archives
 from kybern.backups import namespace_objects
 from kybern.backups.cluster_state import IMAGES_TAG, Stored, unreadable
 from kybern.backups.confinement import confine
 from kybern.backups.destination import IMAGES
+from kybern.backups.namespace_objects import pod_spec
 from kybern.backups.restic import Restic
+from kybern.claims.users import users_in
 from kybern.client.objects import ObjectsClient
 from kybern.errors import UserError
 from kybern.formatting import printable, several
@@ -57,6 +60,18 @@ class Snapshot:
     # By claim, why its data cannot be read.
     unreadable: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    # By claim, a name for the moment at which it is read. A claim that nothing writes to fits any, and has no entry.
+    moments: dict[str, str] = field(default_factory=dict)
+    is_saved: bool = False
+
+    def is_of_one_moment(self, claims: Iterable[str]) -> bool:
+        """Whether the archives of these claims will agree with each other."""
+        return len({self.moments[claim] for claim in claims if claim in self.moments}) < 2
+
+
+def _bindings_note(every: list[Stored], namespace: str) -> list[str]:
+    bindings = namespace_objects.bindings_for(every, namespace)
+    return [f"The target must supply ClusterRoleBindings: {several(bindings)}"] if bindings else []
 
 
 class _UnusedError(Exception):
@@ -114,6 +129,13 @@ class Cluster:
             snapshot.notes.append(f"Left out, because you may not list them: any {', '.join(hidden)}")
         for claim in (one for one in self._objects if one.plural == objects.CLAIMS and VOLUME_HOLD in one.annotations):
             snapshot.unreadable[claim.name] = printable(claim.annotations[VOLUME_HOLD]) or "it is held"
+        workloads = [one.document for one in self._objects if one.plural != "replicasets" and pod_spec(one)]
+        claims = [one.name for one in self._objects if one.plural == objects.CLAIMS]
+        snapshot.moments = {user.claim: user.claim for user in users_in(workloads, claims) if user.is_writing}
+        # Only an administrator may list them.
+        with contextlib.suppress(StatusError):
+            bindings = await api.documents(CLUSTER_ROLE_BINDINGS)
+            snapshot.notes += _bindings_note([objects.stored(CLUSTER_ROLE_BINDINGS, each) for each in bindings], name)
         if self._is_kybern:
             await self._find_images(snapshot)
         return snapshot
@@ -216,15 +238,17 @@ class Saved:
         name = self._choice.namespace
         backup, state, every, namespace, _ = await find_backup(self._source, self._choice)
         self._output.line(f"Reading {describe(backup)}.")
-        snapshot = Snapshot(f"backup {backup.id}", namespace, every, saved_images.pushed_in(state))
+        snapshot = Snapshot(f"backup {backup.id}", namespace, every, saved_images.pushed_in(state), is_saved=True)
         snapshot.notes += backup.warnings
         snapshot.notes += (f"Left out, because it cannot be read: {key}" for key in unreadable(state.keys, every, name))
-        if bindings := namespace_objects.bindings_for(every, name):
-            snapshot.notes.append(f"The target must supply ClusterRoleBindings: {several(bindings)}")
+        snapshot.notes += _bindings_note(every, name)
         claims = [one for one in objects.chosen(every, name) if one.plural == objects.CLAIMS]
         of_state = backup if self._choice.prefix else None
         awaited = await self._source.awaited(claims, of_state, snapshot.notes.append, [namespace])
         self._backups = {key.name: one.backup for key, one in awaited.items() if one.backup}
+        listed = await self._source.destination.repository(name).backups() if len(self._backups) > 1 else ()
+        moments = {each.id: each.moment for each in listed if each.consistent}
+        snapshot.moments = {claim: moments.get(saved) or saved for claim, saved in self._backups.items()}
         self._images = backup.tags.get(IMAGES_TAG, "")
         for claim in claims:
             if claim.name not in self._backups:

@@ -107,6 +107,9 @@ def import_(
     role_bindings: Annotated[
         bool, typer.Option("--role-bindings", help="Give people their exported roles in a namespace that is in use.")
     ] = False,
+    share: Annotated[
+        bool, typer.Option("--share", help="Let a copy have the host names, ports and folders of its original.")
+    ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Check the folder and the target; change nothing.")
     ] = False,
@@ -124,6 +127,7 @@ def import_(
     options = importing.Options(
         name, _pairs("--storage-class", storage_class), _pairs("--ingress-class", ingress_class),
         node_name("--to", to) if to else "", image, with_images=images, dry_run=dry_run, role_bindings=role_bindings,
+        share=share,
     )  # fmt: skip
 
     async def run(output: _Output) -> None:

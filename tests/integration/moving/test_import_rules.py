@@ -86,14 +86,15 @@ async def test_people_get_roles_only_with_pod_security_and_in_an_unused_namespac
 
 async def test_a_copy_has_its_own_per_node_volumes_and_names_what_it_shares(site, out):
     def mounting(name, path):
-        pod = {"containers": [{"name": "c", "image": "a"}], "volumes": [{"name": "v", "hostPath": {"path": path}}]}
+        container = {"name": "c", "image": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+        pod = {"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": path}}]}
         labels = {"app": name}
         spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
         return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec}
 
     write_export(out, mounting("db", f"{FOLDER}/shop/rows"), mounting("web", f"{FOLDER}/shopping/rows"))
     assert "warning" not in await import_into(site, out, "shop")
-    said = await import_into(site, out, "copy")
+    said = await import_into(site, out, "copy", share=True)
     assert "as the original: deployment/web\n" in said
     assert f"without the files that each node has in {FOLDER}/shop/rows\n" in said
     for name in ("shop", "copy"):

@@ -124,7 +124,8 @@ async def test_a_namespace_leaves_kybern_and_arrives_elsewhere(
     assert [word for word in ("uid:", "clusterIP:", "volumeName", SCHEDULE, "status:") if word in text] == []
 
     other_nodes(shop, monkeypatch)
-    said = await import_(shop, out / "shop")
+    # The same API server stands in for the other cluster.
+    said = await import_(shop, out / "shop", share=True)
     for claim in CLAIMS:
         assert listing(shop.folder / f"volumes/copy-{claim}") == listing(shop.folder / f"volumes/shop-{claim}")
     database = read(shop, STATEFUL_SETS, "db")

@@ -51,7 +51,7 @@ async def look(api: ObjectsClient, target: str, kinds: Iterable[Resource]) -> Li
         return None
     if "deletionTimestamp" in namespace["metadata"]:
         raise UserError(f"namespace {target} is being deleted", "wait until it is gone")
-    objects = {}
+    objects: dict[tuple[str, str], Document] = {}
     for name, resource in {kind.qualified: kind for kind in kinds}.items():
         try:
             objects |= {(name, each["metadata"]["name"]): each for each in await api.documents(resource, target)}

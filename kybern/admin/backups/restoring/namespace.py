@@ -11,7 +11,7 @@ from dataclasses import replace
 import msgspec
 
 from kybern.admin import reporting
-from kybern.admin.backups.restoring import images, namespace_plan
+from kybern.admin.backups.restoring import copies, images, namespace_plan
 from kybern.admin.backups.restoring.creating import Creator, Outcome, look
 from kybern.admin.backups.restoring.namespace_plan import Choice, Live, Plan
 from kybern.admin.backups.restoring.source import Source, describe, keyring_of
@@ -57,6 +57,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     kinds = [stored.resource for stored in namespace_objects.chosen(objects, choice.namespace)]
     live = await look(api, choice.target, [*kinds, *namespace_plan.SIGNS_OF_USE, CLUSTER_ROLES])
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
+    plan = await copies.separated(api, plan, choice.namespace, choice.target, tell, share=choice.share)
     own = list(plan.objects)
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])
@@ -68,7 +69,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     retained = _retained_volumes(facts, claims, awaited) if choice.target == choice.namespace else {}
     only = {claim.name for claim in claims} if choice.only else None
     newer = stakes.of_namespace_restore(facts, backup.time, choice.target, retained.values(), only)
-    for line in (*namespace_plan.copy_warnings(own, choice.target), *plan.lines(choice.target), *newer):
+    for line in (*plan.lines(choice.target), *namespace_plan.stale_warnings(plan.missing, choice.target), *newer):
         tell(line)
     if choice.dry_run:
         return []

@@ -9,15 +9,17 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from kybern.api.helpers.backups import namespace_uids
+from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.kinds.rbac import CLUSTER_ROLES, ROLE_BINDINGS
 from kybern.api.resources import BUILT_IN, CONFIG_MAPS, PODS, SECRETS
 from kybern.backups import namespace_objects, per_node_volumes
 from kybern.backups.cluster_state import Stored
+from kybern.claims.folders import folders_in
 from kybern.claims.users import users_in
 from kybern.document import Document
 from kybern.errors import UserError
-from kybern.formatting import several
+from kybern.formatting import kubectl, several
 
 # Controllers put these into every namespace.
 ALWAYS_THERE = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
@@ -40,6 +42,7 @@ class Choice:
     role_bindings: bool = False
     merge: bool = False
     dry_run: bool = False
+    share: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,20 +139,27 @@ def additions(saved: Stored, live: Document, source: str) -> tuple[Document, lis
     return metadata, lines
 
 
-def copy_warnings(saved: Iterable[Stored], target: str) -> Iterator[str]:
+def stale_warnings(own: Iterable[Stored], target: str) -> Iterator[str]:
+    """The claims that were saved after their project had moved to Docker."""
+    for claim in (one for one in own if one.plural == "persistentvolumeclaims" and MOVED_OUT in one.annotations):
+        accept = kubectl(target, "annotate", "pvc", claim.name, f"{MOVED_OUT}-")
+        yield f"warning: claim {claim.name} lacks what was written under Docker since `move-out`. To use it: {accept}"
+
+
+def copy_warnings(own: Iterable[Stored], original: str, target: str) -> Iterator[str]:
     """What becomes of the files outside claims if saved objects go into a namespace of another name."""
     sharing, folders = set(), set()
-    for stored in (one for one in saved if one.namespace != target):
-        for volume in namespace_objects.unclaimed_volumes(stored):
-            if folder := per_node_volumes.folder_of(volume, stored.namespace):
-                folders.add(folder)
-            else:
-                sharing.add(str(stored))
+    old, new = (f"{per_node_volumes.FOLDER}/{name}/" for name in (original, target))
+    workloads = (s.document for s in own if namespace_objects.pod_spec(s) and s.plural not in namespace_objects.HISTORY)
+    for folder in folders_in(workloads if original != target else ()):
+        if folder.place.startswith((old, new)):
+            folders.add(folder.place.replace(new, old, 1))
+        elif folder.writes:
+            sharing.add(f"{folder.kind.lower()}/{folder.name}")
     if names := ", ".join(sorted(sharing)):
         yield f"warning: these mount the same nfs, csi or hostPath volumes as the original: {names}"
     if names := ", ".join(sorted(folders)):
-        own = f"{per_node_volumes.FOLDER}/{target}"
-        yield f"warning: the per-node volumes are in {own}, without the files that each node has in {names}"
+        yield f"warning: the per-node volumes are in {new}, without the files that each node has in {names}"
 
 
 def lineage_of(namespace: Stored) -> frozenset[str]:

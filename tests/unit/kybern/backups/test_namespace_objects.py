@@ -16,6 +16,7 @@ from kybern.api.kinds.core.volumes import VOLUME_HOLD
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import IMAGES_KEYS, SavedState
 from kybern.backups.namespace_objects import rewritten
+from kybern.claims.folders import folders_in
 from kybern.images.manifests import PushedImage, Variant
 from tests.unit.kybern.backups.saved import claim_and_volume, stored
 
@@ -130,8 +131,8 @@ def test_a_helm_release_that_cannot_be_renamed_is_refused(text, count):
 
 def test_a_workload_that_names_a_share_itself_shares_files_with_its_copy():
     def shares(source):
-        spec = {"template": {"spec": {"volumes": [{"name": "v", source: {}}]}}}
-        return bool(namespace_objects.unclaimed_volumes(stored("deployments/shop/web", "Deployment", spec=spec)))
+        spec = {"template": {"spec": {"volumes": [{"name": "v", source: {"path": "/v"}}]}}}
+        return any(folders_in([stored("deployments/shop/web", "Deployment", spec=spec).document]))
 
     assert (shares("nfs"), shares("persistentVolumeClaim")) == (True, False)
 

@@ -1,0 +1,97 @@
+"""A copy takes nothing from its original, whether it comes from a backup or from an export."""
+
+import json
+from datetime import UTC, datetime
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import yaml
+
+from kybern.admin.backups.restoring import namespace
+from kybern.admin.backups.restoring.namespace_plan import Choice
+from kybern.admin.moving import exporting, folder, sources, stopping
+from kybern.admin.moving.importing import Importer, Options
+from kybern.api.helpers.backups.volume_backups import Backup
+from kybern.api.helpers.imports import MOVED_OUT
+from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
+from kybern.api.resources import DEPLOYMENTS, INGRESSES, SERVICES
+from kybern.backups.cluster_state import SavedState
+from tests.integration.logs.site import make
+from tests.integration.moving.other_cluster import Said
+
+POD = """
+hostNetwork: true
+containers:
+- name: web
+  image: web
+  ports: [{containerPort: 81, hostPort: 81}]
+  volumeMounts: [{name: files, mountPath: /files}, {name: share, mountPath: /share}, {name: own, mountPath: /own}]
+volumes:
+- {name: files, hostPath: {path: /srv/files}}
+- {name: share, nfs: {server: nas.example.org, path: /shop}}
+- {name: own, hostPath: {path: /var/lib/kybern-compose/shop/own}}
+"""
+
+
+def deployment(pod):
+    return {"selector": {"matchLabels": {"a": "a"}}, "template": {"metadata": {"labels": {"a": "a"}}, "spec": pod}}
+
+
+SPECS = {
+    DEPLOYMENTS: deployment(yaml.safe_load(POD)),
+    SERVICES: {"type": "LoadBalancer", "ports": [{"port": 8080}]},
+    INGRESSES: {"rules": [{"host": "shop.example.org"}]},
+}
+
+
+@pytest.mark.parametrize("source", ["backup", "export"])
+@pytest.mark.parametrize("case", ["copy", "shared", "successor"])
+async def test_a_copy_has_no_host_port_or_writable_folder_of_its_original(site, out, source, case):
+    await site.namespace("shop")
+    for resource, spec in SPECS.items():
+        await make(site.world, resource, {"metadata": {"name": "web"}, "spec": spec}, "shop")
+    said, share = Said(), case == "shared"
+    async with site.api() as api:
+        saved = await sources.Cluster(api, "shop", "tar", said).look()
+        await exporting.export(sources.Cluster(api, "shop", "tar", said), out / "shop", said, skip=())
+        for resource in SPECS if case == "successor" else ():
+            await api.delete(resource, "web", "shop")
+        if source == "export":
+            await Importer(api, out / "shop", Options("copy", share=share), said).run()
+        else:
+            keys = {one.key: json.dumps(one.document).encode() for one in (saved.namespace, *saved.objects)}
+            backups = Mock(read=AsyncMock(return_value=SavedState({}, keys)), awaited=AsyncMock(return_value={}))
+            backups.states = AsyncMock(return_value=[Backup("state", "cluster", datetime.now(UTC))])
+            choice = Choice("shop", "copy", "", foreign=False, share=share)
+            assert await namespace.restore(api, backups, choice, said.line) == []
+        web, service, ingress = [await api.find(resource, "web", "copy") for resource in SPECS]
+    pod = web["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    files, nfs, own = (not mount.get("readOnly") for mount in container["volumeMounts"])
+    ports = "hostPort" in container["ports"][0], "hostNetwork" in pod, service["spec"]["type"] == "LoadBalancer"
+    assert {files, nfs, *ports, ingress is not None} == {case != "copy"}
+    assert own
+    assert said.text.count("to spare shop") == (6 if case == "copy" else 0)
+
+
+@pytest.mark.needs("namespaces")
+@pytest.mark.parametrize(
+    ("written", "stops", "is_apart"), [("ab", False, True), ("a", False, False), ("ab", True, False)]
+)
+async def test_claims_of_several_moments_and_stale_ones_are_named_everywhere(site, out, written, stops, is_apart):
+    await site.namespace("shop")
+    for claim in "ab":
+        await site.claim("shop", claim)
+    mounts = [{"name": claim, "mountPath": f"/{claim}"} for claim in written]
+    volumes = [{"name": claim, "persistentVolumeClaim": {"claimName": claim}} for claim in written]
+    pod = {"containers": [{"name": "db", "image": "db", "volumeMounts": mounts}], "volumes": volumes}
+    await make(site.world, DEPLOYMENTS, {"metadata": {"name": "db"}, "spec": deployment(pod)}, "shop")
+    exported, imported = Said(), Said()
+    async with site.api() as api:
+        await api.patch(PERSISTENT_VOLUME_CLAIMS, "b", {"metadata": {"annotations": {MOVED_OUT: "shop"}}}, "shop")
+        stop = (lambda every: stopping.stop(api, "shop", every, exported)) if stops else None
+        await exporting.export(sources.Cluster(api, "shop", "tar", exported), out / "x", exported, skip=(), stop=stop)
+        await Importer(api, out / "x", Options("copy", dry_run=True), imported).run()
+    for text in (exported.text, (out / "x" / folder.REPORT).read_text(), imported.text):
+        assert ("a and b are not of one moment" in text) == is_apart
+        assert "claim b lacks what was written under Docker" in text

@@ -172,14 +172,14 @@ class VolumeRequests:
         """Make a request and wait for its result. Cancelling this cancels the request."""
         return (await self.run_together({name: fields}))[name]
 
-    async def back_up(self, name: str, moments: set[str], *, init: bool = False) -> Result:
+    async def back_up(self, name: str, moments: set[str], *, init: bool = False, along: Iterable[str] = ()) -> Result:
         """Back a claim up, unless that has happened together with an earlier claim of the same command.
 
-        `moments` collects the moments of the command's backups.
+        `moments` collects the moments of the command's backups. The claims `along` are read at the same moment.
         """
         if moments and (last := await self._last_backup(name)) is not None and last.moment in moments:
             return Result("", "Succeeded", last.summary, last.warnings)
-        result = await self.run(name, action="backup", init=init)
+        result = await self.run(name, action="backup", init=init, group=tuple(along)[: volume_transfers.MAX_GROUP])
         if result.phase == "Succeeded" and (last := await self._last_backup(name)) is not None and last.moment:
             moments.add(last.moment)
         return result
@@ -216,7 +216,7 @@ class VolumeRequests:
         async def submit() -> None:
             for name, fields in wanted.items():
                 # Noted first: the write may arrive although its answer does not.
-                made[name] = Request(claim_uid="", **shared, **fields)
+                made[name] = Request(claim_uid="", **{**shared, **fields})
                 try:
                     await self._submit(name, made[name], (documents or {}).get(name), notes)
                 except (UserError, StatusError) as error:
@@ -354,7 +354,7 @@ class VolumeRequests:
                     results[name] = msgspec.structs.replace(result, warnings=tuple(fresh))
                     continue
                 if not _is_pending(claim, request):
-                    results[name] = Result(request.id, "Failed", "it was cancelled")
+                    results[name] = Result(request.id, "Failed", _why_dropped(claim, request))
                     continue
                 for warning in fresh:
                     warned.add((name, warning))
@@ -519,6 +519,15 @@ async def _despite(reasons: Sequence[str], write: Callable[[], Awaitable[None]])
 def _is_pending(claim: StorageObject, request: Request) -> bool:
     pending = volume_transfers.request_of(claim.metadata.annotations)
     return pending is not None and pending.id == request.id
+
+
+def _why_dropped(claim: StorageObject, request: Request) -> str:
+    """Why a request has gone without a result of its own."""
+    result = volume_transfers.result_of(claim.metadata.annotations)
+    # Legacy (0.4.0): its masters cannot read a request with a class to move to, and so answer without its id.
+    if request.to_class and result is not None and not result.id:
+        return "the masters are too old to move a claim to another class; upgrade the cluster"
+    return "it was cancelled"
 
 
 def _result_for(claim: StorageObject | None, request: Request) -> Result | None:

@@ -34,6 +34,7 @@ _TIMEOUTS = {
     **dict.fromkeys((Step.FIND, Step.INSPECT, Step.REPOSITORIES, Step.LIST_FILES, Step.WRITE_FILE), _SHORT_TIMEOUT),
     **dict.fromkeys((Step.SNAPSHOTS, Step.INIT, Step.FIND_KEY), _RESTIC_TIMEOUT),
     Step.FINGERPRINT: _SHORT_TIMEOUT,
+    Step.MEET: _SHORT_TIMEOUT,
     Step.FORECAST: 600.0,
 }
 # A busy node must not lose an hour's work to one late ping.
@@ -124,6 +125,8 @@ async def export_from(
         # Legacy (0.3.0): its agents export nothing.
         if error.code() == grpc.StatusCode.UNIMPLEMENTED:
             raise AgentTooOldError(f"on node {node.name}: its agent is too old to export files: upgrade it") from error
+        if UNKNOWN_STEP in from_rpc(error).message:
+            raise AgentTooOldError(f"on node {node.name}: its agent is too old for this: upgrade it") from error
         if error.code() == grpc.StatusCode.UNAVAILABLE:
             raise AgentUnavailableError(f"on node {node.name}: its agent does not answer") from error
         raise BackupError(f"on node {node.name}: {from_rpc(error).message}") from error

@@ -153,5 +153,7 @@ def _directories_in(folder, copy):
                 yield from _directories_in(folder / name / entry, copy)
         elif name.endswith("_replicated"):
             yield from _directories_in(folder / name / "data" / FILES, folder / name)
+        elif name == "disk2":
+            yield from _directories_in(folder / name, copy)
         elif name.startswith("pvc-"):
             yield folder / name, copy

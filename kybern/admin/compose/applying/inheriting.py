@@ -5,9 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Iterable, Iterator
 
-from kybern.admin.compose.applying.claim_changes import Consent, written_folders
+from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import new_claims
-from kybern.admin.compose.cluster.objects import containers_of
 from kybern.admin.compose.cluster.parents import Inheritance, command_for
 from kybern.admin.compose.cluster.state import State, records_of
 from kybern.admin.compose.converting import ConvertedProject
@@ -15,8 +14,8 @@ from kybern.admin.compose.mounted import COPY_PREFIX, Parent
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
-from kybern.api.helpers import smb
 from kybern.backups.per_node_volumes import FOLDER
+from kybern.claims.folders import folders_in
 from kybern.claims.users import users_in
 from kybern.formatting import printable, several
 
@@ -38,26 +37,13 @@ def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, 
 
 def _places(workloads: Iterable[Document]) -> Iterator[tuple[str, str]]:
     """Each service with each folder of a node and each share that it can write to."""
-    for workload in workloads:
-        yield from written_folders(workload)
-        volumes = {each["name"]: each for each in workload["spec"]["template"]["spec"].get("volumes", ())}
-        for container in containers_of(workload):
-            for mount in (mount for mount in container.get("volumeMounts", ()) if not mount.get("readOnly")):
-                volume = volumes.get(mount["name"], {})
-                if nfs := volume.get("nfs"):
-                    yield container["name"], f"{nfs['server']}:{nfs['path']}"
-                elif csi := volume.get("csi"):
-                    yield container["name"], csi.get("volumeAttributes", {}).get(smb.SOURCE, csi["driver"])
-
-
-def _is_per_node(place: str, namespace: str) -> bool:
-    return place.partition(":")[2].startswith(f"{FOLDER}/{namespace}/")
+    return ((folder.name, folder.place) for folder in folders_in(workloads) if folder.writes)
 
 
 def _shared_places(converted: ConvertedProject, state: State, allowed: Collection[str]) -> Iterator[Note]:
     had = {place for _, place in _places(state.history.current.workloads)}
     for service, place in _places(each.document for each in converted.workloads):
-        if place not in {*had, *allowed} and not _is_per_node(place, converted.namespace):
+        if place not in {*had, *allowed} and not place.startswith(f"{FOLDER}/{converted.namespace}/"):
             text = (
                 f"the copy would write to {place}, which the original may use. Make it read-only or a plain volume "
                 f"in an override file. If it is the copy's alone, add --share {shlex.quote(place)}"

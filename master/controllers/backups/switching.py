@@ -101,7 +101,7 @@ class Switching:
         self._events = backups.controller.events
         self._client = backups.controller.client
         self._nodes = backups.caches.nodes
-        self._classes = backups.caches.classes
+        self._caches = backups.caches
         # For each volume, the target of the open transfer that this instance began. Controllers restart in each epoch
         # of the store, so the record of such a transfer cannot lag behind the nodes' disks.
         self._begun: dict[str, Directory] = {}
@@ -182,7 +182,7 @@ class Switching:
         if transfer.storage_class:
             spec["storageClassName"] = transfer.storage_class
             # A move never shortens the life of data, so a volume that is retained stays so.
-            if (kind := self._classes.get(Key("", transfer.storage_class))) and kind.reclaim_policy == "Retain":
+            if (kind := self._caches.classes.get(Key("", transfer.storage_class))) and kind.reclaim_policy == "Retain":
                 spec["persistentVolumeReclaimPolicy"] = "Retain"
         if transfer.new_for:
             spec["claimRef"] = {"uid": transfer.new_for}
@@ -191,7 +191,7 @@ class Switching:
 
     async def set_class(self, claim: Key, uid: str, name: str, *, dry_run: bool = False) -> None:
         """Give a claim the class of its moved volume. Quotas and admission policies may refuse that."""
-        kind = self._classes.get(Key("", name))
+        kind = self._caches.classes.get(Key("", name))
         values = {MOVED_TO_CLASS: name, STORAGE_PROVISIONER: kind.provisioner if kind else PROVISIONER}
         patch = {"metadata": {"uid": uid, "annotations": values}, "spec": {"storageClassName": name}}
         await self._client.patch(

@@ -67,3 +67,14 @@ async def test_the_named_command_stays_in_its_namespace_and_says_that_it_deletes
         await asyncio.sleep(4)
         (finding,) = await cluster.monitor.findings()
         assert (bool(finding.next.command), "gives up data" in finding.next.text) == (not words, not words)
+
+
+@pytest.mark.parametrize("option", ["--copy-from=other", "--rename-from=other"])
+@virtual
+async def test_the_named_command_says_that_it_hands_over_another_projects_data(option):
+    async with checked() as cluster:
+        deploy = Deploy(1, cluster.world.clock.now(), "anna", Command("up", ("-d", option)), Result.CUT_OFF)
+        await cluster.client.create(CONFIG_MAPS, config_map(Journal(None, (deploy,)).data), NAMESPACE)
+        await asyncio.sleep(4)
+        (finding,) = await cluster.monitor.findings()
+        assert (option in finding.next.command, "typed it yourself" in finding.next.text) == (True, True)

@@ -264,7 +264,7 @@ def test_a_copy_stays_apart_from_the_original_at_later_applies(tmp_path):
         assert "a host of the original" in await refusal(staging, "up -d --https web=shop.example.com")
         for web, option, words in (
             ({"volumes": ["nas:/nas"]}, "", "would write to nas.example.com:/a"),
-            ({"volumes": ["./a:/a"]}, "--mount ./a=n1:/srv/a", "would write to n1:/srv/a"),
+            ({"volumes": ["./a:/a"]}, "--mount ./a=n1:/srv/a", "would write to /srv/a"),
             ({"network_mode": "host"}, "", "the original's ports"),
         ):
             edit(staging, web, volumes=NFS)
@@ -318,3 +318,16 @@ def test_a_master_that_cannot_read_a_move_to_a_class_is_said_to_be_too_old(tmp_p
             assert (await run("move", volume.move, ["data"], namespace="shop", storage_class="big")).says("too old")
 
     scenario.play(0, script, COMPOSE)
+
+
+def test_a_rename_does_not_leave_per_node_volumes_behind_unasked(tmp_path):
+    async def script(rig):
+        shop = await running_shop(rig, tmp_path)
+        edit(shop, {"volumes": ["cache:/cache"], "deploy": {"mode": "global"}}, volumes={"cache": {}})
+        await finish(shop, "up -d --leave-behind uploads")
+        store = Owner(rig, tmp_path, "store")
+        assert "/shop/shop-cache goes on without it" in await refusal(store, "up -d --rename-from shop")
+        await finish(store, "up -d --copy-from shop")
+        assert "/store/store-cache" in json.dumps(await store.client.all("DaemonSet"))
+
+    play(script)

@@ -56,6 +56,7 @@ jobs:
           - compare-node
           - applications
           - compose-deploys
+          - application-backups
           - compare-compose
           - moving
           - reboots

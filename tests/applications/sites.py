@@ -86,8 +86,8 @@ class Site(ABC):
         """Make an image available."""
 
     @abstractmethod
-    def back_up(self) -> None:
-        """Back up all data of the running project."""
+    def back_up(self) -> str:
+        """Back up all data of the running project. Returns what was printed."""
 
     @abstractmethod
     def restore(self) -> None:
@@ -108,11 +108,11 @@ class DockerHost(Site):
     def load(self, image: Image, tag: str) -> None:
         self.terminal("docker", "load", stdin=image.archive(tag))
 
-    def back_up(self) -> None:
+    def back_up(self) -> str:
         folders = self._data_folders()
         self.compose("pause")
         self.terminal("tar", "--create", "--absolute-names", "--numeric-owner", "--file=../backup.tar", *folders)
-        self.compose("unpause")
+        return self.compose("unpause")
 
     def restore(self) -> None:
         self.compose("stop")
@@ -149,8 +149,9 @@ class Cluster(Site):
     def load(self, image: Image, tag: str) -> None:
         self.kybern("image", "push", "--archive=-", stdin=image.archive(tag))
 
-    def back_up(self) -> None:
-        self.kybern("backup", "volume", "run", self._namespace, *self._claims())
+    def back_up(self) -> str:
+        words = ("backup", "volume", "run", self._namespace, *self._claims())
+        return self.terminal(self.program[0], *words, with_errors=True)
 
     def restore(self) -> None:
         self.kybern("backup", "volume", "restore", "--overwrite", self._namespace, *self._claims())
@@ -202,14 +203,14 @@ def docker_host(project: str, compose: Path, transcript: TextIO) -> Iterator[Doc
 
 
 @contextlib.contextmanager
-def cluster(home: DockerHost, runtime: str) -> Iterator[Cluster]:
-    """One master and one node, for the user of `home`. The only setting is a destination for backups."""
+def cluster(home: DockerHost, runtime: str, nodes: int = 1) -> Iterator[Cluster]:
+    """One master and its nodes, for the user of `home`. The only setting is a destination for backups."""
     ensure_restic()
     lab_names = names.check(f"apk{os.getpid()}")
     (backups := home.lab.folder / "backups").mkdir()
     try:
         settings = [f"volume_backup.destination={backups}"]
-        lab = lifecycle.up(lab_names, 1, 1, Progress(), runtime=runtime, settings=settings)
+        lab = lifecycle.up(lab_names, 1, nodes, Progress(), runtime=runtime, settings=settings)
         terminal = Terminal(home.terminal.folder, home.terminal.variables | environment(lab), home.terminal.transcript)
         yield Cluster(lab, terminal, (daemons.program("kybern"), "compose"))
     finally:

@@ -289,6 +289,13 @@ SUITES = (
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(
+        "application-backups",
+        "restored backups of WordPress are of one moment, and the pauses of Redis make Sentinel start no failover",
+        full="python -m tests.applications.backups",
+        smallest="python -m tests.applications.backups --count 1",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
         "compare-compose",
         "generated Compose projects against Docker Compose, on both runtimes",
         full=_on_both_runtimes("python -m tests.compare.compose"),

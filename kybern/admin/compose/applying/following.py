@@ -104,7 +104,7 @@ async def plan_updates(
     for claim, folder in converted.folders.items():
         if claim not in claims:
             continue
-        sent = _recorded(state, claim)
+        sent = recorded(state, claim)
         is_outdated = folder.choice == Kind.DATA or claim not in state.filled
         if not with_data:
             if is_outdated and sent is not None:
@@ -175,7 +175,8 @@ def _digests(files: Mapping[str, Version]) -> dict[str, str]:
     return {path: version.digest for path, version in files.items()}
 
 
-def _recorded(state: State, claim: str) -> Sent | None:
+def recorded(state: State, claim: str) -> Sent | None:
+    """What a project has noted about the files that a claim has got. Pure."""
     text = state.owned.get(record_name(state.project, claim), {}).get("data", {}).get(_KEY, "")
     try:
         return msgspec.json.decode(base64.b64decode(text), type=Sent)

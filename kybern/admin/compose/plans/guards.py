@@ -6,14 +6,14 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import claim_changes, moved_out, protections, renewal
+from kybern.admin.compose.applying import claim_changes, inheriting, moved_out, protections, renewal
 from kybern.admin.compose.applying.changes import Action, Step
 from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.protections import Protection
-from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
 from kybern.admin.compose.drafting import renames
 from kybern.admin.compose.notes import Note, require_no_blockers
+from kybern.claims.users import has_ended
 
 
 @dataclass
@@ -61,6 +61,9 @@ def check(goal: Goal, seen: Observed) -> Demands:
     demands.notes += moved_out.notes(goal.state, demands.stale_claims, converted.namespace, with_data=options.with_data)
     demands.inherited, about_routes = protections.plan(converted, goal.state, removed, goal.mounted.renamed)
     demands.notes += about_routes
+    demands.notes += inheriting.notes(converted, goal.state, goal.inheritance, consent)
+    if goal.inheritance is not None:
+        demands.inherited = protections.from_parent(converted, goal.state, goal.inheritance.state) | demands.inherited
     require_no_blockers(demands.notes, strict=options.strict)
     return demands
 
@@ -75,7 +78,7 @@ def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[Obj
             continue
         asked = set(goal.scope.recreated)
         # A task that has ended runs again if the user names it.
-        if stopping.has_ended(present):
+        if has_ended(present):
             asked.update(map(naming.label, goal.options.services))
         if asked & services_of(document):
             steps[name] = replace(step, action=Action.RUN_AGAIN if name[0] == "Job" else Action.RECREATE)

@@ -88,7 +88,7 @@ class VolumeSteps:
             step.REMOVE: self._remove, step.DIGEST: self._digest, step.IMPORT: self._import,
             step.RECEIVE: self._receive, step.SET_ASIDE: self._remove,
             step.LIST_FILES: self._list_files, step.WRITE_FILE: self._write_file, step.FINGERPRINT: self._fingerprint,
-            step.MEET: self.reader.seats.answer,
+            step.MEET: self._meet,
         }  # fmt: skip
         self._trash_steps = trash = TrashSteps(keeper) if keeper else None
         if trash is not None:
@@ -179,6 +179,10 @@ class VolumeSteps:
         if PARTIAL not in request.tags:
             await legacy.mark(restic, first.backups[0].id)
         return first
+
+    async def _meet(self, request: pb.VolumeRequest) -> pb.VolumeResponse:
+        """Keep a running backup in step with the others of its moment."""
+        return await self.reader.seats.answer(request)
 
     async def _export(self, request: pb.VolumeRequest, packer: Packer) -> pb.VolumeResponse:
         """Send the files of a volume that pods may be writing to."""

@@ -27,7 +27,7 @@ from tests.fault.databases.uplink import sftp_server
 from tests.lab.cluster.clusters import Cluster
 from tests.lab.labs import LabCommand
 
-_MAX_PAUSE = 10.0
+_MAX_PAUSE = 5.0
 
 
 def main() -> int:

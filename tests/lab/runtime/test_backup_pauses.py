@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import mmap
 import subprocess
 import sys
 
@@ -11,8 +12,11 @@ from kybern.api.errors import StatusError
 from kybern.backups import restic_program
 from kybern.backups.restic import Restic
 from kybern.pb.v1 import node_agent_pb2 as pb
+from master.controllers.backups.meeting import Meeting
 from node.agent.prober.pauses import Pauses
 from node.backup import STATE, processes, reading, scratch
+from node.backup.freezing import Freezing
+from node.backup.meeting import Stage
 from node.backup.steps import VolumeSteps
 from node.volumes import identity
 
@@ -141,6 +145,47 @@ async def test_without_room_for_a_copy_restic_reads_the_mapped_files_again_durin
     assert (response.consistent, response.paused > 0, data - log in (0, 1), log > 1) == (True, True, True, True)
 
 
+async def test_the_processes_of_the_host_are_not_read_during_a_pause(node, monkeypatch):
+    mapped_files, frozen = processes.mapped_files, []
+
+    def observed(*arguments):
+        frozen.append(node.is_frozen())
+        return mapped_files(*arguments)
+
+    monkeypatch.setattr(processes, "mapped_files", observed)
+    with node.writing():
+        response = await node.back_up(may_pause=True, timeout=120)
+    assert (response.consistent, response.paused > 0, any(frozen)) == (True, True, False)
+
+
+async def test_a_short_pause_that_times_out_is_tried_again(node, monkeypatch):
+    update, stalls = scratch.Copy.update, [asyncio.Event()]
+
+    async def stalling(copy, *arguments):
+        if node.is_frozen() and stalls:
+            await stalls.pop().wait()
+        await update(copy, *arguments)
+
+    monkeypatch.setattr(scratch.Copy, "update", stalling)
+    with node.writing():
+        response = await node.back_up(may_pause=True, timeout=4)
+    assert (response.consistent, stalls) == (True, [])
+
+
+async def test_a_mapping_that_another_process_makes_just_before_the_pause_is_noticed(node, monkeypatch):
+    paused = Freezing.paused
+    with contextlib.ExitStack() as stack:
+
+        def mapping_first(*arguments):
+            file = stack.enter_context((node.folder / "volumes/data/counter").open("r+b"))
+            stack.enter_context(mmap.mmap(file.fileno(), 0))
+            return paused(*arguments)
+
+        monkeypatch.setattr(Freezing, "paused", mapping_first)
+        with node.writing():
+            assert not (await node.back_up(may_pause=True, timeout=120)).consistent
+
+
 @pytest.mark.parametrize("is_large", [False, True])
 @pytest.mark.usefixtures("stalled_uplink")
 async def test_a_copy_makes_the_pause_independent_of_the_uplink(node, monkeypatch, is_large):
@@ -172,8 +217,8 @@ async def test_without_a_pause_only_an_idle_volume_is_consistent(node, step, hoo
 async def test_a_backup_whose_master_dies_during_the_pause_thaws_the_container_and_removes_its_copy(node, monkeypatch):
     update, is_paused = scratch.Copy.update, asyncio.Event()
 
-    async def hanging(copy, volume):
-        await update(copy, volume)
+    async def hanging(copy, *arguments):
+        await update(copy, *arguments)
         if node.is_frozen():
             is_paused.set()
             await asyncio.Event().wait()
@@ -199,3 +244,30 @@ async def test_a_volume_that_cannot_be_read_does_not_keep_the_first_from_its_bac
     monkeypatch.setattr(Restic, "backup", failing)
     response = await node.back_up()
     assert (response.consistent, len(response.backups), response.others[0].missing) == (True, 1, "its disk fails")
+
+
+async def test_a_paused_and_an_idle_volume_meet_without_those_that_change_and_cannot_be_paused(node):
+    meeting = Meeting(names := (*NAMES, "idle", "stirring"))
+    for name in names[2:]:
+        identity.write(node.folder / "volumes" / name, name)
+
+    async def back_up(name):
+        request = node._part(name)
+        request.step, request.meeting = Step.BACK_UP, "one"
+        if name == "data":
+            ref = pb.ContainerRef(pod_uid=node.container.pod.uid, container=node.container.name)
+            request.hooks.add(container=ref, may_pause=True, timeout=120)
+
+        async def exchange(answer):
+            if name == "stirring" and answer.number == Stage.READY:
+                (node.folder / "volumes/stirring/row").touch()
+            step = Step(step=Step.MEET, meeting="one", directory=request.directory, point=answer)
+            return (await node.steps.run(step)).point
+
+        async with meeting.attending(name, exchange):
+            return await node.steps.run(request)
+
+    with node.writing():
+        data, log, idle, stirring = await asyncio.gather(*map(back_up, names))
+    assert data.held_at == idle.held_at != 0
+    assert [(each.consistent, each.held_at) for each in (log, stirring)] == [(False, 0), (True, 0)]

@@ -537,6 +537,8 @@ VOLUME_NOT_ATTACHED = _reason("VolumeNotAttached")
 VOLUME_NOT_MOUNTED = _reason("VolumeNotMounted")
 VOLUME_HANGS = _reason("VolumeHangs")
 VOLUME_ELSEWHERE = _reason("VolumeElsewhere", BLOCKS_SCHEDULING)
+# A pod waits, because its project has [moved out](moving.md#move-a-compose-project-out) of the claim or has a new name.
+VOLUME_MOVED_OUT = _reason("VolumeMovedOut")
 # The volume or its data is gone.
 VOLUME_LOST = _reason("VolumeLost")
 VOLUME_DATA_MISSING = _reason("VolumeDataMissing")

@@ -1,4 +1,4 @@
-"""Compares the disk usage of directory volumes with the size of their claims, which nothing enforces."""
+"""Compares the disk usage of directory volumes with the size of their claims, which they can exceed."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class ClaimSizeCheck:
         if (claimed := self._claimed.get(path, 0)) and _is_filling(used, claimed):
             cause = (
                 f"Claim {claim.name} holds {100 * used // claimed} % of its {size(claimed)}. "
-                "Nothing stops it there, so it can fill the disk."
+                "Beyond that it can fill the disk, or its pods may be stopped."
             )
             text = f"Delete files, or enlarge the claim if its class allows that. On node {self._node.config.name}"
             step = Next(text, f"sudo du -h --max-depth=1 {shlex.quote(str(path))}")

@@ -18,6 +18,7 @@ import msgspec
 from kybern.api.helpers import replication
 from kybern.api.helpers.smb import DRIVER as SMB_DRIVER
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
+from kybern.api.helpers.volume_faults import VolumeFault
 from kybern.api.kinds.core.volumes import CLAIM_PROTECTION, PROVISIONED_BY, PROVISIONER
 from kybern.api.types import Pod
 from kybern.api.types.pods import CsiSource, NfsSource, Volume
@@ -164,7 +165,7 @@ class PersistentVolumes:
             check_volume_mode(pod, volume.name, spec.get("volumeMode") or "Filesystem")
             # A pod without a controller is not replaced after an eviction, and is the way to delete files.
             if pod.controller and is_written(pod, volume) and (why := self.refusal(str(claim.key))):
-                raise VolumeError(f"{why}; enlarge the claim, or delete files from a pod without a controller")
+                raise VolumeError(why, VolumeFault("ClaimOverfull", found=why, claim=str(claim.key)))
         read_only = is_read_only(volume)
         provisioned = (
             bool(host_path_of(persistent)) and volume_document is not None and is_provisioned_here(volume_document)

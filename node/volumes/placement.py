@@ -94,7 +94,8 @@ class Placement:
         project = claim.metadata.annotations.get(MOVED_OUT)
         if project and project == pod.metadata.labels.get(LABEL_COMPOSE_PROJECT) and not has_started(pod):
             release = kubectl(claim.namespace, "annotate", "pvc", claim.name, f"{MOVED_OUT}-")
-            raise VolumeError(f"the data of claim {claim.name} has moved out. To start on this older copy: {release}")
+            message = f"the data of claim {claim.name} has moved out. To start on this older copy: {release}"
+            raise VolumeError(message, VolumeFault("VolumeMovedOut", claim=str(claim.key)))
         required = (volume.spec.get("nodeAffinity") or {}).get("required")
         if required is not None:
             node = decode(await self._sources.client.get(resources.NODES, self._node), Node)

@@ -15,7 +15,9 @@ ANNOTATION = "kybern.io/volume-fault"
 class VolumeFault(View):
     """Each reason uses some of the fields."""
 
-    reason: Literal["VolumeDataMissing", "VolumeElsewhere", "VolumeHangs", "VolumeNotMounted"]
+    reason: Literal[
+        "VolumeDataMissing", "VolumeElsewhere", "VolumeHangs", "VolumeNotMounted", "VolumeMovedOut", "ClaimOverfull"
+    ]
     volume: str = ""
     node: str = ""
     path: str = ""
@@ -23,7 +25,7 @@ class VolumeFault(View):
     found: str = ""
     instead: str = ""
     identity: str = ""
-    # Of a replicated volume that is not mounted, as namespace/name. `found` says why.
+    # Of a volume that is not mounted, has moved out or is overfull, as namespace/name. `found` says why.
     claim: str = ""
 
 

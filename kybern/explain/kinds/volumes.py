@@ -8,6 +8,7 @@ from datetime import timedelta
 from kybern import reasons
 from kybern.api.helpers import default_classes, volume_faults
 from kybern.api.helpers.backups import volume_backups, volume_transfers
+from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.helpers.volume_faults import VolumeFault
 from kybern.api.kinds.core.volumes import (
     ACCEPT_DATA_LOSS,
@@ -113,8 +114,16 @@ def finding_of(fault: VolumeFault) -> Finding:
         return Finding(
             reasons.VOLUME_ELSEWHERE, cause, Next(step, kubectl("", "describe", "pv", argument(fault.volume)))
         )
+    namespace, _, claim = fault.claim.partition("/")
+    if fault.reason == reasons.VOLUME_MOVED_OUT:
+        cause = f"The project has moved out of the claim {claim}, which lacks whatever was written since."
+        line = kubectl(namespace, "annotate", "pvc", argument(claim), f"{MOVED_OUT}-")
+        return Finding(reasons.VOLUME_MOVED_OUT, cause, Next("Only to go on with this older copy", line))
+    if fault.reason == reasons.CLAIM_OVERFULL:
+        step = "Delete files from a pod without a controller, or enlarge the claim"
+        line = kubectl(namespace, "edit", "pvc", argument(claim))
+        return Finding(reasons.CLAIM_OVERFULL, f"The {sentence(fault.found, 500)}.", Next(step, line))
     if fault.reason == reasons.VOLUME_NOT_MOUNTED:
-        namespace, _, claim = fault.claim.partition("/")
         cause = f"The replicated volume of {claim} is not mounted on node {fault.node}: {sentence(fault.found, 500)}."
         line = command_line("kybern", "why", f"pvc/{claim}", "-n", namespace)
         return Finding(reasons.VOLUME_NOT_MOUNTED, cause, Next("See what the volume needs", line))

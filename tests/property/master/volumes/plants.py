@@ -110,7 +110,7 @@ PLANTS = {
     ),
     "move-in-again-uses-stale-data": Plant(
         "kybern.admin.compose.verbs.moving_out:_mark",
-        "{MOVED_OUT: client.project}", "{}", LEAVING, "stale after a move",
+        "{MOVED_OUT: session.client.project}", "{}", LEAVING, "stale after a move",
     ),
     "node-starts-on-data-that-has-moved-out": Plant(
         "node.volumes.placement:Placement.admit",

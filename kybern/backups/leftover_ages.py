@@ -31,5 +31,7 @@ def leftovers_in(state: Mapping[str, str], destination: str) -> Iterator[Leftove
             continue
         if (left := tended.orphaned) is not None and left.backups and not left.foreign:
             yield Leftover(name, "", left.age.days if left.age is not None else 0)
-        if tended.deleted_claims is not None:
-            yield from (Leftover(name, newest, days) for newest, days in tended.deleted_claims.days.items())
+        if (claims := tended.deleted_claims) is not None:
+            yield from (
+                Leftover(name, newest, days) for newest, days in claims.days.items() if newest not in claims.spared
+            )

@@ -67,7 +67,7 @@ class Options:
     with_images: bool = True
     dry_run: bool = False
     role_bindings: bool = False
-    share: bool = False
+    staging: bool = False
 
 
 class Importer:
@@ -247,8 +247,8 @@ class Importer:
             return is_for_applications or not (guards_roles and why)
 
         plan = namespace_plan.of_objects(own, (), live, may_give_access)
-        original, share = self._index.namespace, self._options.share
-        plan = await copies.separated(self._api, plan, original, target, notes.append, share=share)
+        original, staging = self._index.namespace, self._options.staging
+        plan = await copies.separated(self._api, plan, original, target, notes.append, staging=staging)
         notes += (*plan.access_lines(target, why), *namespace_plan.stale_warnings(plan.missing, target))
         return plan, additions
 

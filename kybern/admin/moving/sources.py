@@ -247,7 +247,7 @@ class Saved:
         awaited = await self._source.awaited(claims, of_state, snapshot.notes.append, [namespace])
         self._backups = {key.name: one.backup for key, one in awaited.items() if one.backup}
         listed = await self._source.destination.repository(name).backups() if len(self._backups) > 1 else ()
-        moments = {each.id: each.moment for each in listed if each.consistent}
+        moments = {each.id: each.moment for each in listed if each.consistent and not each.apart}
         snapshot.moments = {claim: moments.get(saved) or saved for claim, saved in self._backups.items()}
         self._images = backup.tags.get(IMAGES_TAG, "")
         for claim in claims:

@@ -57,7 +57,7 @@ _FOR_CLUSTER = {
 }  # fmt: skip
 _FOR_NAMESPACE = {
     "target": "--as", "kubeconfig": "--kubeconfig", "kube_context": "--context", "only": "--only", "merge": "--merge",
-    "role_bindings": "--role-bindings", "dry_run": "--dry-run", "share": "--share",
+    "role_bindings": "--role-bindings", "dry_run": "--dry-run", "staging": "--staging",
 }  # fmt: skip
 # They hold the cluster's own settings, passwords and heartbeats.
 _SYSTEM_NAMESPACES = ("kube-system", "kube-node-lease", "kube-public")
@@ -133,8 +133,9 @@ def restore(
     merge: Annotated[
         bool, typer.Option("--merge", help="Go on although the namespace's name has passed to other users.")
     ] = False,
-    share: Annotated[
-        bool, typer.Option("--share", help="Let a copy have the host names, ports and folders of its original.")
+    staging: Annotated[
+        bool,
+        typer.Option("--staging", help="Keep a copy off the host names, ports and writable folders of its original."),
     ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the namespace's plan; change nothing.")] = False,
     kubeconfig: KubeconfigOption = None,
@@ -163,7 +164,7 @@ def restore(
             api = ObjectsClient(load_access(kubeconfig, kube_context, layout.folder))
             choice = Choice(
                 source_namespace, target or source_namespace, backup, foreign=False, only=tuple(only or ()),
-                role_bindings=role_bindings, merge=merge, dry_run=dry_run, share=share,
+                role_bindings=role_bindings, merge=merge, dry_run=dry_run, staging=staging,
             )  # fmt: skip
             asyncio.run(_restore_namespace(api, given, choice))
         else:

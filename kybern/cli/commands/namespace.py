@@ -107,8 +107,9 @@ def import_(
     role_bindings: Annotated[
         bool, typer.Option("--role-bindings", help="Give people their exported roles in a namespace that is in use.")
     ] = False,
-    share: Annotated[
-        bool, typer.Option("--share", help="Let a copy have the host names, ports and folders of its original.")
+    staging: Annotated[
+        bool,
+        typer.Option("--staging", help="Keep a copy off the host names, ports and writable folders of its original."),
     ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Check the folder and the target; change nothing.")
@@ -127,7 +128,7 @@ def import_(
     options = importing.Options(
         name, _pairs("--storage-class", storage_class), _pairs("--ingress-class", ingress_class),
         node_name("--to", to) if to else "", image, with_images=images, dry_run=dry_run, role_bindings=role_bindings,
-        share=share,
+        staging=staging,
     )  # fmt: skip
 
     async def run(output: _Output) -> None:

@@ -29,10 +29,9 @@ def of_deleted_claims(
         by_claim.setdefault(backup.claim_uid, []).append(backup)
     without_backups = {name for uid, name in claims.items() if uid not in by_claim}
     return {
-        left[-1].short_id: left
+        group[-1].short_id: [backup for backup in group if backup.id not in kept]
         for uid, group in by_claim.items()
         if uid and uid not in claims and all(one.own and one.claim not in without_backups for one in group)
-        if (left := [backup for backup in group if backup.id not in kept])
     }
 
 

@@ -6,6 +6,7 @@ Tasks run on a schedule or at a user's request. Writes the ConfigMap `backup-sta
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import logging
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
@@ -317,14 +318,14 @@ class Maintenance:
     ) -> DeletedClaims | None:
         """Count a day for a namespace's deleted claims, remove the backups that are due, and return the new count."""
 
+        def claims() -> dict[str, str]:
+            return {claim.uid: claim.name for claim in self._backups.caches.claims_in(repository.name)}
+
         def deleted() -> dict[str, list[Backup]]:
-            claims = {claim.uid: claim.name for claim in self._backups.caches.claims_in(repository.name)}
-            lineage, keep = (
-                self._backups.caches.lineage(repository.name),
-                self._destinations.gate.retention.backup_policy,
-            )
-            kept = leftovers.history_of_living(listing.backups, claims, lineage, keep)
-            return leftovers.of_deleted_claims(listing.backups, claims, kept)
+            """By deleted claim, the backups that are no part of a living claim's history."""
+            lineage = self._backups.caches.lineage(repository.name)
+            kept = leftovers.history_of_living(listing.backups, claims(), lineage, retention.policy_of(self._settings))
+            return leftovers.of_deleted_claims(listing.backups, claims(), kept)
 
         def due() -> list[Backup]:
             groups = (group for key, group in deleted().items() if days.get(key, 0) >= self._leftover_days)
@@ -340,8 +341,10 @@ class Maintenance:
             await repository.remove(listing.snapshots_of(backups))
             log.info("removed %d backups of deleted claims of the namespace %s", len(backups), repository.name)
             removed = {backup.short_id for backup in backups}
-            return leftovers.counted(count, [key for key in deleted() if key not in removed], now)
-        return count
+            listing = dataclasses.replace(listing, backups=[b for b in listing.backups if b.short_id not in removed])
+            count = leftovers.counted(count, list(deleted()), now)
+        spared = {key for key, group in deleted().items() if not group}
+        return count and _replace(count, spared=tuple(key for key in count.days if key in spared))
 
     def due_in(self, name: str) -> float | None:
         """Return the seconds until a repository's next maintenance task: 0 or less if due, None if there is none."""

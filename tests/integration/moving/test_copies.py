@@ -57,12 +57,12 @@ async def test_a_copy_has_no_host_port_or_writable_folder_of_its_original(site, 
         for resource in SPECS if case == "successor" else ():
             await api.delete(resource, "web", "shop")
         if source == "export":
-            await Importer(api, out / "shop", Options("copy", share=share), said).run()
+            await Importer(api, out / "shop", Options("copy", staging=not share), said).run()
         else:
             keys = {one.key: json.dumps(one.document).encode() for one in (saved.namespace, *saved.objects)}
             backups = Mock(read=AsyncMock(return_value=SavedState({}, keys)), awaited=AsyncMock(return_value={}))
             backups.states = AsyncMock(return_value=[Backup("state", "cluster", datetime.now(UTC))])
-            choice = Choice("shop", "copy", "", foreign=False, share=share)
+            choice = Choice("shop", "copy", "", foreign=False, staging=not share)
             assert await namespace.restore(api, backups, choice, said.line) == []
         web, service, ingress = [await api.find(resource, "web", "copy") for resource in SPECS]
     pod = web["spec"]["template"]["spec"]

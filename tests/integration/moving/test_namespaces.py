@@ -125,7 +125,7 @@ async def test_a_namespace_leaves_kybern_and_arrives_elsewhere(
 
     other_nodes(shop, monkeypatch)
     # The same API server stands in for the other cluster.
-    said = await import_(shop, out / "shop", share=True)
+    said = await import_(shop, out / "shop")
     for claim in CLAIMS:
         assert listing(shop.folder / f"volumes/copy-{claim}") == listing(shop.folder / f"volumes/shop-{claim}")
     database = read(shop, STATEFUL_SETS, "db")

@@ -55,7 +55,7 @@ async def export(site: Site, path: Path) -> None:
 
 async def import_(site: Site, path: Path, **options: Any) -> str:
     async with site.api() as api:
-        await Importer(api, path, Options("copy", share=True, **options), said := Said()).run()
+        await Importer(api, path, Options("copy", **options), said := Said()).run()
     return said.text
 
 

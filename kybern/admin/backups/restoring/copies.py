@@ -1,4 +1,4 @@
-"""Keeps the copy of a namespace from the host names, ports and writable folders that its original has.
+"""Keeps the staging copy of a namespace from the host names, ports and writable folders that its original has.
 
 What counts is the original as it is in this cluster. So a namespace that gets a new name in another cluster keeps all
 of these, and so does a manifest that has been given other ones.
@@ -33,9 +33,13 @@ _PUBLIC_FIELDS = (
 )  # fmt: skip
 
 
-async def separated(api: ObjectsClient, plan: Plan, original: str, target: str, tell: Report, *, share: bool) -> Plan:
+async def separated(api: ObjectsClient, plan: Plan, original: str, target: str, tell: Report, *, staging: bool) -> Plan:
     """The plan for the namespace `target`. Its objects are changed in place. Raises StatusError."""
-    left_out = [] if share or original == target else await _separate(api, plan.missing, original, tell)
+    if staging and original == target:
+        raise UserError("nothing was changed: --staging needs another name for the namespace")
+    left_out = await _separate(api, plan.missing, original, tell) if staging else []
+    if not staging and original != target and (uses := {use for one in plan.missing for use in _uses(one.document)}):
+        tell(f"note: {target} gets {several(sorted(uses))}, as {original} had them; --staging would keep it off them")
     for line in copy_warnings(plan.missing, original, target):
         tell(line)
     objects, missing = ([one for one in some if one not in left_out] for some in (plan.objects, plan.missing))
@@ -53,8 +57,7 @@ async def _separate(api: ObjectsClient, own: Sequence[Stored], original: str, te
     except StatusError as error:
         if error.code != 403:
             raise
-        tell(warning(f"you may not read namespace {original}, so the copy keeps its host names, ports and folders"))
-        return []
+        raise UserError(f"nothing was changed: --staging must read namespace {original}: {error.message}") from error
     taken = {use for document in (live.objects.values() if live is not None else ()) for use in _uses(document)}
     left_out = []
     for one in concerned:
@@ -69,7 +72,7 @@ async def _separate(api: ObjectsClient, own: Sequence[Stored], original: str, te
         else:
             changes = list(_confine(one.document, shared))
         for change in changes if one.plural not in namespace_objects.HISTORY else ():
-            tell(warning(f"to spare {original}, {one} {change}; --share would keep it as it was"))
+            tell(warning(f"to spare {original}, {one} {change}"))
     return left_out
 
 

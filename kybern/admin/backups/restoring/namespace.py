@@ -57,7 +57,7 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     kinds = [stored.resource for stored in namespace_objects.chosen(objects, choice.namespace)]
     live = await look(api, choice.target, [*kinds, *namespace_plan.SIGNS_OF_USE, CLUSTER_ROLES])
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
-    plan = await copies.separated(api, plan, choice.namespace, choice.target, tell, share=choice.share)
+    plan = await copies.separated(api, plan, choice.namespace, choice.target, tell, staging=choice.staging)
     own = list(plan.objects)
     claims = [stored for stored in own if stored.plural == "persistentvolumeclaims"]
     awaited = await source.awaited(claims, backup if choice.prefix else None, tell, [saved])

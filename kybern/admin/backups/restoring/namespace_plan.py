@@ -42,7 +42,7 @@ class Choice:
     role_bindings: bool = False
     merge: bool = False
     dry_run: bool = False
-    share: bool = False
+    staging: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -80,6 +80,8 @@ class DeletedClaims(Record, frozen=True):
     calendar: Age
     # By the short id of each claim's newest backup. Another one shows that the claim has existed again.
     days: dict[str, int]
+    # Those whose backups all stay, as the history of a living claim of the same name.
+    spared: tuple[str, ...] = ()
 
 
 class Emptied(Record, frozen=True):

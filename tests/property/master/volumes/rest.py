@@ -13,7 +13,7 @@ from kybern.api.helpers.backups.volume_exports import EXPORT_PATH, Note, frame_o
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.client.fake import _merge
-from kybern.client.interface import PatchType, Propagation
+from kybern.client.interface import PatchType, Propagation, WriteOptions
 from kybern.client.objects import ObjectsClient, path
 from kybern.formats.tar import END_OF_ARCHIVE
 from master.controllers.backups.repository import Destinations
@@ -116,7 +116,9 @@ class Rest(ObjectsClient):
         if method == "PUT":
             return await self._store.update(resource, name, document, namespace)
         if method == "PATCH" and media_type != PatchType.APPLY.value:
-            return await self._store.patch(resource, name, document, namespace)
+            return await self._store.patch(
+                resource, name, document, namespace, options=WriteOptions(dry_run="dryRun" in query)
+            )
         return await self._create_or_apply(resource, namespace, name, document, query)
 
     async def __aenter__(self):

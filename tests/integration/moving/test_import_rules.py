@@ -86,7 +86,8 @@ async def test_people_get_roles_only_with_pod_security_and_in_an_unused_namespac
 
 async def test_a_copy_has_its_own_per_node_volumes_and_names_what_it_shares(site, out):
     def mounting(name, path):
-        pod = {"containers": [{"name": "c", "image": "a"}], "volumes": [{"name": "v", "hostPath": {"path": path}}]}
+        container = {"name": "c", "image": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+        pod = {"containers": [container], "volumes": [{"name": "v", "hostPath": {"path": path}}]}
         labels = {"app": name}
         spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
         return {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec}

@@ -138,6 +138,7 @@ def in_place(seed, on_removal, engine=None):
         "kybern.admin.compose.storage.local_docker.containers": list,
         "kybern.admin.compose.storage.local_docker.volume_names": lambda: {docker.VOLUME},
         "kybern.admin.compose.storage.local_docker.volume_sizes": dict,
+        "kybern.admin.compose.storage.local_docker.image_names": lambda _: [],
         "kybern.admin.compose.storage.local_docker.archive": engine.archive,
         "kybern.admin.compose.verbs.moving_out.has_docker": lambda: True,
         "kybern.admin.compose.verbs.moving_out.blockers": mock.Mock(),

@@ -92,12 +92,15 @@ class Seat:
         self._notify()
         try:
             async with asyncio.timeout(arrival.patience + answer_time):
-                while not self.has_left and self._answer.number < number:
+                while self._is_waiting():
                     await self._changed.wait()
         except TimeoutError:
             if not arrival.frozen:
                 self.leave()
         return number if self._answer.number == number and self._answer.met else 0
+
+    def _is_waiting(self) -> bool:
+        return not self.has_left and self._answer.number < self._arrival.number
 
     def _notify(self) -> None:
         self._changed.set()

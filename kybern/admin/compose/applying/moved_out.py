@@ -41,8 +41,8 @@ def warning(state: State, claims: Sequence[str]) -> str:
 
 def notes(state: State, claims: Sequence[str], namespace: str, *, with_data: bool) -> list[Note]:
     """What an apply says about stale claims. It stops unless the user does without this computer's data. Pure."""
-    # A service runs despite the mark under an older agent, or after a restore of the store. The advice would then
-    # delete the newest data.
+    # After a restore of the store, a service may run despite the mark. The advice would then delete the newest data.
+    # Legacy (0.4.0): its agents ignore the mark too.
     running = [each for each in state.workloads if not is_stopped(each) and _has_ready_pods(each)]
     if not (claims := sorted(set(claims).difference(stale_claims(state, running)))):
         return []

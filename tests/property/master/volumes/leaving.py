@@ -95,7 +95,7 @@ class Leaver(Exporter):
     async def rename(self):
         """The per-node volume stays behind. A command that has failed is typed again."""
         old, new, rows = self.namespace, f"store{next(self._numbers)}", self._rows_in_use(self.namespace)
-        line = f"up --wait --rename-from={old} --leave-behind=*:{FOLDER}/{old}/{old}-spool"
+        line = f"up --wait --rename-from={old} --leave-behind={FOLDER}/{old}/{old}-spool"
         self.namespace = new
         if not (outcome := await self.compose(line)).has_succeeded:
             await self.bring_all_back()

@@ -53,6 +53,13 @@ def next_backup(claim: Object, default: str, destination: str, now: datetime) ->
     return due
 
 
+def goes_along(other: Object, claim: Object, default: str, destination: str, now: datetime) -> bool:
+    """Whether another claim of the project joins a claim's scheduled backup. A rarer schedule must stay rare."""
+    own = _schedule_of(claim, default)
+    due, following = next_backup(other, default, destination, now), next_time(own, now)
+    return _schedule_of(other, default) == own or (due is not None and (following is None or due < following))
+
+
 def overdue_since(claim: Object, default: str, destination: str, since: datetime, now: datetime) -> datetime | None:
     """Return the time at which a claim's overdue backup was due, or None if no backup is overdue.
 

@@ -10,9 +10,10 @@ import contextlib
 import logging
 import math
 import secrets
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -186,7 +187,13 @@ class Backups:
         return directory, node
 
     async def run(
-        self, claim: Item, *, init: bool = False, stopped: bool = False, along: Sequence[str] = ()
+        self,
+        claim: Item,
+        *,
+        init: bool = False,
+        stopped: bool = False,
+        along: Sequence[str] = (),
+        scheduled: bool = False,
     ) -> LastBackup:
         """Back a claim up, with those of its pods, its project and `along`, and record the outcome on each.
 
@@ -194,12 +201,13 @@ class Backups:
 
         `stopped` means that the claim's pods are stopped for a move, so the backup must be exact.
         """
+        plan = partial(self._plan, claim, along, scheduled=scheduled)
         try:
             async with contextlib.AsyncExitStack() as turns:
                 # Pods that are stopped do not wait for a turn.
-                for node in () if stopped else sorted({party.node.name for party in self._plan(claim, along).parties}):
+                for node in () if stopped else sorted({party.node.name for party in plan().parties}):
                     await turns.enter_async_context(self._turns.take(node))
-                outcome = await self._back_up(claim, along, init=init, stopped=stopped)
+                outcome = await self._back_up(claim, plan, init=init, stopped=stopped)
         except BackupError as error:
             if self.settings.destination:
                 await self.record_failure(claim, error)
@@ -259,7 +267,7 @@ class Backups:
                 kept = {"attempted": last.attempted, "error": last.error, "destination": last.destination}
                 await self._record(claim, msgspec.structs.replace(outcome, **kept))
 
-    async def _back_up(self, claim: Item, along: Sequence[str], *, init: bool, stopped: bool) -> LastBackup:
+    async def _back_up(self, claim: Item, plan: Callable[[], Moment], *, init: bool, stopped: bool) -> LastBackup:
         """Have the nodes take snapshots, check and commit them as backups, and apply retention."""
         began, settings, uids = self.controller.clock.now(), self.settings, self.uids_in(claim.namespace)
         destination = await self.destinations.open()
@@ -272,7 +280,7 @@ class Backups:
                 listing = await destination.tidy(repository, listing, settings, uids)
         # Pods may have come and gone during the wait for the turns.
         alone = Moment("", [claim.name], [Party(self.source(claim)[1], [claim], [self._request(claim)])])
-        moment = alone if stopped else self._plan(claim, along)
+        moment = alone if stopped else plan()
         run = _Run(destination, repository, listing, began, moment, Meeting(p.name for p in moment.parties), stopped)
         try:
             outcome = await self._read_and_commit(run)
@@ -387,7 +395,7 @@ class Backups:
         ]
         return pb.VolumeRequest(directory=message_of(self.directory(claim)), claim=claim.name, tags=tags)
 
-    def _plan(self, claim: Item, along: Sequence[str]) -> Moment:
+    def _plan(self, claim: Item, along: Sequence[str], *, scheduled: bool) -> Moment:
         """Return the claims that are read at one moment with a claim. Fail if that claim itself cannot be read."""
         claims = {
             other.name: other
@@ -410,9 +418,15 @@ class Backups:
                 moment.failures += [(member, str(error))] if node is not None else []
         for part in moments.split({name: node.name for name, node in nodes.items()}, pods.values()):
             members, node = [claims[name] for name in part], nodes[part[0]]
+            if scheduled and not any(self._goes_along(member, claim) for member in members):
+                continue
             users, requests = self._pods(members, node), [self._request(member) for member in members]
             moment.parties.append(Party(node, members, requests, users, self._hooks(users, members)))
         return moment
+
+    def _goes_along(self, other: Item, claim: Item) -> bool:
+        settings = self.settings
+        return schedule.goes_along(other, claim, settings.schedule, settings.destination, self.controller.clock.now())
 
     def _has_data(self, claim: Item) -> bool:
         """Whether a claim has a directory that a backup may read."""

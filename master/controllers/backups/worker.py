@@ -129,7 +129,7 @@ class NamespaceWorker:
             return
         await self._backups.record_start(claim)
         try:
-            await self._backups.run(claim)
+            await self._backups.run(claim, scheduled=True)
         except BackupError:
             pass
         except Exception as error:

@@ -60,7 +60,9 @@ def parse_flag(word: str, *, is_copy: bool) -> Parent:
     """The project that [NAMESPACE/]PROJECT names. Raises UserError."""
     namespace, _, project = word.replace("_", "-").rpartition("/")
     if names.label(project) or names.label(namespace or project):
-        raise UserError(f"{word!r} is neither PROJECT nor NAMESPACE/PROJECT", "`kybern compose ls` lists the projects")
+        raise UserError(
+            f"{word!r} is neither PROJECT nor NAMESPACE/PROJECT", "`kubectl get namespaces` shows where projects are"
+        )
     return Parent(project, namespace or project, is_copy)
 
 
@@ -114,7 +116,7 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
         return Inheritance(known, state, by_hand=by_hand)
     if not state.owned:
         problem = f"nothing was changed: there is no project {asked.project} in the namespace {asked.namespace}"
-        raise UserError(problem, "`kybern compose ls` lists the projects; name one as NAMESPACE/PROJECT")
+        raise UserError(problem, "`kubectl get namespaces` shows where projects are; name one as NAMESPACE/PROJECT")
     if state.record.parent is not None and state.record.parent.phase:
         raise UserError(f"nothing was changed: {asked} has not finished its own rename or copy")
     if state.record.original is not None and not asked.is_copy:

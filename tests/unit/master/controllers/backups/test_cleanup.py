@@ -42,6 +42,7 @@ def backups_of(client: FakeClient, home: Node | None = None, pods=(), agent: str
         nodes={Key("", "n1"): home},
         volumes=SimpleNamespace(all=lambda: volumes),
         pods=SimpleNamespace(all=lambda: pods),
+        classes={},
         claims_in=lambda namespace: [claim for claim in claims if claim.namespace == namespace],
         pods_of=lambda key: pods if key in [claim.key for claim in claims] else (),
     )

@@ -150,3 +150,15 @@ def test_retention_spares_the_newest_backup_of_one_moment():
     whole = run_virtual(story())
     later = [msgspec.structs.replace(whole, id=str(n), sequence=n, apart=(B,), own=True) for n in (8, 9)]
     assert retention.expired([whole, *later], {"last": 1}) == later[:1]
+
+
+def test_a_rarer_schedule_stays_rare_and_its_backups_are_of_one_moment():
+    async def story():
+        async with Project().started() as rig:
+            for name, minutes in ((A, 10), (B, 10), (C, 35)):
+                await rig.annotate(SCHEDULE, f"@every {minutes}m", name)
+            await asyncio.sleep(2300)
+            apart = {name: [b.apart for b in rig.backups() if b.claim == name] for name in (A, C)}
+            assert apart == {A: [(C,), (C,), ()], C: [()]}
+
+    run_virtual(story())

@@ -17,7 +17,7 @@ from kybern.admin.waiting import Watched, until
 from kybern.api.errors import Reason, StatusError
 from kybern.api.resources import BUILT_IN, PODS
 from kybern.api.types import Pod
-from kybern.claims import gathering, users
+from kybern.claims import users
 from kybern.client.objects import ObjectsClient, path
 from kybern.errors import UserError
 from kybern.formatting import kubectl, several
@@ -26,8 +26,6 @@ _Document = Mapping[str, Any]
 
 # As an annotation, the number of replicas before the stop. As a DaemonSet's node selector, a label that no node has.
 STOPPED = "compose.kybern.io/stopped"
-# The work for which a workload was stopped, if its user has not named it.
-STOPPED_FOR = "kybern.io/stopped-for"
 # The field manager of a stop.
 STOPPER = "kybern-stop"
 SCALED = ("Deployment", "StatefulSet")
@@ -78,12 +76,12 @@ def check(workloads: Sequence[_Document], claims: Sequence[_Document]) -> None:
             raise UserError(f"nothing was stopped, because {problem}", hint)
 
 
-async def stop(api: ObjectsClient, workload: _Document, purpose: str | None = None) -> None:
+async def stop(api: ObjectsClient, workload: _Document) -> None:
     """Begin to stop a workload's pods."""
     if not is_stopped(workload) and not users.has_ended(workload):
         before = str(workload["spec"].get("replicas", 1)) if workload["kind"] in SCALED else None
         spec = _spec(workload["kind"], stopped=True, replicas=0)
-        await _patch(api, workload, spec, {STOPPED: before, STOPPED_FOR: purpose})
+        await _patch(api, workload, spec, {STOPPED: before})
 
 
 async def start(api: ObjectsClient, workload: _Document, replicas: int | None = None) -> None:
@@ -91,7 +89,7 @@ async def start(api: ObjectsClient, workload: _Document, replicas: int | None = 
     # A workload that a Compose file gives no replicas was never stopped.
     if replicas is not None or "replicas" not in workload["spec"] or replicas_before(workload) is not None:
         spec = _spec(workload["kind"], stopped=False, replicas=replicas)
-        await _patch(api, workload, spec, {STOPPED: None, STOPPED_FOR: None})
+        await _patch(api, workload, spec, {STOPPED: None})
 
 
 def _spec(kind: str, *, stopped: bool, replicas: int | None) -> _Document:
@@ -113,9 +111,7 @@ async def _patch(api: ObjectsClient, workload: _Document, spec: _Document, annot
         await api.patch(resource, name, {"metadata": {"managedFields": owners}}, namespace, manager=STOPPER)
 
 
-async def stop_all(
-    api: ObjectsClient, namespace: str, workloads: Sequence[_Document], purpose: str, output: Output
-) -> None:
+async def stop_all(api: ObjectsClient, namespace: str, workloads: Sequence[_Document], output: Output) -> None:
     """Stop workloads and the Jobs of their CronJobs, and wait until their pods with claims have ended.
 
     Raises:
@@ -124,13 +120,13 @@ async def stop_all(
     for workload in workloads:
         # An operator would undo the change, so only its user can stop what it runs.
         if not users.is_operated(workload):
-            await stop(api, workload, purpose)
+            await stop(api, workload)
     names = {(each["kind"], each["metadata"]["name"]) for each in workloads}
     # A CronJob may have started a Job since the caller has looked.
     if any(kind == "CronJob" for kind, _ in names):
         for job in await api.documents(_RESOURCES["Job"], namespace):
             if users.workload_of(job) in names and any(user.writes for user in users.users_in([job], ())):
-                await stop(api, job, purpose)
+                await stop(api, job)
                 names.add(("Job", job["metadata"]["name"]))
 
     async def pods() -> list[_Document]:
@@ -141,13 +137,6 @@ async def stop_all(
     if left := await await_end(pods, Watched(api, PODS, namespace), _END_TIMEOUT):
         problem = f"{several([pod.name for pod in left])} did not end within {_END_TIMEOUT:g} s"
         raise UserError(problem, "if an operator runs them, stop it first")
-
-
-async def start_all(api: ObjectsClient, namespace: str, purpose: str) -> None:
-    """Start what was stopped for this purpose, also by another run, and nothing that was stopped before."""
-    for workload in (await gathering.gather_live(api, namespace)).workloads:
-        if workload["kind"] != "Pod" and workload["metadata"].get("annotations", {}).get(STOPPED_FOR) == purpose:
-            await start(api, workload, replicas_before(workload) if is_stopped(workload) else None)
 
 
 async def writing_pods(api: ObjectsClient, namespace: str, claims: Collection[str]) -> list[str]:

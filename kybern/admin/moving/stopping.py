@@ -13,7 +13,6 @@ from kybern.claims import users
 from kybern.client.objects import ObjectsClient
 from kybern.document import Document
 
-_PURPOSE = "export"
 # By kind, what the manifest of a stopped workload has.
 _AT_REST = {"DaemonSet": "a selector that no node matches", "Job": "`suspend: true`", "CronJob": "`suspend: true`"}
 
@@ -54,5 +53,5 @@ def way_back(every: Sequence[Stored]) -> list[str]:
 
 async def stop(api: ObjectsClient, namespace: str, every: Sequence[Stored], output: Output) -> list[str]:
     """Stop the workloads, and return the other pods that may still write to a claim. Raises UserError, StatusError."""
-    await writers.stop_all(api, namespace, _workloads(every), _PURPOSE, output)
+    await writers.stop_all(api, namespace, _workloads(every), output)
     return await writers.writing_pods(api, namespace, _claims(every))

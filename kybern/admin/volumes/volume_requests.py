@@ -172,14 +172,14 @@ class VolumeRequests:
         """Make a request and wait for its result. Cancelling this cancels the request."""
         return (await self.run_together({name: fields}))[name]
 
-    async def back_up(self, name: str, moments: set[str], *, init: bool = False) -> Result:
+    async def back_up(self, name: str, moments: set[str], *, init: bool = False, along: Iterable[str] = ()) -> Result:
         """Back a claim up, unless that has happened together with an earlier claim of the same command.
 
-        `moments` collects the moments of the command's backups.
+        `moments` collects the moments of the command's backups. The claims `along` are read at the same moment.
         """
         if moments and (last := await self._last_backup(name)) is not None and last.moment in moments:
             return Result("", "Succeeded", last.summary, last.warnings)
-        result = await self.run(name, action="backup", init=init)
+        result = await self.run(name, action="backup", init=init, group=tuple(along)[: volume_transfers.MAX_GROUP])
         if result.phase == "Succeeded" and (last := await self._last_backup(name)) is not None and last.moment:
             moments.add(last.moment)
         return result
@@ -216,7 +216,7 @@ class VolumeRequests:
         async def submit() -> None:
             for name, fields in wanted.items():
                 # Noted first: the write may arrive although its answer does not.
-                made[name] = Request(claim_uid="", **shared, **fields)
+                made[name] = Request(claim_uid="", **{**shared, **fields})
                 try:
                     await self._submit(name, made[name], (documents or {}).get(name), notes)
                 except (UserError, StatusError) as error:

@@ -192,15 +192,16 @@ class Backups:
         *,
         init: bool = False,
         stopped: bool = False,
+        along: Sequence[str] = (),
         scheduled: bool = False,
     ) -> LastBackup:
-        """Back a claim up, with those of its pods and its project, and record the outcome on each.
+        """Back a claim up, with those of its pods, its project and `along`, and record the outcome on each.
 
         Only a failure of the claim itself is raised.
 
         `stopped` means that the claim's pods are stopped for a move, so the backup must be exact.
         """
-        plan = partial(self._plan, claim, scheduled=scheduled)
+        plan = partial(self._plan, claim, along, scheduled=scheduled)
         try:
             async with contextlib.AsyncExitStack() as turns:
                 # Pods that are stopped do not wait for a turn.
@@ -394,15 +395,15 @@ class Backups:
         ]
         return pb.VolumeRequest(directory=message_of(self.directory(claim)), claim=claim.name, tags=tags)
 
-    def _plan(self, claim: Item, *, scheduled: bool) -> Moment:
+    def _plan(self, claim: Item, along: Sequence[str], *, scheduled: bool) -> Moment:
         """Return the claims that are read at one moment with a claim. Fail if that claim itself cannot be read."""
         claims = {
             other.name: other
             for other in self.caches.claims_in(claim.namespace)
-            if not schedule.is_left_out(other) and self._has_data(other)
+            if (other.name in along or not schedule.is_left_out(other)) and self._has_data(other)
         } | {claim.name: claim}
         pods = {pod.uid: pod for one in claims.values() for pod in self.caches.pods_of(one.key) if pod.spec.node_name}
-        names = moments.of_one_moment(claim.name, claims.values(), pods.values())
+        names = moments.of_one_moment([claim.name, *along], claims.values(), pods.values())
         moment, nodes = Moment(secrets.token_hex(8) if len(names) > 1 else "", names), {}
         for member in (claims[name] for name in names[:MAX_GROUP]):
             node = None

@@ -79,17 +79,17 @@ class Moment:
         return [f"{NOT_ONE_MOMENT} with {several(apart)}: {reasons[0]}"]
 
 
-def of_one_moment(asked: str, claims: Collection[Item], pods: Collection[Pod]) -> list[str]:
-    """Return the claim that is asked for, and all `claims` that go with it.
+def of_one_moment(asked: Sequence[str], claims: Collection[Item], pods: Collection[Pod]) -> list[str]:
+    """Return the first claim that is asked for, and all `claims` that go with it.
 
-    They go together if they are of one Compose project, or a pod may write to both.
+    They go together if they are asked for together, are of one Compose project, or a pod may write to both.
     """
     projects: dict[str, set[str]] = {}
     owned = [*((claim.metadata, {claim.name}) for claim in claims), *((pod.metadata, written_by(pod)) for pod in pods)]
     for metadata, names in owned:
         if project := metadata.labels.get(LABEL_COMPOSE_PROJECT):
             projects.setdefault(project, set()).update(names)
-    return _linked(asked, [*projects.values(), *map(written_by, pods)], {c.name for c in claims})
+    return _linked(asked[0], [set(asked), *projects.values(), *map(written_by, pods)], {c.name for c in claims})
 
 
 def split(nodes: Mapping[str, str], pods: Collection[Pod]) -> list[list[str]]:

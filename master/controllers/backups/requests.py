@@ -236,7 +236,7 @@ class Requests:
                 raise BackupError(f"claim {claim.name} is being deleted")
         if request.action == "backup":
             await self._backups.record_start(first, request.id)
-            last = await self._backups.run(first, init=request.init)
+            last = await self._backups.run(first, init=request.init, along=request.group)
             return [Outcome(last.summary, last.warnings)]
         transfers = self._transfers
         acts = {

@@ -86,6 +86,7 @@ class Request(Record, frozen=True, forbid_unknown_fields=True):
     # Backup: create the repository although the one with earlier backups is gone.
     init: bool = False
     # Restore, move: the claims that change together or not at all. Each has a request with this id and this group.
+    # Backup: further claims to read at the same moment, which need no request.
     group: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=MAX_GROUP)] = ()
     # Restore: the Secret with the `Grant` for a backup that is not this namespace's.
     grant: _Name = ""

@@ -131,11 +131,12 @@ def test_the_retries_of_a_broken_claim_push_out_no_backups_of_the_others():
     run_virtual(story())
 
 
-def test_another_project_takes_no_part():
+@pytest.mark.parametrize(("group", "saved"), [((), [A, B]), ((C,), [A, B, C])])
+def test_another_project_takes_part_only_on_request(group, saved):
     async def story():
         async with Project().started(labelled=(A, B)) as rig:
-            await rig.run("backup")
-            assert [(backup.claim, backup.apart) for backup in rig.backups()] == [(name, ()) for name in (A, B)]
+            await rig.run("backup", group=group)
+            assert [(backup.claim, backup.apart) for backup in rig.backups()] == [(name, ()) for name in saved]
 
     run_virtual(story())
 

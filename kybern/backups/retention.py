@@ -57,8 +57,11 @@ def _not_retained(newest_first: list[Backup], keep: Mapping[str, int]) -> list[B
     whole = [backup.id for backup in newest_first if backup.consistent and not backup.apart]
     kept.update((consistent or unknown)[:1], whole[:1])
     for period, pattern in _PERIODS.items():
-        newest_of: dict[str, str] = {}
+        newest_of: dict[str, Backup] = {}
         for backup in newest_first:
-            newest_of.setdefault(backup.time.astimezone(UTC).strftime(pattern), backup.id)
-        kept.update(list(newest_of.values())[: keep.get(period, 0)])
+            key = backup.time.astimezone(UTC).strftime(pattern)
+            # Otherwise, claims with different schedules would soon have no older backups that fit each other.
+            if key not in newest_of or (newest_of[key].apart and backup.consistent and not backup.apart):
+                newest_of[key] = backup
+        kept.update(backup.id for backup in list(newest_of.values())[: keep.get(period, 0)])
     return [backup for backup in newest_first if backup.id not in kept]

@@ -57,6 +57,10 @@ def goes_along(other: Object, claim: Object, default: str, destination: str, now
     """Whether another claim of the project joins a claim's scheduled backup. A rarer schedule must stay rare."""
     own = _schedule_of(claim, default)
     due, following = next_backup(other, default, destination, now), next_time(own, now)
+    last, others_last = (volume_backups.last_backup(each.metadata.annotations) for each in (claim, other))
+    # Only the first retry is worth another pause, because a claim may stay broken for days.
+    if last and last.error and not (others_last and now < others_last.attempted + 2 * RETRY_INTERVAL):
+        return due is not None and due <= now
     return _schedule_of(other, default) == own or (due is not None and (following is None or due < following))
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from datetime import timedelta
 
 import msgspec
 import pytest
@@ -60,6 +61,8 @@ class Project(Rig):
         if trouble == "broken":
             raise BackupError("its disk fails")
         held_at = await self._read(request, trouble) if request.step == Step.BACK_UP and trouble != "old" else 0
+        if trouble == "fails late":
+            raise BackupError("a file cannot be read")
         response = await super().step_on(name, request)
         response.held_at = held_at
         return response
@@ -162,3 +165,28 @@ def test_a_rarer_schedule_stays_rare_and_its_backups_are_of_one_moment():
             assert apart == {A: [(C,), (C,), ()], C: [()]}
 
     run_virtual(story())
+
+
+def test_the_retries_of_a_broken_claim_cease_to_pause_the_others():
+    async def story():
+        async with Project("fails late").started() as rig:
+            for name in CLAIMS:
+                await rig.annotate(SCHEDULE, "@every 2h", name)
+            await asyncio.sleep(3 * 3600)
+            assert (len(rig.pauses[A]), len(rig.pauses[C]) > 4) == (2, True)
+
+    run_virtual(story())
+
+
+def test_retention_keeps_the_backup_of_each_day_that_fits_a_rarer_claim():
+    async def story():
+        async with Project().started() as rig:
+            await rig.run("backup")
+            return rig.backups()[0]
+
+    first, replace = run_virtual(story()), msgspec.structs.replace
+    hourly = [
+        replace(first, id=str(n), sequence=n, time=first.time + timedelta(hours=n), apart=() if n % 24 == 3 else (B,))
+        for n in range(1, 72)
+    ]
+    assert retention.retained(hourly, {"last": 1, "daily": 3}) == {"3", "27", "51", "71"}

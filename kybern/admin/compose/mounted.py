@@ -93,6 +93,8 @@ class Parent(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     claims: tuple[str, ...] = ()
     # The host names that it had then.
     hosts: tuple[str, ...] = ()
+    # Whether the files that an earlier try has brought may lack later writes.
+    must_refill: bool = False
 
     def __str__(self) -> str:
         return self.project if self.namespace == self.project else f"{self.namespace}/{self.project}"

@@ -46,7 +46,7 @@ async def back_up(client: ProjectClient, claims: Sequence[str], timeout: float, 
     for name in claims:
         try:
             await wait_until_idle(requests, name, timeout)
-            result = await requests.back_up(name, moments)
+            result = await requests.back_up(name, moments, along=claims)
         except UserError as error:
             raise BackupFailedError(name, str(error)) from error
         last = volume_backups.last_backup((await requests.claim(name)).metadata.annotations)

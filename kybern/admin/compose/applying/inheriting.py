@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Iterator
 
 from kybern.admin.compose.applying.claim_changes import Consent
 from kybern.admin.compose.applying.copying import new_claims
+from kybern.admin.compose.cluster.objects import POLICY, format_name, name_of
 from kybern.admin.compose.cluster.parents import Inheritance, command_for
 from kybern.admin.compose.cluster.state import State, records_of
 from kybern.admin.compose.converting import ConvertedProject
@@ -14,6 +15,7 @@ from kybern.admin.compose.mounted import COPY_PREFIX, Parent
 from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.service import anonymous
+from kybern.api.types.network import SOURCE_RANGES
 from kybern.backups.per_node_volumes import FOLDER
 from kybern.claims.folders import folders_in
 from kybern.claims.users import users_in
@@ -33,6 +35,31 @@ def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, 
         yield from _shared_places(converted, state, consent.share)
     if taken is not None and taken.parent.phase == "filling":
         yield from _left_behind(converted, state, taken, consent.leave_behind)
+    if taken is not None and taken.parent.phase and not taken.state.owned:
+        text = f"{taken.parent} is gone, so this goes on with the files that have come from it"
+        yield Note("", "volumes", f"{text}, and may lack what was added by hand, such as passwords", Weight.DATA)
+    if taken is not None and taken.is_repeated and (old := sorted({*taken.due}.difference(consent.copy_again))):
+        text = (
+            f"{taken.parent} was renamed to this project before, and lacks whatever was written since. "
+            f"`kybern volume trash` and `kybern backup volume list -n {converted.namespace}` may have that. "
+            f"{' '.join(f'--copy-again {claim}' for claim in old)} takes the older data"
+        )
+        yield Note("", "volumes", text, Weight.BLOCKS)
+
+
+def _made_by_hand(converted: ConvertedProject, taken: Inheritance) -> Iterator[tuple[str, str]]:
+    """The restrictions and routes that the new project would lack, each with the reason."""
+    for name in taken.rules:
+        if name[0] == POLICY or not taken.parent.is_copy:
+            yield format_name(name), f"it was made by hand. Create one of that name in {converted.namespace} first"
+    for new in converted.shared:
+        if _limits_clients(taken.state.owned.get(name_of(new), {})) and not _limits_clients(new):
+            yield format_name(name_of(new)), "its source ranges were added by hand. The new one would be open to all"
+
+
+def _limits_clients(service: Document) -> bool:
+    annotation = service.get("metadata", {}).get("annotations", {}).get(SOURCE_RANGES)
+    return bool(annotation or service.get("spec", {}).get("loadBalancerSourceRanges"))
 
 
 def _places(workloads: Iterable[Document]) -> Iterator[tuple[str, str]]:
@@ -54,8 +81,8 @@ def _shared_places(converted: ConvertedProject, state: State, allowed: Collectio
 def _left_behind(
     converted: ConvertedProject, state: State, taken: Inheritance, allowed: Collection[str]
 ) -> Iterator[Note]:
-    """The parent's data that the new project would start without."""
-    parent, stuck = taken.parent, dict(taken.stuck)
+    """The parent's data and restrictions that the new project would start without."""
+    parent, stuck = taken.parent, dict([*taken.stuck.items(), *_made_by_hand(converted, taken)])
     kept = {place for _, place in _places(each.document for each in converted.workloads)}
     for place in sorted({place for _, place in _places(taken.workloads)} - kept):
         if parent.is_copy:

@@ -9,11 +9,12 @@ import msgspec
 from msgspec import structs
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.cluster.objects import CLAIM, POLICY, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State, read_state
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Parent, Record
 from kybern.admin.compose.ownership import Document, is_labelled
 from kybern.admin.volumes.volume_requests import VolumeRequests
+from kybern.admin.writers import is_stopped
 from kybern.api import wellknown
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import recovery, volume_transfers
@@ -23,7 +24,7 @@ from kybern.api.helpers.volume_binding import StorageObject, class_of
 from kybern.api.kinds.core.volumes import STORAGE_PROVISIONER, VOLUME_HOLD
 from kybern.api.syntax import names
 from kybern.claims import gathering
-from kybern.claims.users import User, users_in
+from kybern.claims.users import User, has_ended, users_in
 from kybern.errors import UserError
 from kybern.formatting import argument, printable, several
 
@@ -44,6 +45,12 @@ class Inheritance:
     by_hand: Mapping[ObjectName, Document] = field(default_factory=dict)
     # The same for the labels of Pod Security.
     labels: Mapping[str, str] = field(default_factory=dict)
+    # The same for NetworkPolicies and Ingresses. They are not copied, because they may name the old project.
+    rules: Sequence[ObjectName] = ()
+    # Whether an earlier try has brought the final files. After a restore of the store, they may have newer rows.
+    has_files: bool = False
+    # Whether the new name has had the data before, and was deleted.
+    is_repeated: bool = False
 
     @property
     def due(self) -> Sequence[str]:
@@ -115,6 +122,8 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
             raise UserError(problem, "take down the one whose data you do not want")
         return Inheritance(known, state, by_hand=by_hand)
     if not state.owned:
+        if known is not None and known.phase and _has_volumes(own, known.claims):
+            return Inheritance(structs.replace(known, phase="filled"), state)
         problem = f"nothing was changed: there is no project {asked.project} in the namespace {asked.namespace}"
         raise UserError(problem, "`kubectl get namespaces` shows where projects are; name one as NAMESPACE/PROJECT")
     if state.record.parent is not None and state.record.parent.phase:
@@ -122,7 +131,8 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
     if state.record.original is not None and not asked.is_copy:
         problem = f"nothing was changed: {asked} is a copy, and its new name would take the original's hosts and ports"
         raise UserError(problem, f"use --copy-from {asked}, and then take {asked} down")
-    claims, stuck = await _claims(other, state, str(Parent(own.project, own.namespace)), left_behind)
+    heir = str(Parent(own.project, own.namespace))
+    claims, stuck = await _claims(other, state, heir, left_behind)
     _check_room(own, known, claims)
     if claims:
         try:
@@ -134,8 +144,37 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
     ingresses = (each for (kind, _), each in {**state.last_manifests, **state.owned}.items() if kind == "Ingress")
     hosts = {rule.get("host", "") for each in ingresses for rule in each["spec"].get("rules", ())}
     parent = structs.replace(asked, phase="filling", claims=tuple(claims), hosts=tuple(sorted(hosts)))
-    labels = {} if await _pod_security(client) else await _pod_security(other)
-    return Inheritance(parent, state, stuck, strangers, by_hand, labels)
+    has_files = known is not None and _is_at_rest(state, known, claims) and _has_volumes(own, claims)
+    parent = structs.replace(parent, must_refill=not has_files and not own.claims.keys().isdisjoint(claims))
+    present = await _pod_security(client)
+    labels = {key: value for key, value in (await _pod_security(other)).items() if key not in present}
+    rules = sorted(await _rules(other) - await _rules(client))
+    is_repeated = known is None and state.record.renamed_to == heir
+    return Inheritance(parent, state, stuck, strangers, by_hand, labels, rules, has_files, is_repeated)
+
+
+def _has_volumes(own: State, names: Collection[str]) -> bool:
+    """Whether these claims exist, and none still waits for its files."""
+    busy = {VOLUME_HOLD, volume_transfers.REQUEST}
+    claims = map(own.claims.get, names)
+    return all(c and c["spec"].get("volumeName") and busy.isdisjoint(_annotations(c)) for c in claims)
+
+
+def _is_at_rest(state: State, known: Parent, claims: Sequence[str]) -> bool:
+    """Whether the old name has not run since a rename has stopped it. A start removes the marks."""
+    if known.is_copy or known.must_refill or known.claims != tuple(claims):
+        return False
+    is_marked = all(MOVED_OUT in _annotations(state.claims[name]) for name in claims)
+    return is_marked and all(is_stopped(each) or has_ended(each) for each in state.workloads)
+
+
+def _annotations(claim: Document) -> Collection[str]:
+    return claim["metadata"].get("annotations") or ()
+
+
+async def _rules(client: ProjectClient) -> set[ObjectName]:
+    every = [each for kind in (POLICY, "Ingress") for each in await client.all(kind)]
+    return {name_of(each) for each in every if naming.PROJECT not in each["metadata"].get("labels", ())}
 
 
 async def _configs(client: ProjectClient) -> dict[ObjectName, Document]:

@@ -108,8 +108,22 @@ class Inherit(Operation):
         await system.apply(secret, force=True)
         context.output.progress(f"copying the volumes of {self.parent}")
         results = await requests.run_together(fields, {claim: dict(each) for claim, each in self.claims.items()})
-        await system.delete(("Secret", name))
+        await RevokeGrant("").run(context)
         data_backups.report_restores(results, report, way_on(self.parent))
+
+
+@dataclass(frozen=True)
+class RevokeGrant(Operation):
+    """Ends the project's access to its parent's backups."""
+
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return "the access to the other project's backups would end"
+
+    async def run(self, context: Context) -> None:
+        system = replace(context.client, namespace=recovery.NAMESPACE)
+        await system.delete(("Secret", parents.grant_name(context.client)))
 
 
 @dataclass(frozen=True)

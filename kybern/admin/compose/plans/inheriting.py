@@ -14,7 +14,7 @@ from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.mounted import Parent, Record
 from kybern.admin.compose.operations.base import Operation
 from kybern.admin.compose.operations.data import NoteFiles
-from kybern.admin.compose.operations.inheriting import BackUpParent, CopyObject, Inherit, InParent
+from kybern.admin.compose.operations.inheriting import BackUpParent, CopyObject, Inherit, InParent, RevokeGrant
 from kybern.admin.compose.operations.objects import Delete, Mark
 from kybern.admin.compose.operations.pods import EndOneOffs
 from kybern.admin.compose.operations.records import StoreRecord
@@ -60,7 +60,8 @@ def finish(operations: Operations, goal: Goal, record: Record) -> Record:
 def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
     parent, own = taken.parent, goal.state
     new_name = str(Parent(own.project, own.namespace))
-    if taken.due:
+    copies = taken.due and not taken.has_files
+    if copies:
         yield BackUpParent("for the copy" if parent.is_copy else "so that the stop is short", parent)
     yield StoreRecord("no service may start without its data", own.record)
     if taken.labels:
@@ -71,11 +72,13 @@ def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
         yield from _in(parent, _stop(taken.state))
         marks = {MOVED_OUT: parent.project, RENAMED_TO: new_name}
         yield from _in(parent, (Mark(_RENAMED, (CLAIM, claim), "annotations", marks) for claim in taken.due))
-        if taken.due:
+        if copies:
             yield BackUpParent("nothing writes any more", parent, is_final=True)
-    if taken.due:
+    if copies:
         claims = {name: _claim(goal, taken, name) for name in taken.due}
         yield Inherit("present files go to the trash" if own.workloads else "", parent, claims, goal.converted)
+    elif taken.due:
+        yield RevokeGrant("an earlier try has brought the files")
     for claim, folder in goal.converted.folders.items():
         if claim in taken.due and (sent := following.recorded(taken.state, claim)) is not None:
             yield NoteFiles("to tell later changes", following.Update(claim, folder.path, sent))

@@ -13,10 +13,12 @@ from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.operations.base import Plan
+from kybern.admin.compose.operations.inheriting import Inherit
 from kybern.admin.compose.operations.objects import Delete
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers.backups import volume_transfers
+from kybern.api.helpers.backups.volume_backups import SCHEDULE
 from kybern.api.helpers.volume_binding import path_in
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUMES, PROVISIONER
 from kybern.api.kinds.storage import STORAGE_CLASSES
@@ -242,6 +244,8 @@ def test_a_rename_is_called_off_and_taken_up_again(tmp_path):
         assert "has not finished" in await refusal(store, "up -d")
         await finish(shop, "up -d --no-data")
         assert writing(rig) == {"shop"}
+        with mock.patch.object(Inherit, "run", side_effect=Killed):
+            await store.type("up -d --rename-from shop")
         await finish(store, "up -d --rename-from shop")
         assert rows(rig, "shop") < rows(rig, "store")
         await finish(shop, "up -d --no-data")
@@ -329,5 +333,98 @@ def test_a_rename_does_not_leave_per_node_volumes_behind_unasked(tmp_path):
         assert "/shop/shop-cache goes on without it" in await refusal(store, "up -d --rename-from shop")
         await finish(store, "up -d --copy-from shop")
         assert "/store/store-cache" in json.dumps(await store.client.all("DaemonSet"))
+
+    play(script)
+
+
+async def half_renamed(rig, folder):
+    """The new name has the files, and its record does not say so yet."""
+    shop, store = await running_shop(rig, folder), Owner(rig, folder, "store")
+    with mock.patch.object(Delete, "run", side_effect=Killed):
+        await store.type("up -d --rename-from shop")
+    return shop, store
+
+
+async def delete_with_data(owner):
+    for claim in await owner.client.all(CLAIM):
+        owner.rig.ledger.delete(claim["metadata"]["uid"])
+    assert not await refusal(owner, "down --volumes --all-data")
+    await asyncio.sleep(15)
+
+
+def test_a_store_that_is_restored_into_a_rename_costs_the_new_name_no_row(tmp_path):
+    async def script(rig):
+        _, store = await half_renamed(rig, tmp_path)
+        snapshot = rig.client.states[-1]
+        with mock.patch.object(Inherit, "run"):
+            await finish(store, "up -d --rename-from shop")
+        written = rows(rig, "store")
+        await rig.restore_store(snapshot)
+        await finish(store, "up -d --rename-from shop")
+        assert written < rows(rig, "store")
+
+    play(script)
+
+
+def test_a_rename_that_has_the_files_is_finished_without_the_old_name(tmp_path):
+    async def script(rig):
+        shop, store = await half_renamed(rig, tmp_path)
+        written = rows(rig, "shop")
+        await delete_with_data(shop)
+        await finish(store, "up -d --rename-from shop")
+        assert any("shop is gone" in note.text for note in store.notes)
+        assert written < rows(rig, "store")
+
+    play(script)
+
+
+def test_a_deleted_project_is_not_refilled_from_its_old_name_unasked(tmp_path):
+    async def script(rig):
+        await running_shop(rig, tmp_path)
+        await finish(store := Owner(rig, tmp_path, "store"), line := "up -d --rename-from shop")
+        await delete_with_data(store)
+        consent = "--copy-again data --copy-again uploads"
+        assert consent in await refusal(store, line)
+        await finish(store, f"{line} {consent}")
+        assert rows(rig, "shop") < rows(rig, "store")
+
+    play(script)
+
+
+@pytest.mark.parametrize("option", ["--rename-from", "--copy-from"])
+def test_a_claim_without_a_schedule_comes_along_at_the_same_moment(tmp_path, option):
+    async def script(rig):
+        await running_shop(rig, tmp_path)
+        await rig.client.patch(RESOURCES[CLAIM], "uploads", {"metadata": {"annotations": {SCHEDULE: "never"}}}, "shop")
+        await finish(Owner(rig, tmp_path, "new"), f"up -d {option} shop")
+        assert rows(rig, "shop") < rows(rig, "new")
+
+    play(script)
+
+
+@pytest.mark.parametrize("kind", ["NetworkPolicy", "Ingress", "Service"])
+def test_a_rename_drops_no_restriction_or_route_that_was_made_by_hand(tmp_path, kind):
+    async def script(rig):
+        shop, store = await running_shop(rig, tmp_path), Owner(rig, tmp_path, "store")
+        document = {"metadata": {"name": "own", "namespace": "shop"}, "spec": {}}
+        if kind == "Service":
+            (document,) = (each for each in await shop.client.all(kind) if each["spec"].get("type") == "LoadBalancer")
+            document["spec"]["loadBalancerSourceRanges"] = ["192.0.2.0/24"]
+        rig.client.put(RESOURCES[kind], document)
+        consent = f"--leave-behind {kind.lower()}/{document['metadata']['name']}"
+        assert consent in await refusal(store, "up -d --rename-from shop")
+        await finish(store, f"up -d --rename-from shop {consent}")
+
+    play(script)
+
+
+def test_a_namespace_that_only_warns_gets_the_enforced_pod_security_level(tmp_path):
+    async def script(rig):
+        await running_shop(rig, tmp_path)
+        enforce, warn = ({f"pod-security.kubernetes.io/{mode}": "baseline"} for mode in ("enforce", "warn"))
+        await rig.client.patch(resources.NAMESPACES, "shop", {"metadata": {"labels": enforce}})
+        await rig.client.create(resources.NAMESPACES, {"metadata": {"name": "store", "labels": warn}})
+        await finish(Owner(rig, tmp_path, "store"), "up -d --rename-from shop")
+        assert (enforce | warn).items() <= rig.client.read(resources.NAMESPACES, "store")["metadata"]["labels"].items()
 
     play(script)

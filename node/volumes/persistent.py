@@ -171,7 +171,7 @@ class PersistentVolumes:
             bool(host_path_of(persistent)) and volume_document is not None and is_provisioned_here(volume_document)
         )
         if self._placement is not None:
-            await self._placement.admit(pod, volume.name, claim, persistent)
+            await self._placement.admit(pod, volume.name, claim, persistent, writes=is_written(pod, volume))
             if provisioned:
                 return await self._provisioned(self._placement, pod, claim, persistent, read_only=read_only)
         elif provisioned or "nodeAffinity" in spec:

@@ -81,7 +81,7 @@ class Placement:
         self.trash = Trash(data_dir, clock)
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def admit(self, pod: Pod, name: str, claim: StorageObject, volume: StorageObject) -> None:
+    async def admit(self, pod: Pod, name: str, claim: StorageObject, volume: StorageObject, *, writes: bool) -> None:
         """Check what the scheduler does, which a pod with a nodeName bypasses, and record the use as volume `name`.
 
         Raises:
@@ -91,7 +91,8 @@ class Placement:
         hold = volume.metadata.annotations.get(VOLUME_HOLD) or claim.metadata.annotations.get(VOLUME_HOLD)
         if hold and not has_started(pod):
             raise VolumeError(f"claim {claim.name} is not available: {hold}")
-        project = claim.metadata.annotations.get(MOVED_OUT)
+        # A command may still fetch files from the older copy.
+        project = claim.metadata.annotations.get(MOVED_OUT) if writes or pod.controller else ""
         if project and project == pod.metadata.labels.get(LABEL_COMPOSE_PROJECT) and not has_started(pod):
             release = kubectl(claim.namespace, "annotate", "pvc", claim.name, f"{MOVED_OUT}-")
             message = f"the data of claim {claim.name} has moved out. To start on this older copy: {release}"

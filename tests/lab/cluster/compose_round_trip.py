@@ -87,6 +87,10 @@ def test_a_project_moves_in_and_out_with_all_its_rows(cluster, tmp_path):
         assert kybern("move-out --set-aside", f"PATH={killer.parent}:$PATH", check=False).returncode in (-9, 137)
         compose("up -d", fails=True)
         assert "removed Docker's volume diary_named-before-" in kybern("move-out --set-aside").stdout
+        rows = f"db:{PLACES.split(maxsplit=1)[0]}/rows"
+        kybern(f"cp {rows} fetched")
+        assert (tmp_path / "fetched").read_text() == "docker\nkybern\n"
+        assert "nothing was copied" in kybern(f"cp fetched {rows}", check=False).stderr
         compose("up -d")
         read = f"exec -T db sh -c 'for d in {PLACES}; do cat $d/rows; stat -c %u:%g:%a $d; stat -c %u $d/rows; done'"
         assert compose(read) == "docker\nkybern\n70:71:700\n70\n" * 3

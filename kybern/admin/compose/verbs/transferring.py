@@ -14,7 +14,9 @@ from typing import IO
 
 from kybern.admin import writers
 from kybern.admin.compose import naming
+from kybern.admin.compose.applying import moved_out
 from kybern.admin.compose.cluster.objects import WORKLOADS, ProjectClient, containers_of
+from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.mounted import Kind, locations_of
 from kybern.admin.compose.notes import Output
 from kybern.admin.compose.ownership import Document
@@ -112,6 +114,15 @@ async def _stand_in(
             f"{asked.service} is not running, and {asked.remote} is in none of its volumes",
             f"other files exist only while a container runs; its volumes are: {several(volumes) or 'none'}",
         )
+    if stale := moved_out.stale_claims(state := await read_state(client), [pod]):
+        if asked.to_service:
+            hint = "`kybern compose up --no-data` goes on with that copy"
+            raise UserError(f"nothing was copied, because {moved_out.warning(state, stale)}", hint)
+        output.line(warning(moved_out.warning(state, stale)))
+        # The node would not let it write.
+        for volume in pod["spec"]["volumes"]:
+            if (source := volume.get("persistentVolumeClaim")) and source["claimName"] in stale:
+                source["readOnly"] = True
     try:
         (container,) = of_pod(await client.apply(pod, force=False))
         await running.started(client, container.name, label, output.progress)

@@ -10,6 +10,8 @@ from typing import Final
 LABEL_COMPOSE_PROJECT: Final = "compose.kybern.io/project"
 # The names of the objects and volumes with a copy of a Compose project's files begin with this.
 COMPOSE_COPY_PREFIX: Final = "files-"
+# The size of a Compose volume whose file names none.
+COMPOSE_VOLUME_SIZE: Final = "10Gi"
 LABEL_HOSTNAME: Final = "kubernetes.io/hostname"
 LABEL_OS: Final = "kubernetes.io/os"
 LABEL_ARCH: Final = "kubernetes.io/arch"

@@ -18,6 +18,7 @@ from kybern.api import quantity
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.namespace_uids import NAMESPACE_UID
 from kybern.api.helpers.backups.volume_transfers import transfer_of
+from kybern.api.helpers.backups.volume_trash import UNSIZED
 from kybern.api.helpers.replication import is_replicated
 from kybern.api.helpers.volume_binding import StorageObject, claim_key, host_path_of
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER
@@ -131,7 +132,7 @@ class OverfullClaims(LiveClaims):
 def _directories_of(volume: StorageObject) -> Iterator[Path]:
     """A provisioned volume's directory, and the one that a transfer fills for it."""
     annotations = volume.metadata.annotations
-    if annotations.get(PROVISIONED_BY) == PROVISIONER:
+    if annotations.get(PROVISIONED_BY) == PROVISIONER and UNSIZED not in annotations:
         transfer = transfer_of(annotations)
         for path in (host_path_of(volume), transfer.target.path if transfer else ""):
             if path and not is_replicated(Path(path)):

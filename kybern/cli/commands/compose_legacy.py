@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from kybern.admin.host.paths import CONFIG_DIR
+from kybern.api.wellknown import COMPOSE_VOLUME_SIZE
 from kybern.cli.util import compose_applying
 from kybern.cli.util.compose_applying import (
     AllNotesOption,
@@ -87,7 +88,7 @@ def apply(
     no_data: NoDataOption = False,
     folders_on: FoldersOnOption = "",
     skip_mount: SkipMountOption = None,
-    volume_size: VolumeSizeOption = "10Gi",
+    volume_size: VolumeSizeOption = COMPOSE_VOLUME_SIZE,
     no_build: NoBuildOption = False,
     context: ContextOption = "",
     kubeconfig: KubeconfigOption = None,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kybern.api.wellknown import COMPOSE_VOLUME_SIZE
 from kybern.cli.util.compose_applying import (
     AllNotesOption,
     AtomicOption,
@@ -114,7 +115,7 @@ def up(
     no_data: NoDataOption = False,
     folders_on: FoldersOnOption = "",
     skip_mount: SkipMountOption = None,
-    volume_size: VolumeSizeOption = "10Gi",
+    volume_size: VolumeSizeOption = COMPOSE_VOLUME_SIZE,
     attach: Annotated[list[str] | None, typer.Option(metavar="SERVICE", help="Show only these logs.")] = None,
     no_attach: Annotated[list[str] | None, typer.Option(metavar="SERVICE", help="Do not show these logs.")] = None,
     attach_dependencies: Annotated[

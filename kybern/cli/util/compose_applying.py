@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from kybern.api.wellknown import COMPOSE_VOLUME_SIZE
 from kybern.cli.util.compose_selection import (
     Selection,
 )
@@ -135,7 +136,7 @@ class Choices:
     folders_on: str = ""
     https: Sequence[str] = ()
     route_labels: bool | None = None
-    volume_size: str = "10Gi"
+    volume_size: str = COMPOSE_VOLUME_SIZE
     no_build: bool = False
     build: bool = False
 

@@ -15,8 +15,9 @@ from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import default_classes, replication, volume_binding
 from kybern.api.helpers.backups.namespace_uids import NAMESPACE_UID
 from kybern.api.helpers.backups.volume_backups import encode
-from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM
+from kybern.api.helpers.backups.volume_trash import EPHEMERAL_CLAIM, UNSIZED
 from kybern.api.helpers.volume_binding import BIND_COMPLETED, BOUND_BY_CONTROLLER, reference, size
+from kybern.api.kinds.core.limits import RESOURCE_QUOTAS
 from kybern.api.kinds.core.objects import NODES
 from kybern.api.kinds.core.volumes import (
     LOCAL_FINALIZER,
@@ -173,6 +174,14 @@ def _not_reclaimed(volume: Item) -> tuple[str, str] | None:
     return "VolumeFailedDelete", "its reclaim policy is Delete, but no provisioner has made it: delete it by hand"
 
 
+def _is_unsized(claim: Item, quotas: Iterable[Item]) -> bool:
+    """Docker's volumes have no size, so the default of a Compose volume binds it only under a quota."""
+    storage = ((claim.spec.get("resources") or {}).get("requests") or {}).get("storage")
+    if wellknown.LABEL_COMPOSE_PROJECT not in claim.metadata.labels or storage != wellknown.COMPOSE_VOLUME_SIZE:
+        return False
+    return not any(key.endswith("requests.storage") for quota in quotas for key in quota.spec.get("hard") or ())
+
+
 def _awaited_claims(pod: Pod) -> list[str]:
     return [] if pod.spec.node_name or pod.finished else [str(key) for key in claims_of(pod)]
 
@@ -196,6 +205,7 @@ class PersistentVolumeController(Controller):
         self.watch(self._claims.kind, self._of_claim)
         self.watch(self._volumes.kind, self._of_volume)
         self._namespaces = self.watch(kinds.NAMESPACES, self._of_namespace, facts=lambda namespace: namespace.uid)
+        self._quotas = self.watch(Kind(RESOURCE_QUOTAS, Item), self._of_quota, facts=lambda quota: quota.spec)
         self._classes = self.watch(Kind(STORAGE_CLASSES, Item), lambda _: [_ALL_UNBOUND])
         self._nodes = self.watch(
             kinds.NODES,
@@ -210,6 +220,9 @@ class PersistentVolumeController(Controller):
         keys = [volume.key, *(claim.key for claim in self._claims.indexed(_BY_VOLUME, volume.name))]
         owner = volume.spec.get("claimRef")
         return [*keys, Key(owner.get("namespace", ""), owner.get("name", "")) if owner else _ALL_UNBOUND]
+
+    def _of_quota(self, quota: Item) -> Iterable[Key]:
+        return [volume.key for volume in self._volumes.indexed(_BY_NAMESPACE, quota.namespace)]
 
     def _of_namespace(self, namespace: Object) -> Iterable[Key]:
         return [volume.key for volume in self._volumes.indexed(_BY_NAMESPACE, namespace.name)]
@@ -404,20 +417,22 @@ class PersistentVolumeController(Controller):
             return None
         if volume.metadata.annotations.get(PROVISIONED_BY) != PROVISIONER:
             return None
-        if await self._convert(volume) or (now == "Bound" and await self._note_namespace(volume)):
+        if await self._convert(volume) or (now == "Bound" and claim and await self._note_for_trash(volume, claim)):
             return None
         return await self._reclaim(volume, released=now == "Released" and deletes)
 
-    async def _note_namespace(self, volume: Item) -> bool:
-        """Write the UID of its claim's namespace on a bound volume, for the trash. Returns whether that was new."""
-        name = volume.spec["claimRef"].get("namespace", "")
-        namespace = self._namespaces.get(Key("", name))
-        if namespace is None or volume.metadata.annotations.get(NAMESPACE_UID) == namespace.uid:
+    async def _note_for_trash(self, volume: Item, claim: Item) -> bool:
+        """Write on a bound volume what its node cannot read of the namespace. Returns whether that was new."""
+        if (namespace := self._namespaces.get(Key("", claim.namespace))) is None:
+            return False
+        quotas = (quota for quota in self._quotas.all() if quota.namespace == claim.namespace)
+        notes = {NAMESPACE_UID: namespace.uid, UNSIZED: "true" if _is_unsized(claim, quotas) else None}
+        if all(volume.metadata.annotations.get(key) == value for key, value in notes.items()):
             return False
         # The cache may still have the claim of an earlier namespace of that name.
         if not await self._claim_exists(volume.spec["claimRef"]):
             return False
-        meta = {"resourceVersion": volume.metadata.resource_version, "annotations": {NAMESPACE_UID: namespace.uid}}
+        meta = {"resourceVersion": volume.metadata.resource_version, "annotations": notes}
         await self.client.patch(PERSISTENT_VOLUMES, volume.name, {"metadata": meta})
         return True
 

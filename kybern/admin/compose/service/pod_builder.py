@@ -21,6 +21,7 @@ from kybern.api.helpers.pods.docker_extras import FileAttributes, Owner
 from kybern.api.helpers.pods.image_facts import ImageFacts
 from kybern.api.helpers.pods.like_docker import ContainerRequest, DevicePermissions, TmpfsOptions
 from kybern.api.syntax import names
+from kybern.api.wellknown import COMPOSE_VOLUME_SIZE
 from kybern.document import Document
 from kybern.struct import replace
 
@@ -34,7 +35,7 @@ class ConvertOptions:
 
     # The node with the host folders.
     folders_on: str = ""
-    volume_size: str = "10Gi"
+    volume_size: str = COMPOSE_VOLUME_SIZE
     # Whether images are going to be built and pushed.
     build: bool = False
     # Whether a service with `build:` runs its `image:` instead, once the project has pulled that.

@@ -11,6 +11,8 @@ import msgspec
 TRASH_PATH = "/kybern/v1/volumetrash"
 # On a volume: the uid of the ephemeral claim that it was made for. The data of that claim does not go to the trash.
 EPHEMERAL_CLAIM = "kybern.io/ephemeral-claim"
+# On a volume: nobody has chosen or limited its size, so it may grow beyond that at the cost of any trash.
+UNSIZED = "kybern.io/unsized"
 
 
 class Item(msgspec.Struct, frozen=True, rename="camel"):

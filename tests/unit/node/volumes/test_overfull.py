@@ -6,6 +6,7 @@ import pytest
 from kybern.api.helpers.backups.namespace_uids import NAMESPACE_UID
 from kybern.api.helpers.backups.volume_backups import encode
 from kybern.api.helpers.backups.volume_transfers import TRANSFER, Directory, Transfer
+from kybern.api.helpers.backups.volume_trash import UNSIZED
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PROVISIONED_BY, PROVISIONER
 from kybern.formats.trash import Claim
@@ -102,3 +103,13 @@ async def test_a_claim_that_cannot_be_measured_costs_no_entry(tmp_path):
     await keeper.disk.give_way()
     (finding,) = await shortages(keeper, run_inline)
     assert (disk.names(), "blue/logs cannot be measured" in finding.cause) == ({"ledger"}, True)
+
+
+@virtual
+async def test_a_volume_whose_size_nobody_has_chosen_is_not_stopped(tmp_path):
+    keeper = (disk := with_ledger(tmp_path)).keeper()
+    for used in (65, 66):
+        fill(disk, "blue", used)
+        disk.volumes[0].metadata.annotations[UNSIZED] = "true"
+        await keeper.disk.give_way()
+    assert (disk.names(), keeper.overfull.refusal("blue/logs")) == (set(), "")

@@ -98,7 +98,7 @@ def _overfull(culprit: Culprit) -> Finding:
     namespace, _, name = culprit.excess.claim.partition("/")
     pods = "its pods are stopped" if culprit.is_stopped else "its pods are stopped if it grows"
     cause = f"The {culprit}. The deleted claims of other namespaces are not purged for it, so {pods}."
-    text = "Delete files, have an administrator purge the trash, or enlarge the claim"
+    text = "Delete files, have the trash purged, or enlarge the claim, whose class needs allowVolumeExpansion"
     step = Next(text, kubectl(namespace, "edit", "pvc", name))
     return warning(reasons.CLAIM_OVERFULL, cause, step, Ref("PersistentVolumeClaim", name, namespace))
 

@@ -120,7 +120,7 @@ def finding_of(fault: VolumeFault) -> Finding:
         line = kubectl(namespace, "annotate", "pvc", argument(claim), f"{MOVED_OUT}-")
         return Finding(reasons.VOLUME_MOVED_OUT, cause, Next("Only to go on with this older copy", line))
     if fault.reason == reasons.CLAIM_OVERFULL:
-        step = "Delete files from a pod without a controller, or enlarge the claim"
+        step = "Delete files from a bare pod, or enlarge the claim, whose class needs allowVolumeExpansion"
         line = kubectl(namespace, "edit", "pvc", argument(claim))
         return Finding(reasons.CLAIM_OVERFULL, f"The {sentence(fault.found, 500)}.", Next(step, line))
     if fault.reason == reasons.VOLUME_NOT_MOUNTED:

@@ -47,7 +47,7 @@ def finish(operations: Operations, goal: Goal, record: Record) -> Record:
     """Remove the old Ingresses, whose protections the new ones have by now. Returns the final record."""
     if (taken := goal.inheritance) is None or not (parent := taken.parent).phase:
         return record
-    if not parent.is_copy:
+    if not parent.is_copy and taken.state.owned:
         operations.add(*_in(parent, _remove(taken.state, "Ingress")))
         down = f"{command_for(parent.project, parent.namespace)} down --volumes --all-data"
         operations.tell(

@@ -144,7 +144,8 @@ def rm(
 
     selection.act(name, lambda *on: Lifecycle(*on, dry_run=selection.dry_run).remove(scope, stop=stops))
     if volumes:
-        typer.echo("warning: anonymous volumes stay too; `kybern compose down -v SERVICE` deletes volumes", err=True)
+        text = "warning: anonymous volumes stay too; `kybern compose down -v SERVICE` deletes volumes"
+        typer.echo(selection.with_options(text), err=True)
 
 
 def stop(ctx: typer.Context, services: ServicesArgument = None, timeout: GraceOption = None) -> None:

@@ -196,7 +196,8 @@ def run_service(
     if detach:
         typer.echo(pod)
         if remove:
-            typer.echo(f"warning: with --detach, {pod} stays until `kybern compose down`", err=True)
+            text = f"warning: with --detach, {pod} stays until `kybern compose down`"
+            typer.echo(selection.with_options(text), err=True)
     raise typer.Exit(code)
 
 

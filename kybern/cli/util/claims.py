@@ -69,7 +69,11 @@ def claim_name(word: str) -> str:
     """The name in `NAME` or `pvc/NAME`. Anything else is a UserError."""
     kind, _, name = word.rpartition("/")
     if kind not in ("", "pvc", "persistentvolumeclaim", "persistentvolumeclaims") or names.subdomain(name):
-        raise UserError(f"{word!r} is not the name of a claim", "`kubectl get pvc` lists them")
+        hint = "`kubectl get pvc -n NAMESPACE` lists the claims"
+        # A Compose file may spell a volume in a way that no claim can be named.
+        if (likely := name.lower().replace("_", "-")) != name and not names.subdomain(likely):
+            hint = f"did you mean {likely}? {hint}"
+        raise UserError(f"{word!r} is not the name of a claim", hint)
     return name
 
 

@@ -127,25 +127,28 @@ def run_with_client(access: Access, project: str, namespace: str, work: Callable
 class TerminalOutput(ProgressLine):
     """Prints the steps of an apply to standard output, and its notes to standard error."""
 
-    def __init__(self, *, all_notes: bool, to_stderr: bool = False, verbose: bool = False) -> None:
-        """`to_stderr` leaves standard output to a container."""
+    def __init__(
+        self, *, all_notes: bool, to_stderr: bool = False, verbose: bool = False, reword: Callable[[str], str] = str
+    ) -> None:
+        """`to_stderr` leaves standard output to a container. Steps and notes pass through `reword`."""
         super().__init__()
         self._to_stderr = to_stderr
         self._all_notes = all_notes
         self._verbose = verbose
+        self._reword = reword
 
     def line(self, text: str) -> None:
         """Print a step."""
         if isinstance(text, Detail) and not self._verbose:
             return
         self.close()
-        typer.echo(printable(text), err=self._to_stderr)
+        typer.echo(printable(self._reword(text)), err=self._to_stderr)
 
     def notes(self, notes: Sequence[Note]) -> None:
         """Print notes, if there are any."""
         if notes:
             self.close()
-            typer.echo(format_notes(notes, complete=self._all_notes), err=True)
+            typer.echo(self._reword(format_notes(notes, complete=self._all_notes)), err=True)
 
 
 def format_manifests(converted: ConvertedProject, form: Literal["yaml", "json"]) -> str:

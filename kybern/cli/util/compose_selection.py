@@ -6,6 +6,7 @@ The modules of Compose take half a second to import, so the methods import them.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from kybern.cli.util.kubeconfig import load_access
 from kybern.cli.util.quick_import import import_aiohttp
 from kybern.client.kubeconfig import Access, default_files
 from kybern.errors import UserError
+from kybern.formatting import command_line
 
 if TYPE_CHECKING:
     from kybern.admin.compose.cluster.objects import ProjectClient
@@ -27,6 +29,10 @@ if TYPE_CHECKING:
     from kybern.cli.util.compose_project import TerminalOutput
 
 T = TypeVar("T")
+
+_QUOTED = re.compile(r"`[^`\n]+`")
+# The second group is set for a command that names its project itself.
+_PROGRAM = re.compile(r"(?:(?<=`)|(?<=; ))(kybern compose|docker compose|kubectl)(?= (-p )?)")
 
 ProjectOption = Annotated[
     str, typer.Option("--project-name", "-p", help="Name of the project. Default: `name:`, or the file's folder.")
@@ -120,6 +126,31 @@ class Selection:
         """The way to the cluster."""
         return load_access(self.kubeconfig, self.context, self.config_folder)
 
+    def with_options(self, message: str) -> str:
+        """A message whose advised commands repeat these options.
+
+        A staging copy shares its folder with production, so a bare `kybern compose down` would stop the wrong one.
+        """
+        cluster = [*_option("--kubeconfig", self.kubeconfig), *_option("--context", self.context)]
+        project = [
+            *_option("-p", self.name),
+            *_option("-f", *self.files),
+            *_option("--project-directory", self.directory),
+            *_option("--env-file", *self.env_files),
+            # Some verbs select all profiles by themselves, and an advised `up` must not start them all.
+            *_option("--profile", *(profile for profile in self.profiles if profile != "*")),
+        ]
+        options = {
+            "kybern compose": [*cluster, *_option("-n", self.namespace), *project],
+            "docker compose": project,
+            "kubectl": cluster,
+        }
+
+        def complete(command: re.Match[str]) -> str:
+            return command_line(*command[1].split(), *(cluster if command[2] else options[command[1]]))
+
+        return _QUOTED.sub(lambda quoted: _PROGRAM.sub(complete, quoted[0]), message)
+
     def act(
         self,
         project: str,
@@ -132,9 +163,19 @@ class Selection:
         from kybern.cli.util import compose_project  # noqa: PLC0415
 
         access = self.access()
-        output = compose_project.TerminalOutput(all_notes=all_notes, to_stderr=to_stderr, verbose=self.verbose)
-        with compose_project.user_errors(all_notes=all_notes), closing(output):
-            return compose_project.run_with_client(access, project, self.namespace, lambda c: work(c, output))
+        output = compose_project.TerminalOutput(
+            all_notes=all_notes, to_stderr=to_stderr, verbose=self.verbose, reword=self.with_options
+        )
+        try:
+            with compose_project.user_errors(all_notes=all_notes), closing(output):
+                return compose_project.run_with_client(access, project, self.namespace, lambda c: work(c, output))
+        except UserError as error:
+            error.args, error.hint = (self.with_options(str(error)),), self.with_options(error.hint)
+            raise
+
+
+def _option(name: str, *values: str | Path | None) -> list[str]:
+    return [word for value in values if value for word in (name, str(value))]
 
 
 def selection_of(context: typer.Context, *, changes: bool = False) -> Selection:

@@ -78,8 +78,14 @@ def _new_ports(document: Document, state: State) -> Iterator[tuple[Service, Serv
     service = msgspec.convert(document, Service)
     if asks_for(service, LOCALHOST):
         present = state.owned.get(name_of(document))
-        known = {port.get("name") for port in present["spec"].get("ports", ())} if present else set()
+        known = _published(msgspec.convert(present, Service)) if present else set()
         yield from ((service, port) for port in service.spec.ports if port.name not in known)
+
+
+def _published(service: Service) -> set[str]:
+    """The names of its ports on the nodes. An import with --staging keeps the Service, but publishes none."""
+    is_published = service.spec.type != "ClusterIP" or asks_for(service, LOCALHOST)
+    return {port.name for port in service.spec.ports if is_published}
 
 
 async def _read_others(client: ProjectClient, own: Collection[ObjectName], parent: Parent | None) -> _Others:

@@ -378,7 +378,11 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
         way_back = newest.way_back(claim, facts.namespace) if newest else ""
         if way_back and not facts.has_namespace:
             way_back = f"{kubectl('', 'create', 'namespace', facts.namespace)}; {way_back}"
-        if copy is not None and newest is not None:
+        if copy is not None and kept and claim in consent.copy_again:
+            # After `move-out` the source is the newer one, and the mark that said so has gone with the claim.
+            text = f"the claim {claim} is filled from {copy.source}; the cluster's last copy is in {newest}"
+            yield Note("", "volumes", text, Weight.DATA)
+        elif copy is not None and newest is not None:
             is_deleted = claim in record.deleted or newest.claim in record.deleted
             text = f"the claim {claim} would be filled from {copy.source}, "
             text += f"although {kept}" if kept else "which was copied before and lacks all that was written since"

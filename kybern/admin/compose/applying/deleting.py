@@ -32,6 +32,7 @@ from kybern.admin.compose.storage import claim_names, every_node
 from kybern.admin.compose.storage.volumes import external_objects
 from kybern.admin.reporting import warning
 from kybern.api.helpers.claims_at_stake import describe_claim
+from kybern.api.helpers.volume_binding import StorageObject
 from kybern.claims.users import users_in
 from kybern.claims.whereabouts import Facts, locate
 from kybern.errors import UserError
@@ -161,8 +162,17 @@ def _at_stake(project: str, claims: Sequence[str], facts: Facts) -> tuple[list[s
             reasons[found.name] = f"is used by {several(needers)}"
         elif found.claim is not None:
             also = f" It is also used by {several(sorted(set(map(str, others))))}." if others else ""
-            warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.{also}")
+            warnings.append(_announce(found.claim, facts) + also)
     return warnings, reasons
+
+
+def _announce(claim: StorageObject, facts: Facts) -> str:
+    """What to say before a claim is deleted."""
+    text = f"Deleting the volume {describe_claim(claim, datetime.now(UTC))}."
+    for volume in facts.volumes:
+        if volume.name == claim.spec.get("volumeName") and volume.spec.get("persistentVolumeReclaimPolicy") == "Retain":
+            return f"{text} Its files stay in pv/{volume.name}, whose reclaim policy is Retain."
+    return text
 
 
 def _removed_by_docker(claims: Sequence[str], mounted: Mounted, project: Project | None) -> list[str]:
@@ -261,7 +271,7 @@ def plan_part(state: State, names: Sequence[ObjectName], facts: Facts, *, volume
             warnings.append(f"Kept: the volume {found.name}, which is used by {several(others)}.")
         elif found.claim is not None:
             deleted.append(found.name)
-            warnings.append(f"Deleting the volume {describe_claim(found.claim, datetime.now(UTC))}.")
+            warnings.append(_announce(found.claim, facts))
     doomed += [name for name, each in state.owned.items() if name[0] == "Service" and service_of(each) in services]
     for claim in deleted:
         doomed += [

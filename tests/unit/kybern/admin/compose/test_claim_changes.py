@@ -254,6 +254,16 @@ def test_the_old_name_of_a_renamed_volume_is_free_and_its_source_is_not_copied_a
         assert cluster.mounts()["db:/d"] == "db" != cluster.mounts()["web:/w"]
 
 
+def test_copy_again_does_not_claim_to_know_which_data_is_newer(cluster: Cluster) -> None:
+    cluster.apply(DB, "db: ")
+    cluster.apply({"db": "new:/d"}, "new: ", "db=new")
+    both = ({"db": "new:/d", "web": "db:/w"}, "new: , db: ")
+    with pytest.raises(StoppedError) as stopped:
+        cluster.apply(*both)
+    claim = str(stopped.value).partition("--copy-again ")[2].split()[0]
+    assert "the cluster's last copy is in the claim db" in said(cluster.apply(*both, copy_again=[claim]))
+
+
 @pytest.mark.parametrize("mount", ["db:/d", "./data:/d", "/d"])
 def test_a_renamed_service_gets_its_data_and_runs_once(cluster: Cluster, mount: str) -> None:
     cluster.apply({"db": f"{mount}; ports: ['81:80'], environment: [PASSWORD=a]"}, "db: ")

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from dataclasses import replace
 
 import msgspec
 import pytest
@@ -202,6 +203,18 @@ def test_down_forgets_neither_the_mounts_nor_the_images(shop, is_whole):
     update = {"db": DB | {"image": "db:2"}}
     shop.store(itertools.takewhile(lambda each: not isinstance(each, Apply), shop.plan(update).operations))
     assert backed_up(shop.plan(update)) == ["x"]
+
+
+@pytest.mark.parametrize("policy", ["Retain", "Delete"])
+def test_down_says_that_the_files_of_a_retained_volume_stay(shop, policy):
+    shop.up(db=DB)
+    shop.owned[CLAIM, "x"]["spec"]["volumeName"] = "one"
+    volume = {"metadata": {"name": "one"}, "spec": {"persistentVolumeReclaimPolicy": policy}}
+    facts = replace(shop.facts(), volumes=[msgspec.convert(volume, StorageObject)])
+    whole = deleting.plan_deletion("shop", shop.owned, volumes=True, facts=facts)
+    part = deleting.plan_part(shop.state, [("StatefulSet", "db")], facts, volumes=True, all_data=False)
+    for deletion in (whole, part):
+        assert ("Its files stay in pv/one" in deletion.warnings[0]) == (policy == "Retain")
 
 
 def test_down_spares_the_claim_of_a_cron_job_outside_of_the_project(shop):

@@ -13,7 +13,7 @@ from kybern.api.helpers import reboots
 from kybern.api.helpers.backups import backup_state, recovery, volume_backups
 from kybern.api.helpers.backups import volume_transfers as transfers
 from kybern.api.helpers.backups.volume_backups import Record
-from kybern.api.helpers.imports import IMPORTED_FROM, MOVED_OUT
+from kybern.api.helpers.imports import IMPORTED_FROM, MOVED_OUT, RENAMED_TO
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, SELECTED_NODE, VOLUME_HOLD
 from kybern.api.syntax.counts import parse_count
@@ -83,7 +83,7 @@ ANNOTATIONS: Mapping[str, Rule] = {
     **_rows(
         Who.TENANT,
         claim=[
-            IMPORTED_FROM, MOVED_OUT, transfers.PROVISIONAL, VOLUME_HOLD, recovery.RESTORED_FROM,
+            IMPORTED_FROM, MOVED_OUT, RENAMED_TO, transfers.PROVISIONAL, VOLUME_HOLD, recovery.RESTORED_FROM,
             volume_backups.KEPT_BACKUP,
         ],
         namespace=[

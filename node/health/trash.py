@@ -99,7 +99,7 @@ def _overfull(culprit: Culprit) -> Finding:
     pods = "its pods are stopped" if culprit.is_stopped else "its pods are stopped if it grows"
     cause = f"The {culprit}. The deleted claims of other namespaces are not purged for it, so {pods}."
     text = "Delete files, have the trash purged, or enlarge the claim, whose class needs allowVolumeExpansion"
-    step = Next(text, kubectl(namespace, "edit", "pvc", name))
+    step = Next(text, kubectl(namespace, "edit", "pvc", argument(name)))
     return warning(reasons.CLAIM_OVERFULL, cause, step, Ref("PersistentVolumeClaim", name, namespace))
 
 

@@ -12,6 +12,7 @@ from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop, up_options
+from tests.waiting import eventually
 
 WITH_KEY = "user: '1000', volumes: [/data, './key:/key:ro']"
 
@@ -53,6 +54,11 @@ async def test_a_rename_keeps_the_owner_of_private_files(shop):
 
 
 async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):
+    """These agents ignore the mark, as those of 0.4.0 do."""
+
+    async def is_ready():
+        return (await shop.client.find(("StatefulSet", "db")))["status"].get("readyReplicas")
+
     await shop.apply("volumes: [/data]")
     await Lifecycle(shop.client, shop).stop(Scope())
     async with Session(shop.client, shop, Scope().command("move-out")) as session:
@@ -60,6 +66,7 @@ async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):
     with pytest.raises(UserError, match="move-out"):
         await shop.apply("volumes: [/data]")
     await shop.client.api.patch(STATEFUL_SETS, "db", {"spec": {"replicas": 1}}, "shop")
+    await eventually(is_ready)
     await shop.apply("volumes: [/data]")
     state = await read_state(shop.client)
     assert moved_out.stale_claims(state, state.workloads) == []

@@ -30,7 +30,7 @@ class Project(Rig):
         super().__init__()
         self.trouble, self.seats = trouble, Seats()
         # By claim, when each of its pauses began and ended.
-        self.pauses = {name: [] for name in CLAIMS}
+        self.pauses = {name: list[tuple[float, float]]() for name in CLAIMS}
 
     @contextlib.asynccontextmanager
     async def started(self, labelled=CLAIMS):

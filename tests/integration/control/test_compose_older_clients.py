@@ -12,7 +12,7 @@ from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.kinds.apps import STATEFUL_SETS
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import open_shop, up_options
-from tests.waiting import eventually
+from tests.waiting import eventually_async
 
 WITH_KEY = "user: '1000', volumes: [/data, './key:/key:ro']"
 
@@ -66,7 +66,7 @@ async def test_a_claim_is_not_stale_once_its_service_runs_again(shop):
     with pytest.raises(UserError, match="move-out"):
         await shop.apply("volumes: [/data]")
     await shop.client.api.patch(STATEFUL_SETS, "db", {"spec": {"replicas": 1}}, "shop")
-    await eventually(is_ready)
+    await eventually_async(is_ready)
     await shop.apply("volumes: [/data]")
     state = await read_state(shop.client)
     assert moved_out.stale_claims(state, state.workloads) == []

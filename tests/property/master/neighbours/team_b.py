@@ -12,7 +12,7 @@ from kybern.api import resources
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups import recovery, volume_backups
 from kybern.api.helpers.backups import volume_transfers as transfers
-from kybern.api.helpers.imports import IMPORTED_FROM, MOVED_OUT
+from kybern.api.helpers.imports import IMPORTED_FROM, MOVED_OUT, RENAMED_TO
 from kybern.api.helpers.volume_binding import SAME_NODE_AS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS, SELECTED_NODE, VOLUME_HOLD
 from kybern.client.fake import _merge
@@ -33,6 +33,7 @@ _FORGED = '{"attempted":"2030-01-01T00:00:00Z","id":"1","destination":"/mnt/back
 _ANNOTATIONS = {
     transfers.PROVISIONAL: ["true"], VOLUME_HOLD: ["it waits"], recovery.RESTORED_FROM: ["00000001"],
     IMPORTED_FROM: ["0123456789abcdef"], MOVED_OUT: ["shop"], transfers.MOVED_TO_CLASS: ["replicated"],
+    RENAMED_TO: ["shop"],
     volume_backups.SCHEDULE: ["* * * * *", "never", "nonsense"], SAME_NODE_AS: _NAMES, SELECTED_NODE: _NODES,
     volume_backups.LAST_BACKUP: [_FORGED], volume_backups.UNFINISHED: [_FORGED], transfers.RESULT: [_FORGED],
     transfers.REQUEST_REVISION: ["0"], transfers.REQUEST_TENANT: [None], volume_backups.KEPT_BACKUP: ["00000001"],

@@ -27,7 +27,7 @@ def test_team_b_has_values_for_every_row_of_the_gate():
     assert not team_b.unfilled_rows()
 
 
-@pytest.mark.parametrize("seeds", tiered([range(3), range(3, 30), range(30, 60)]), ids=str)
+@pytest.mark.parametrize("seeds", tiered([range(5), range(5, 30), range(30, 60)]), ids=str)
 def test_team_a_fares_the_same_with_and_without_team_b(seeds):
     assert sum(map(compare, seeds), Counter[str]())["import"], "no request of team B has had an effect"
 

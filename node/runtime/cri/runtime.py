@@ -1,7 +1,7 @@
 """Containers run by any runtime that speaks version 1 of the CRI on a Unix socket: containerd from 1.6 on, CRI-O.
 
 The runtime's labels and metadata are the only memory; the cache here holds what cannot change any more and is rebuilt
-after a restart. Logs are files that the runtime writes and this module rotates.
+after a restart. Logs are files that the runtime writes and `LogRotator` rotates.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -28,6 +28,7 @@ from node.runtime.cri import containerd_api, convert, crio_store, ctr, image_mou
 from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
 from node.runtime.cri.events import EventSource
 from node.runtime.cri.exec_pipes import ExecPipes
+from node.runtime.cri.log_rotator import LogRotator
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
@@ -68,8 +69,6 @@ _RENAME_INTERVAL = 0.05
 _START_TIMEOUT = 120.0
 # A runtime whose network plugin has just been written looks at the folder within moments.
 _NETWORK_TIMEOUT = 20.0
-# Between two looks at the sizes of logs.
-_LOG_ROTATION_INTERVAL = 30.0
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
 _KILLED = 137
@@ -102,6 +101,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._pids: dict[str, int] = {}
         self._events = EventSource(self._client, self._states)
         self._exec_pipes = ExecPipes(self._client)
+        self._log_rotator = LogRotator(self._client, self.containers, self._clock)
         self._rotating: asyncio.Task[None] | None = None
 
     @override
@@ -135,7 +135,7 @@ class CriRuntime(Runtime, ImageExporter):
             await self._wait_for_network()
             await self._ensure_pause()
             if self._rotating is None:
-                self._rotating = spawn_supervised(self._rotate, name="log-rotation")
+                self._rotating = spawn_supervised(self._log_rotator.run, name="log-rotation")
 
     @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
@@ -259,6 +259,7 @@ class CriRuntime(Runtime, ImageExporter):
                 await self._client.call(self._client.runtime.StartContainer, request, seconds=_START_TIMEOUT)
             except ContainerRuntimeError as failure:
                 raise convert.explained(failure) from failure
+        self._log_rotator.container_started()
         await self._adjust_cgroups(container_id)
 
     async def _adjust_cgroups(self, container_id: str) -> None:
@@ -324,6 +325,7 @@ class CriRuntime(Runtime, ImageExporter):
         with _with_reason("ResizeContainerError"):
             await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=REQUEST_TIMEOUT)
         # systemd resets it whenever it writes a group's limits.
+        self._log_rotator.container_started()
         await self._adjust_cgroups(container_id)
 
     @override
@@ -710,23 +712,6 @@ class CriRuntime(Runtime, ImageExporter):
         sandboxes, containers = await asyncio.gather(self._list_sandboxes(), self._list_containers())
         events = (*map(convert.sandbox_event, sandboxes), *map(convert.container_event, containers))
         return {event.id: event for event in events}
-
-    async def _rotate(self) -> None:
-        """Rotate the logs; the runtime never does."""
-        while True:
-            await asyncio.sleep(_LOG_ROTATION_INTERVAL)
-            try:
-                for container in await asyncio.to_thread(_rotated, await self.containers(), self._clock.now()):
-                    request = pb.ReopenContainerLogRequest(container_id=container.id)
-                    await self._client.call(self._client.runtime.ReopenContainerLog, request, seconds=REQUEST_TIMEOUT)
-            except (ContainerRuntimeError, OSError) as error:
-                log.info("logs could not be rotated: %s", error)
-
-
-def _rotated(containers: Sequence[Container], now: datetime) -> list[Container]:
-    """Rotate the logs that have grown; returns the containers that need a new file, also after a failed attempt."""
-    running = (c for c in containers if c.state is ContainerState.RUNNING)
-    return [c for c in running if c.log_path and (log_rotation.rotate(c.log_path, now) or not c.log_path.exists())]
 
 
 def _pod_traffic(sandboxes: Sequence[Sandbox]) -> dict[PodIdentity, network.Counters]:

@@ -301,6 +301,16 @@ CGROUP_SETTING_REFUSED = _reason("CgroupSettingRefused")
 RESERVED_TOO_LARGE = _reason("ReservedTooLarge", FOUND_AT_START)
 # Pods from before an upgrade use more than is allocatable.
 PODS_OVER_ALLOCATABLE = _reason("PodsOverAllocatable")
+# A container has 90 % of the processes and threads that it may have.
+PROCESS_LIMIT_REACHED = _reason("ProcessLimitReached")
+# In the last ten minutes, a node without free memory has evicted a pod, or killed a container that has no limit.
+NODE_MEMORY_EXHAUSTED = _reason("NodeMemoryExhausted")
+# A container writes more than 10 MiB of log a minute.
+LOG_FLOOD = _reason("LogFlood", NEVER_ALERTS)
+# Programs wait for a node's disk for 40 % of the time, and this container writes most.
+DISK_BUSY = _reason("DiskBusy", NEVER_ALERTS)
+# A node is running out of open files, terminals, or root's inotify instances or watches.
+KERNEL_TABLE_FULL = _reason("KernelTableFull")
 # The node cannot measure what is free.
 EVICTION_FAILING = _reason("EvictionFailing")
 # A pod's containers or files cannot be removed.

@@ -378,7 +378,7 @@ class _Node:
             await process.run_until_stopped()
             if shutting_down := await asyncio.to_thread(daemon.host_is_shutting_down):
                 # systemd allows this unit less time than pods may need.
-                wait = int((self.config.shutdown_grace_seconds + 10) * 1e6)
+                wait = int((self.config.shutdown_grace_seconds + 30) * 1e6)
                 daemon.notify(f"EXTEND_TIMEOUT_USEC={wait}")
                 await self.agent.shut_down(lambda: daemon.notify("WATCHDOG=1"))
             else:

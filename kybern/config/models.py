@@ -590,8 +590,8 @@ class NodeConfig(_Config):
     static_pods: Path | None = None
     # Where storage drivers (CSI) look for a kubelet's folders; their manifests name it too.
     kubelet_dir: Path = Path("/var/lib/kubelet")
-    # How long pods have to stop at host shutdown; the last third is for critical pods.
-    shutdown_grace_seconds: Seconds = 30.0
+    # The most that pods get of their grace periods at host shutdown. Critical pods, if any, keep up to a third.
+    shutdown_grace_seconds: Seconds = 180.0
     # Name servers that the cluster DNS forwards to; empty for those of the host's resolv.conf.
     upstream_dns: list[str] = msgspec.field(default_factory=list)
     # The Service routing backend. With many Services, `nftables` applies changes faster.

@@ -216,6 +216,7 @@ class Agent:
     ) -> NodeContext:
         runtime = self._runtime
         capacity = machine_info.capacity(config.data_dir)
+        self._allocatable = AllocatableEnforcer(config, capacity, dependencies.blocking, self._pods_have_limits)
         margin = eviction_margin(config, thresholds.MEMORY, capacity.memory_bytes)
         size = (capacity.cpu_milli, capacity.memory_bytes, capacity.storage_bytes)
         facts = HostFacts(config.name, config.address, *size, ipv6_ranges(config.cluster), config.tls.ca)
@@ -227,6 +228,7 @@ class Agent:
         keeper = LogKeeper(archive, client, self.pods, pleg, clock, dependencies.blocking) if archive else None
         return NodeContext(
             log_keeper=keeper,
+            process_bound=self._allocatable.process_bound,
             config=config,
             settings=self._settings,
             clock=clock,
@@ -289,8 +291,6 @@ class Agent:
     ) -> None:
         """Image garbage collection, eviction, reclaiming and expanding volumes, and links to logs."""
         config, clock, runtime = self._node.config, self._node.clock, self._runtime
-        capacity = machine_info.capacity(config.data_dir)
-        self._allocatable = AllocatableEnforcer(config, capacity, dependencies.blocking, self._pods_have_limits)
         stats_provider = NodeStatsProvider(
             runtime, self._node.pleg, self._node.volumes, config.data_dir, dependencies.blocking
         )
@@ -465,6 +465,11 @@ class Agent:
     def context(self) -> NodeContext:
         """The parts that work on pods."""
         return self._node
+
+    @property
+    def pods_group(self) -> ParentGroup | None:
+        """The control group above all pods, once the runtime has named it."""
+        return self._allocatable.group
 
     def set_disk_state(self, problem: str, *, full: bool) -> None:
         """Why a disk that pods need takes no writes, which makes the node not ready, and whether one is full."""

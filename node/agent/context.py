@@ -67,6 +67,8 @@ class NodeContext:
     room: Callable[[Pod], NodeAllocation]
     # None where containers have no log files.
     log_keeper: LogKeeper | None = None
+    # The limit of processes for a new container that has none of its own; 0 for none.
+    process_bound: Callable[[], int] = lambda: 0
     # Kept by the node's heartbeat.
     runtime_version: RuntimeVersion = field(default=RuntimeVersion("docker", ""))
     host_resolv: Path = field(default=Path("/etc/resolv.conf"))

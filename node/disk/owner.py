@@ -81,6 +81,10 @@ class DiskOwner:
         self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._scratch = Counter[int]()
 
+    def evicts(self, space: Space) -> bool:
+        """Whether the node has a threshold for evicting pods from a disk of this size."""
+        return policy.eviction_level(space.total_bytes, self._eviction) > 0
+
     def add(self, holder: Holder) -> None:
         """Let a holder's things give way from now on."""
         self._holders.append(holder)

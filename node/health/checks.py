@@ -25,6 +25,7 @@ from node.health.disks import DiskCheck
 from node.health.growth import GrowthCheck
 from node.health.masters import MasterCheck
 from node.health.pod_network import PodNetworkCheck
+from node.health.shared import SharedResourceCheck
 from node.health.trash import TrashCheck, shortages
 from node.health.volumes import VolumeCheck
 from node.netstack import NetworkStack
@@ -69,7 +70,7 @@ def checks_of(
     replicator = volumes.persistent.replicator
     # Simulated nodes share one host.
     if not isinstance(config.runtime, FakeRuntime):
-        disks, claims = DiskCheck(agent), ClaimSizeCheck(agent)
+        disks, claims, shared = DiskCheck(agent), ClaimSizeCheck(agent), SharedResourceCheck(agent)
 
         async def folders() -> list[Path]:
             return [*await disks.folders(), root]
@@ -83,6 +84,8 @@ def checks_of(
             Check("volumes", VolumeCheck(agent, lambda: disks.devices).look, 30),
             # The source of a transfer has no volume until it is deleted, so two looks must see a directory.
             Check("directories of volumes", directories.look, 30, after=35),
+            Check("shared resources", shared.look, 30),
+            Check("writes of containers", shared.writes, 10, after=15),
             Check("claim sizes", claims.look, 30),
             Check("growth of disks", growth.look, 10),
             Check("trash", TrashCheck(volumes.placement.trash, root, replicator, agent.context.blocking).look, 30),

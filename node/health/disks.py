@@ -124,7 +124,9 @@ class DiskCheck:
         short.sort(key=lambda entry: (entry[1].severity, entry[0]))
         folder, worst = short[0]
         disks = ", and ".join(f"the disk of {folder} {shortage.text}" for folder, shortage in short)
-        cause = f"The node is running out of space: {disks}. A node with a full disk evicts pods and takes no new ones."
+        evicts = self._agent.disk.evicts(self._spaces[folder])
+        effect = "evicts pods and takes no new ones" if evicts else "takes no new pods"
+        cause = f"The node is running out of space: {disks}. A node with a full disk {effect}."
         step = on_node("delete files or enlarge the disk", worst.command(folder))
         return [Finding(reasons.DISK_FILLING, cause, step, severity=worst.severity)]
 

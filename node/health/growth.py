@@ -92,7 +92,7 @@ class GrowthCheck:
                 history = histories[str(folder)] = _History(trends.with_sample(history.samples, sample), spare)
                 await self._blocking(partial(self._save, dict(histories)))
         room = await self._disk.spare(folder) + history.spare
-        return findings_of(folder, history.samples, room, pushed, space.total_bytes)
+        return findings_of(folder, history.samples, room, pushed, space.total_bytes, evicts=self._disk.evicts(space))
 
     async def _claims_on(self, device: int) -> dict[str, int]:
         sizes = {}
@@ -124,9 +124,11 @@ class GrowthCheck:
             log.warning("the disks' growth cannot be saved in %s: %s", self._file, error)
 
 
-def findings_of(folder: Path, samples: Sequence[Sample], room: int, pushed: int, total: int) -> list[Finding]:
+def findings_of(
+    folder: Path, samples: Sequence[Sample], room: int, pushed: int, total: int, *, evicts: bool = True
+) -> list[Finding]:
     """The warning about a disk that can take `room` more bytes, and holds `pushed` bytes of pushed images. Pure."""
-    effect = "A node with a full disk evicts pods."
+    effect = "A node with a full disk evicts pods." if evicts else "On a full disk, the pods' writes fail."
     if (forecast := trends.forecast(samples, room)) is not None:
         part = f", above all through {forecast.part}" if forecast.part else ""
         cause = f"The disk of {folder} will be full {forecast.when}: it grows by {size(forecast.per_day)} a day{part}."

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path, PurePosixPath
 
 from kybern import command
 from node.runtime import drop_ins
-from node.runtime.stats.cgroups import CGROUPS, PROC, groups
+from node.runtime.stats.cgroups import CGROUPS, PROC, groups, read_file
 
 # The CPU weight of a group for which none was set. Version 1 calls it 1024 shares.
 DEFAULT_WEIGHT = 100
@@ -25,6 +27,8 @@ class GroupMemory:
 
     used: int
     limit: int | None
+    # What the kernel holds for the group beyond that, such as page tables and sockets.
+    kernel: int = 0
 
 
 def path_of(name: str) -> PurePosixPath:
@@ -53,6 +57,18 @@ class ParentGroup:
             return "memory" in (self._root / "cgroup.controllers").read_text().split()
         return (self._root / "memory/memory.limit_in_bytes").exists()
 
+    def needs_process_limits(self) -> bool:
+        """Whether the runtime can and should be given a container's limit. systemd has its own (DefaultTasksMax)."""
+        if self.name.endswith(_SLICE) or self._runtime not in ("containerd", "docker"):
+            return False
+        if self._unified:
+            return "pids" in (self._root / "cgroup.controllers").read_text().split()
+        return (self._root / "pids").is_dir()
+
+    def containers(self, controller: str) -> dict[str, str]:
+        """The folders of the groups of containers and sandboxes, by id. Blocks."""
+        return dict(_containers_in(str(self.folder(controller))))
+
     def holds_agent(self) -> bool:
         """Whether this process is in the group, so that a limit would hit the host's own programs."""
         own = groups((self._proc / "self/cgroup").read_text()).get("" if self._unified else "memory", "/")
@@ -60,20 +76,22 @@ class ParentGroup:
 
     def memory(self) -> GroupMemory | None:
         """What the group uses and may use; None while it does not exist, as a slice without pods."""
-        folder = self._folder("memory")
+        folder = self.folder("memory")
         try:
             limit = (folder / ("memory.max" if self._unified else "memory.limit_in_bytes")).read_text().strip()
             split = dict(line.split() for line in (folder / "memory.stat").read_text().splitlines())
         except FileNotFoundError:
             return None
         fields = ("anon", "shmem") if self._unified else ("total_rss", "total_shmem")
-        return GroupMemory(sum(int(split.get(field, 0)) for field in fields), None if limit == "max" else int(limit))
+        kernel = sum(int(split.get(field, 0)) for field in ("kernel_stack", "pagetables", "slab_unreclaimable", "sock"))
+        used = sum(int(split.get(field, 0)) for field in fields)
+        return GroupMemory(used, None if limit == "max" else int(limit), kernel)
 
     def has_drifted(self, cpu_weight: int) -> bool:
         """Whether the CPU weight or the limit of swap is no longer what `limit` has set."""
         for (controller, file), value in self._optional_files(cpu_weight).items():
             with contextlib.suppress(FileNotFoundError):
-                if (self._folder(controller) / file).read_text().strip() != str(value):
+                if (self.folder(controller) / file).read_text().strip() != str(value):
                     return True
         return False
 
@@ -94,6 +112,17 @@ class ParentGroup:
             with contextlib.suppress(OSError):
                 self._write(controller, file, value)
 
+    def limit_processes(self, count: int) -> None:
+        """Limit the processes and threads of all pods together. Blocks.
+
+        Raises:
+            OSError: when the kernel or systemd refuses.
+        """
+        if self.name.endswith(_SLICE):
+            command.run(["systemctl", "set-property", "--runtime", self.name, f"TasksMax={count}"], timeout=30)
+        else:
+            self._write("pids", "pids.max", count)
+
     def repair(self) -> None:
         """Restore the containers' `memory.oom.group`, and a slice's exemption from the host's shutdown. Blocks.
 
@@ -101,7 +130,8 @@ class ParentGroup:
             OSError: when the kernel or systemd refuses.
         """
         if self._unified:
-            _restore_oom_groups(self._folder("memory"))
+            for _, folder in _containers_in(str(self.folder("memory"))):
+                _restore_oom_group(folder)
         if self.name.endswith(_SLICE):
             drop_ins.remove_unused()
             # A reload holds systemd up, so one that has not helped is not repeated.
@@ -118,26 +148,33 @@ class ParentGroup:
         return {("cpu", "cpu.shares"): cpu_weight * 1024 // DEFAULT_WEIGHT} if (self._root / "cpu").is_dir() else {}
 
     def _write(self, controller: str, file: str, value: int) -> None:
-        folder = self._folder(controller)
+        folder = self.folder(controller)
         folder.mkdir(parents=True, exist_ok=True)
         if self._unified and not (folder / file).exists():
             for ancestor in reversed(self._path.parents):
                 (self._root / ancestor.relative_to("/") / "cgroup.subtree_control").write_text(f"+{controller}")
         (folder / file).write_text(str(value))
 
-    def _folder(self, controller: str) -> Path:
+    def folder(self, controller: str) -> Path:
+        """Where the group has the files of a controller."""
         return self._root / ("" if self._unified else controller) / self._path.relative_to("/")
 
 
-def _restore_oom_groups(group: Path) -> None:
-    """Set `memory.oom.group` for the containers in a group. systemd clears it for a scope without an OOM policy."""
+def _containers_in(group: str) -> Iterator[tuple[str, str]]:
+    with contextlib.suppress(FileNotFoundError), os.scandir(group) as entries:
+        for entry in entries:
+            # CRI-O's monitor has a group with its container's id.
+            if entry.is_dir() and not entry.name.startswith("crio-conmon-"):
+                named = _CONTAINER_ID.search(entry.name)
+                yield from [(named[0], entry.path)] if named else _containers_in(entry.path)
+
+
+def _restore_oom_group(group: str) -> None:
+    """Set a container's `memory.oom.group`. systemd clears it for a scope without an OOM policy."""
     try:
-        if not _CONTAINER_ID.search(group.name):
-            for child in group.glob("*/"):
-                _restore_oom_groups(child)
-        elif (file := group / "memory.oom.group").read_text().strip() != "1":
-            file.write_text("1")
+        if read_file(file := f"{group}/memory.oom.group").strip() != "1":
+            Path(file).write_text("1")
     except OSError as error:
         # The container has just ended, or the kernel has no memory controller.
-        if error.errno not in (errno.ENOENT, errno.ENODEV) and group.exists():
+        if error.errno not in (errno.ENOENT, errno.ENODEV) and Path(group).exists():
             raise

@@ -127,7 +127,9 @@ def _state(node: Node, now: datetime) -> tuple[str, Finding | None]:
     if pressed:
         what = several([_PRESSURES[c.type] for c in pressed])
         message = sentence(pressed[0].message)
-        cause = f"Node {node.name} is running out of {what}, so it takes no new pods and evicts some: {message}."
+        # Only this condition proves that the node has a threshold for evictions.
+        evicts = " and evicts some" if any(c.type == "MemoryPressure" for c in pressed) else ""
+        cause = f"Node {node.name} is running out of {what}, so it takes no new pods{evicts}: {message}."
         step = Next("See what uses it, and free or add some", f"kubectl describe node {node.name}")
         return f"is running out of {what}", Finding(reasons.NODE_PRESSURE, cause, step)
     return "is ready", None

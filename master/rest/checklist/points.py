@@ -29,6 +29,8 @@ from master.rest.checklist.room import first_shortage
 T = TypeVar("T")
 
 _MIN_MASTERS = 3
+# How many nodes one advised command names.
+_MAX_RESERVES = 5
 _LEVEL = f"{pod_security.LABEL_PREFIX}enforce"
 # A node without `reserved` still withholds its eviction threshold from the pods. This is the default, in bytes.
 _EVICTION_MARGIN = 100 << 20
@@ -174,14 +176,21 @@ def _reserves_memory(node: Node) -> bool:
     return quantity.whole(capacity) - quantity.whole(allocatable) > _EVICTION_MARGIN
 
 
+def _advised_reserve(node: Node) -> int:
+    """MiB for the system and a master, which grow with the number of pods. A tiny machine keeps some for pods."""
+    capacity = quantity.whole(node.status.capacity.get("memory")) >> 20
+    return max(2, round(min(384 + capacity / 8, capacity * 0.55, 2048) / 64)) * 64
+
+
 def _memory(facts: Facts) -> _Verdict:
     if pods := [pod for pod in _live_pods(facts) if not _requests_memory(pod)]:
         words = "set", "resources", argument(_workload(pods[0])), "--requests=memory=AMOUNT"
         command = _change(_deployment_or_itself(facts, pods[0]), *words)
         return _Verdict("open", f"These pods have a container without a memory request: {_names(pods)}.", command)
     if nodes := [node for node in _known(facts.nodes) if not _reserves_memory(node)]:
-        detail = f"These nodes keep no memory for the host: {_names(nodes)}. Set `reserved: {{memory: 1Gi}}` on each."
-        return _Verdict("open", detail, "sudoedit /etc/kybern/node.yaml && sudo systemctl restart kybern-node")
+        detail = f"These nodes offer the scheduler the memory that the host itself needs: {_names(nodes)}."
+        amounts = (f"{argument(node.name)}:memory={_advised_reserve(node)}Mi" for node in nodes[:_MAX_RESERVES])
+        return _Verdict("open", detail, "kybern cluster up " + " ".join(f"--reserve {amount}" for amount in amounts))
     return _Verdict("done", "All pods request memory, and all nodes keep some for the host.")
 
 

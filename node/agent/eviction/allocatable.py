@@ -2,7 +2,8 @@
 
 The kernel's limit is the capacity less `reserved`. Allocatable lies below that by the eviction threshold, so a pod that
 grows slowly is evicted before the kernel kills one. Writes the parent cgroup's limits, and a marker in `data_dir`.
-Each round also restores the settings of the pods' cgroups that another program has reset.
+Without `reserved.memory`, the limit follows what the host itself uses, and allocatable stays as it is.
+Each round also bounds the pods' processes, and restores the settings of the pods' cgroups that others have reset.
 """
 
 from __future__ import annotations
@@ -20,9 +21,11 @@ from kybern.config.rules.thresholds import MEMORY
 from kybern.findings import Finding, Next
 from kybern.formatting import sentence, size
 from kybern.problems import FindingSet
+from node.agent.nodestatus import machine_info
 from node.agent.nodestatus.machine_info import Capacity
 from node.agent.nodestatus.status import eviction_margin
 from node.findings import on_node, restart_agent, see_log, warning
+from node.runtime import process_bounds
 from node.runtime.parent_cgroup import DEFAULT_WEIGHT, GroupMemory, ParentGroup
 from node.volumes.interface import Blocking
 
@@ -33,6 +36,15 @@ MIN_LIMIT = 128 * _MIB
 # The least room to grow that pods keep while they use more than they should.
 _MIN_HEADROOM = 128 * _MIB
 _MAX_WEIGHT = 10_000
+# Without a reserve, the host keeps this much for the files of its programs, or it would read them again and again.
+_HOST_CACHE = 80 * _MIB
+# It keeps no more than the larger of these. Beyond that, its use may be a cache that gives way, like that of ZFS.
+_MAX_HOST_BYTES = 1024 * _MIB
+_MAX_HOST_SHARE = 0.1
+# A host that grows takes none of this room from the pods: that is for an eviction to settle.
+_MIN_ROOM = 32 * _MIB
+# The host's use changes all the time, and a new limit may cost a call to systemd.
+_TOLERANCE = 16 * _MIB
 # A file in `data_dir`: the pods have fitted once. Until then they may be those of a version that had no limit.
 _ENFORCED = "allocatable-enforced"
 
@@ -46,6 +58,17 @@ def memory_limit(desired: int, margin: int, group: GroupMemory) -> int:
         return desired
     above_use = (group.used + margin + max(_MIN_HEADROOM, group.used // 4)) // _MIB * _MIB
     return max(desired, above_use if group.limit is None else min(above_use, group.limit))
+
+
+def limit_beside_host(capacity: int, available: int, margin: int, group: GroupMemory) -> int:
+    """The limit in bytes without a reserve, while the whole machine has `available` bytes left. Pure.
+
+    Pods reach it only beyond the eviction threshold `margin`, when they grow faster than the agent looks.
+    """
+    held = group.used + group.kernel
+    limit = held + max(_MIN_ROOM, available - min(_HOST_CACHE, margin - _TOLERANCE))
+    limit = min(capacity, max(limit, capacity - max(_MAX_HOST_BYTES, int(capacity * _MAX_HOST_SHARE)), MIN_LIMIT))
+    return group.limit if group.limit is not None and abs(group.limit - limit) < _TOLERANCE else limit // _MIB * _MIB
 
 
 def cpu_weight(capacity_milli: int, reserved_milli: int) -> int:
@@ -70,6 +93,8 @@ class AllocatableEnforcer:
         self._reserved = quantity.whole(config.reserved.get("memory"))
         self._desired = (self._capacity - self._reserved) // _MIB * _MIB
         self._margin = eviction_margin(config, MEMORY, self._capacity)
+        # An owner who has set a reserve, or has switched evictions off, has decided.
+        self._follows_host = "memory" not in config.reserved and self._margin > 0
         self._weight = cpu_weight(capacity.cpu_milli, quantity.milli(config.reserved.get("cpu")))
         self._enforced = self._marker.exists()
         self._limit: int | None = None
@@ -83,6 +108,12 @@ class AllocatableEnforcer:
             return None
         memory = self.group.memory()
         return None if memory is None else max(0, (self._desired if self._enforced else self._limit) - memory.used)
+
+    def process_bound(self) -> int:
+        """The limit of processes to give the runtime for a new container; 0 for none."""
+        if self.group is None or not self.group.needs_process_limits():
+            return 0
+        return process_bounds.container_bound(machine_info.process_ids()[1])
 
     async def run(self) -> None:
         """Keep the limits until cancelled; they stay in force."""
@@ -107,13 +138,13 @@ class AllocatableEnforcer:
         try:
             if group.holds_agent():
                 return []
-            await self._blocking(group.repair)
+            await self._blocking(partial(_restore, group))
             # systemd writes the kernel's files a moment after it has answered, so one round does not tell.
             before, self._drifted = self._drifted, group.has_memory_controller() and group.has_drifted(self._weight)
         except OSError as error:
             cause = (
                 f"The cgroup {group.name} refuses a setting: {sentence(str(error))}. Pods may miss their preStop hooks "
-                "at a shutdown, or lose single processes when they run out of memory."
+                "at a shutdown, start processes without a bound, or lose single ones when they run out of memory."
             )
             return [warning(reasons.CGROUP_SETTING_REFUSED, cause, see_log())]
         if not (before and self._drifted):
@@ -139,6 +170,9 @@ class AllocatableEnforcer:
         memory = group.memory() or GroupMemory(0, self._limit)
         usable = self._desired >= MIN_LIMIT
         limit = memory_limit(self._desired, self._margin, memory) if usable else self._capacity // _MIB * _MIB
+        fits = limit == self._desired
+        if usable and fits and self._follows_host:
+            limit = limit_beside_host(limit, machine_info.meminfo()["MemAvailable"], self._margin, memory)
         if limit != self._limit or limit != memory.limit or group.has_drifted(self._weight):
             await self._blocking(partial(group.limit, limit, self._weight))
             self._limit = limit
@@ -148,7 +182,7 @@ class AllocatableEnforcer:
                 f"less than {size(MIN_LIMIT)}, so they are not held to it."
             )
             return warning(reasons.RESERVED_TOO_LARGE, cause, restart_agent("lower reserved.memory in node.yaml"))
-        if not self._enforced and limit == self._desired:
+        if not self._enforced and fits:
             self._enforced = True
             with contextlib.suppress(OSError):
                 await self._blocking(partial(atomic_file.write, self._marker, b""))
@@ -165,3 +199,10 @@ class AllocatableEnforcer:
     def _not_kept(self, why: str, step: Next) -> Finding | None:
         cause = f"Pods can use the memory that the node reserves for itself, because {why}."
         return warning(reasons.RESERVED_NOT_ENFORCED, cause, step) if self._reserved else None
+
+
+def _restore(group: ParentGroup) -> None:
+    try:
+        group.repair()
+    finally:
+        process_bounds.enforce(group, machine_info.process_ids()[1])

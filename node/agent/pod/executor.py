@@ -59,6 +59,7 @@ from node.agent.staticpods.file_source import is_static
 from node.agent.status.images import digests_of, repository_digest
 from node.images.names import id_if_renamed
 from node.runtime.interface import Container, ContainerConfig, ContainerRuntimeError, Image, LogOptions, Sandbox
+from node.runtime.process_bounds import with_bound
 from node.volumes import drill
 from node.volumes.interface import VolumeError, fault_behind
 
@@ -274,7 +275,7 @@ class ActionExecutor:
         node, spec = self._node, action.spec
         try:
             # Before taking one of the node's turns: a volume may hang.
-            config = await self._configure(action, image, env, address)
+            config = with_bound(await self._configure(action, image, env, address), node.process_bound())
             async with AsyncExitStack() as slot:
                 with self._cancellable(action.key):
                     await slot.enter_async_context(node.starts.slot())

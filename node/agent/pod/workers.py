@@ -121,7 +121,8 @@ class PodWorkers:
             else:
                 # Its controller must see that it was interrupted.
                 text = "Pod was terminated in response to imminent node shutdown."
-                worker.evict(Eviction(SHUT_DOWN, text, seconds))
+                grace = min(seconds, worker.pod.spec.termination_grace_period_seconds)
+                worker.evict(Eviction(SHUT_DOWN, text, grace))
         return set(chosen)
 
     # --- changes

@@ -24,13 +24,17 @@ def create(path: Path) -> None:
 def rotate(path: Path, now: datetime) -> bool:
     """Rename a log that has grown, and drop the oldest; says whether the runtime must begin a new file."""
     try:
-        if path.stat().st_size < MAX_BYTES:
+        if (kept := path.stat().st_size) < MAX_BYTES:
             return False
     except FileNotFoundError:
         return False
     files = parts(path)
-    for old in files[MAX_FILES - 1 :]:
-        old.unlink(missing_ok=True)
+    for number, old in enumerate(files[1:], start=2):
+        with contextlib.suppress(FileNotFoundError):
+            # A file that has grown far beyond its size between two looks takes the room of older ones.
+            kept += old.lstat().st_size
+            if number >= MAX_FILES or kept > MAX_FILES * MAX_BYTES:
+                old.unlink()
     # The names give the order, so they must rise even if the clock has been set back.
     with contextlib.suppress(IndexError, ValueError):
         last = datetime.strptime(files[1].name.removeprefix(f"{path.name}."), _TIME_FORMAT).replace(tzinfo=UTC)

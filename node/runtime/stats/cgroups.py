@@ -36,15 +36,16 @@ def usage(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PRO
     None if the files cannot be read or the pid has been reused.
     """
     try:
-        membership = _read(f"{proc}/{pid}/cgroup")
+        membership = read_file(f"{proc}/{pid}/cgroup")
         if container_id not in membership:
             return None
         group = _group(membership, root)
-        split = _read(f"{group.memory}/memory.stat")
+        split = read_file(f"{group.memory}/memory.stat")
         if group.version == 1:
-            cpu, inactive = int(_read(f"{group.cpuacct}/cpuacct.usage")), _field(split, "total_inactive_file")
+            cpu, inactive = int(read_file(f"{group.cpuacct}/cpuacct.usage")), _field(split, "total_inactive_file")
         else:
-            cpu, inactive = _field(_read(f"{group.cpu}/cpu.stat"), "usage_usec") * 1000, _field(split, "inactive_file")
+            cpu = _field(read_file(f"{group.cpu}/cpu.stat"), "usage_usec") * 1000
+            inactive = _field(split, "inactive_file")
         return cpu, max(0, group.memory_bytes() - inactive)
     except (OSError, KeyError, ValueError):
         return None
@@ -53,9 +54,9 @@ def usage(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PRO
 def details(pid: int, *, root: Path = CGROUPS, proc: Path = PROC) -> UsageDetails | None:
     """More about the container whose main process has that PID; None when the files do not tell."""
     try:
-        group = _group(_read(f"{proc}/{pid}/cgroup"), root)
-        split = _read(f"{group.memory}/memory.stat")
-        quota = _read(f"{group.cpu}/cpu.stat") if group.cpu else ""
+        group = _group(read_file(f"{proc}/{pid}/cgroup"), root)
+        split = read_file(f"{group.memory}/memory.stat")
+        quota = read_file(f"{group.cpu}/cpu.stat") if group.cpu else ""
         return UsageDetails(
             group.memory_bytes(),
             _field(split, "total_rss" if group.version == 1 else "anon"),
@@ -75,7 +76,7 @@ def set_oom_group(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Pa
     to a container that has ended.
     """
     with contextlib.suppress(OSError, KeyError):
-        membership = _read(f"{proc}/{pid}/cgroup")
+        membership = read_file(f"{proc}/{pid}/cgroup")
         if container_id in membership and (group := _group(membership, root)).version == 2:
             Path(group.memory, "memory.oom.group").write_text("1")
 
@@ -83,8 +84,8 @@ def set_oom_group(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Pa
 def cpu_weight(pid: int, container_id: str, *, root: Path = CGROUPS, proc: Path = PROC) -> int | None:
     """The CPU weight of a container with cgroup v2; None if the files cannot be read or the pid has been reused."""
     try:
-        membership = _read(f"{proc}/{pid}/cgroup")
-        return int(_read(f"{_group(membership, root).cpu}/cpu.weight")) if container_id in membership else None
+        membership = read_file(f"{proc}/{pid}/cgroup")
+        return int(read_file(f"{_group(membership, root).cpu}/cpu.weight")) if container_id in membership else None
     except (OSError, KeyError, ValueError):
         return None
 
@@ -99,7 +100,7 @@ class _Group:
     cpuacct: str
 
     def memory_bytes(self) -> int:
-        return int(_read(f"{self.memory}/memory.{'usage_in_bytes' if self.version == 1 else 'current'}"))
+        return int(read_file(f"{self.memory}/memory.{'usage_in_bytes' if self.version == 1 else 'current'}"))
 
 
 # Every master asks four times a minute, and a container never changes its group.
@@ -123,7 +124,7 @@ def folder_of(root: Path, controller: str, path: str | None) -> str:
     return next((str(place) for place in places if place.is_dir()), "")
 
 
-def _read(path: str) -> str:
+def read_file(path: str) -> str:
     """A small file of the kernel, without the cost of a file object."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:

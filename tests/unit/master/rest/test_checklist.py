@@ -127,7 +127,7 @@ def test_a_prepared_cluster_has_done_all_that_can_be_checked() -> None:
         ({"deployments": [deployment(1)]}, "replicas", "open", "-n shop scale deployment/web --replicas=2"),
         ({"deployments": [deployment(containers=[{}])]}, "replicas", "open", "edit deployment/web"),
         ({"pods": [pod(memory="0")]}, "memory", "open", "set resources deployment/web "),
-        ({"nodes": [node("n1"), node("n2", "3996Mi")]}, "memory", "open", "node.yaml"),
+        ({"nodes": [node("n1"), node("n2", "3996Mi")]}, "memory", "open", "up --reserve n2:memory=896Mi"),
         ({"nodes": [node("n1")]}, "room", "open", "kybern cluster add"),
         ({"nodes": [node("n1"), node("n2", "1Gi")]}, "room", "open", "--lose n1"),
         ({"nodes": [node("n1"), node("n2", cordoned=True)]}, "room", "open", "--lose n1"),
@@ -197,3 +197,11 @@ def test_a_workload_of_compose_or_helm_is_not_changed_with_kubectl(metadata, com
     facts = replace(PREPARED, deployments=[managed], pods=[pod(memory="0", pause="false")])
     commands = {point.id: point.command for point in evaluate(facts).points}
     assert [commands[name] for name in ("replicas", "memory", "databases")] == [command] * 3
+
+
+@pytest.mark.parametrize(("memory", "reserve"), [("470Mi", 256), ("960Mi", 512), ("1970Mi", 640), ("64Gi", 2048)])
+def test_the_advised_reserve_scales_with_the_machine(memory, reserve):
+    machine = node("n1", memory)
+    machine.status.capacity["memory"] = memory
+    commands = {point.id: point.command for point in evaluate(replace(PREPARED, nodes=[machine])).points}
+    assert commands["memory"] == f"kybern cluster up --reserve n1:memory={reserve}Mi"

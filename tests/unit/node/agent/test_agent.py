@@ -6,6 +6,8 @@ import asyncio
 import itertools
 from pathlib import Path
 
+import pytest
+
 from kybern.api import resources
 from kybern.api.errors import unavailable
 from node.agent.network_gate import NetworkGate
@@ -306,9 +308,7 @@ def test_graceful_node_shutdown(tmp_path: Path) -> None:
         await node.running("web", "deaf", "job", "dns")
         (dns,) = await node.containers("dns")
         (deaf,) = await node.containers("deaf")
-        begun = asyncio.get_running_loop().time()
         await agent.shut_down(lambda: None)
-        assert asyncio.get_running_loop().time() - begun < 30
         ended = {c.id: c.finished_at for c in await node.containers(running=False)}
         assert None not in ended.values()
         assert ended[deaf.id] < ended[dns.id]  # type: ignore[operator]
@@ -322,6 +322,25 @@ def test_graceful_node_shutdown(tmp_path: Path) -> None:
         await node.until(lambda: node.condition("web", "Ready")["status"] == "True")
         assert node.entry("web")["restartCount"] == 1
         assert node.status("job")["phase"] == "Failed"
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize("policy", ["Always", "Never"])
+@pytest.mark.parametrize(
+    ("asked", "critical", "given"), [(5, 0, 5), (120, 0, 120), (900, 0, 180), (900, 10, 170), (900, 900, 120)]
+)
+def test_a_pod_gets_its_grace_period_at_a_shutdown_up_to_the_limit(tmp_path, policy, asked, critical, given) -> None:
+    async def steps(node: Bench) -> None:
+        agent, deaf = node.start(), container(command=["sh", "-c", "trap '' TERM; httpd"])
+        if critical:
+            node.pod("dns", priority=2_000_000_000, terminationGracePeriodSeconds=critical)
+        node.pod("db", containers=[deaf], restartPolicy=policy, terminationGracePeriodSeconds=asked)
+        await node.running("db")
+        begun = asyncio.get_running_loop().time()
+        await agent.shut_down(lambda: None)
+        assert given <= asyncio.get_running_loop().time() - begun < given + 2
+        assert not await node.containers()
 
     scenario(tmp_path, steps)
 

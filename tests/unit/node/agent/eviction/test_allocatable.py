@@ -11,6 +11,7 @@ import pytest
 from kybern import command
 from kybern.problems import problems
 from node.agent.eviction.allocatable import AllocatableEnforcer, cpu_weight
+from node.agent.nodestatus import machine_info
 from node.agent.nodestatus.machine_info import Capacity
 from node.runtime import drop_ins
 from node.runtime.parent_cgroup import ParentGroup, path_of
@@ -40,8 +41,9 @@ class Host:
         text = (self.root / "kybern/memory.max").read_text()
         return None if text == "max" else int(text) // MIB
 
-    async def agent(self, reserved: int, group: str = "/kybern") -> AllocatableEnforcer:
-        config = Bench(self.root, reserved={"memory": f"{reserved}Mi", "cpu": "1"}).config
+    async def agent(self, reserved: int | None, group: str = "/kybern", **settings) -> AllocatableEnforcer:
+        memory = {} if reserved is None else {"memory": f"{reserved}Mi"}
+        config = Bench(self.root, reserved={**memory, "cpu": "1"}, **settings).config
         enforcer = AllocatableEnforcer(config, Capacity(4000, 4000 * MIB, 0), run_inline, lambda: False)
         enforcer.group = ParentGroup(group, self.root, self.root)
         await enforcer.sync()
@@ -220,3 +222,49 @@ def test_a_slice_is_limited_through_systemd_and_only_once(tmp_path: Path, system
     assert systemd.changes == [f"set-property --runtime kybern.slice {limits}"]
     assert path_of("a-b.slice") == PurePosixPath("/a.slice/a-b.slice")
     assert (cpu_weight(4000, 0), cpu_weight(4000, 5000)) == (100, 1)
+
+
+def test_without_a_reserve_the_limit_leaves_the_host_what_it_uses(tmp_path: Path, monkeypatch) -> None:
+    memory = {"MemAvailable": 3500 * MIB}
+    monkeypatch.setattr(machine_info, "meminfo", lambda: memory)
+
+    async def steps(_: Bench) -> None:
+        host = Host(tmp_path)
+        enforcer = await host.agent(None)
+        for used, available, limit in (
+            (0, 3500, 3420),
+            (1000, 2490, 3420),
+            (1000, 2700, 3620),
+            # A host that grows gets no pod killed by the limit, and keeps 1 GiB at most.
+            (3300, 10, 3332),
+            (1000, 200, 2976),
+        ):
+            host.use(used)
+            memory["MemAvailable"] = available * MIB
+            await enforcer.sync()
+            assert (host.limit, enforcer.available(), reasons()) == (limit, (4000 - used) * MIB, [])
+        await host.agent(0)
+        assert host.limit == 4000
+        await host.agent(None, eviction={})
+        assert host.limit == 4000
+
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize("group", ["/kybern", "kybern.slice"])
+def test_groups_without_a_limit_of_processes_get_one(tmp_path: Path, systemd: Systemd, monkeypatch, group) -> None:
+    monkeypatch.setattr(machine_info, "process_ids", lambda: (0, 10_000))
+    before = {"": (0, "max"), "a" * 64: (3, "max"), f"pod1/{'b' * 64}": (4800, "max"), "c" * 64: (3, "7000")}
+
+    async def steps(_: Bench) -> None:
+        host, parent = Host(tmp_path), tmp_path / group.lstrip("/")
+        for name, (count, limit) in before.items():
+            (parent / name).mkdir(parents=True, exist_ok=True)
+            (parent / name / "pids.current").write_text(str(count))
+            (parent / name / "pids.max").write_text(limit)
+        await host.agent(1000, group)
+        together, *limits = ((parent / name / "pids.max").read_text() for name in before)
+        assert limits == ["4000", "6000", "7000"]
+        assert together == "9000" if group == "/kybern" else systemd.changes[-1].endswith("kybern.slice TasksMax=9000")
+
+    scenario(tmp_path, steps)

@@ -28,6 +28,7 @@ from node.agent.context import NodeContext
 from node.agent.devices.manager import DeviceManager, NodeView
 from node.agent.devices.plugins import PluginServer
 from node.agent.devices.pod_resources import PodResourcesServer
+from node.agent.eviction import oom_scores
 from node.agent.eviction.allocatable import AllocatableEnforcer
 from node.agent.eviction.manager import GRACE_SECONDS, EvictionManager, StatsProvider
 from node.agent.eviction.stats import NodeStatsProvider
@@ -361,6 +362,7 @@ class Agent:
         }
         # Simulated nodes share one host, and its folder.
         if not isinstance(self._node.config.runtime, FakeRuntime):
+            parts["OOM scores"] = lambda: oom_scores.run(self._node, self._unfinished_pods, lambda: self.pods_group)
             parts["device plugins"] = self._device_plugins.run
             folder, blocking = self._node.config.kubelet_dir, self._node.blocking
             parts["pod resources"] = PodResourcesServer(folder, self.devices, self._unfinished_pods, blocking).run

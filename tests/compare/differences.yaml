@@ -652,6 +652,11 @@
 
 # --- The node (tests/compare/node)
 
+- subject: A container's processes
+  kybern: Their number has a default bound, and one that holds much memory for a minute gets a lower OOM score.
+  reason: One container must not take the host or a quiet neighbour down.
+  lines: ['^sees\.\S+\.cgroup\.pids\.max: "\d+" != "max"$']
+
 - subject: Capabilities with the prefix `CAP_`
   kybern: They are added and dropped like those without it.
   reason: containerd ignores them, so that a container keeps what its author meant to drop.

@@ -406,6 +406,12 @@ SUITES = (
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(
+        "floods",
+        "a machine of 1 GiB with a slow disk, on which a container floods processes, memory, its log and the disk",
+        full="python -m tests.vm.stock --floods",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
         "cgroup2",
         "the node on cgroup v2 with the systemd driver, in an emulated machine",
         full="python -m tests.vm.node_tests",

@@ -54,7 +54,9 @@ ip route add {ADDRESS} dev tap0 src {VISITOR}
 class Machine:
     """An emulated machine with the host name `vm`. Making this object changes nothing."""
 
-    def __init__(self, name: str, suite: str) -> None:
+    def __init__(self, name: str, suite: str, memory_mib: int = 0, disk_speed: qemu.DiskSpeed | None = None) -> None:
+        self._memory_mib = memory_mib or _MEMORY_MIB
+        self._disk_speed = disk_speed
         self.suite = suite
         self.folder = kybern_home() / "vm/machines" / name
         self.console = self.folder / "console"
@@ -122,7 +124,8 @@ class Machine:
                 kernel=kernels.fetch(self.suite),
                 initrd=self.folder / "initrd",
                 console=self.console,
-                memory_mib=_MEMORY_MIB,
+                memory_mib=self._memory_mib,
+                disk_speed=self._disk_speed,
                 disks=(self.folder / "disk", self.folder / "swap"),
                 tap="tap0",
                 kernel_options=("quiet", "loglevel=5"),

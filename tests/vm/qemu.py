@@ -38,6 +38,14 @@ for module in /modules/*; do insmod $module; done
 
 
 @dataclass(frozen=True, kw_only=True)
+class DiskSpeed:
+    """What all disks of a machine can do together, by the host's clock."""
+
+    bytes_per_second: int
+    operations_per_second: int
+
+
+@dataclass(frozen=True, kw_only=True)
 class Hardware:
     """An emulated machine with one processor."""
 
@@ -48,6 +56,7 @@ class Hardware:
     memory_mib: int
     # Raw images, which become /dev/vda, /dev/vdb and so on.
     disks: Sequence[Path]
+    disk_speed: DiskSpeed | None = None
     # The tap device behind eth0. Without one, the machine has no network.
     tap: str = ""
     mac: str = "02:6d:00:00:00:01"
@@ -65,8 +74,11 @@ class Hardware:
         words += ["-accel", "tcg", "-m", str(self.memory_mib), "-device", "virtio-rng-pci"]
         words += ["-chardev", f"file,id=console,path={self.console},append=on", "-serial", "chardev:console"]
         words += ["-kernel", str(self.kernel.image), "-initrd", str(self.initrd), "-append", " ".join(options)]
+        throttle = ""
+        if speed := self.disk_speed:
+            throttle = f",group=disks,bps={speed.bytes_per_second},iops={speed.operations_per_second}"
         for disk in self.disks:
-            words += ["-drive", f"file={disk},format=raw,if=virtio,cache=unsafe"]
+            words += ["-drive", f"file={disk},format=raw,if=virtio,cache=unsafe{throttle}"]
         if self.tap:
             words += ["-netdev", f"tap,id=net,ifname={self.tap},script=no,downscript=no"]
             words += ["-device", f"virtio-net-pci,netdev=net,romfile=,mac={self.mac}"]

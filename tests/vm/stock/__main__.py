@@ -11,6 +11,7 @@ import sys
 
 from tests.vm import kernels
 from tests.vm.machine import Machine
+from tests.vm.stock.floods import DISK_SPEED, FLOODS, MEMORY_MIB
 from tests.vm.stock.steps import FRESH, FULL, SHORT, run_steps
 
 
@@ -22,6 +23,7 @@ def main() -> None:
     for option, text in (
         ("--short", "only a node's steps, with the master outside the machine"),
         ("--fresh", "a machine without any container runtime, which gets the default one"),
+        ("--floods", "a machine of 1 GiB with a slow disk, on which containers take all that they can get"),
     ):
         kinds.add_argument(option, dest="kind", action="store_const", const=option.removeprefix("--"), help=text)
     kept = parser.add_mutually_exclusive_group()
@@ -31,7 +33,8 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("this needs root")
-    machine = Machine(f"{options.suite}-{options.kind}", options.suite)
+    size = (MEMORY_MIB, DISK_SPEED) if options.kind == "floods" else ()
+    machine = Machine(f"{options.suite}-{options.kind}", options.suite, *size)
     if not options.resume and not options.run:
         machine.remove()
     elif not machine.folder.exists():
@@ -41,7 +44,7 @@ def main() -> None:
             machine.power_on()
             print(machine.outside(options.run), end="")
         elif not options.remove:
-            run_steps(machine, {"short": SHORT, "fresh": FRESH, "full": FULL}[options.kind])
+            run_steps(machine, {"short": SHORT, "fresh": FRESH, "floods": FLOODS, "full": FULL}[options.kind])
             machine.remove()
             print("All steps have passed.")
     finally:

@@ -49,8 +49,11 @@ class TrashSteps:
         # People purge what this calls deleted, so it must not miss a restore of the store that has just happened.
         with contextlib.suppress(OSError):
             await self._keeper.compare()
+        # These are read first, so that an entry which is put back meanwhile is in one of the two lists.
+        undeleting = await self._keeper.undeleting()
         entries, failures = await self._keeper.entries()
-        undeleted = (await self._keeper.entries(undeleted_in))[0]
+        entries += [entry for entry in undeleting if entry not in entries]
+        undeleted = [entry for entry in (await self._keeper.entries(undeleted_in))[0] if entry not in entries]
         return pb.VolumeResponse(
             trash=map(_message_of, entries), undeleted=map(_message_of, undeleted), warnings=failures
         )
@@ -112,6 +115,8 @@ class TrashSteps:
         for entry in entries:
             if entry.folder.name == name:
                 return entry
+        if any(entry.folder.name == name for entry in await self._keeper.undeleting()):
+            raise BackupError(f"entry {name} is being undeleted. If that was interrupted, try again in a few minutes")
         raise BackupError("; ".join([f"the trash has no entry {name}", *failures]))
 
 

@@ -192,10 +192,9 @@ class Trash:
             except OSError as error:
                 log.warning("%s cannot be purged yet: %s", mark.parent, error)
         for entry in undeleted_in(folder):
-            target = Path(os.fsdecode((entry.folder / UNDELETED).read_bytes()))
             is_over = entry.record is not None and (self._clock.now() - entry.record.time).total_seconds() > retention
             # The data can come back only while its directory is unconfirmed.
-            if is_over and identity.is_confirmed(target) and not entry.data.exists():
+            if is_over and identity.is_confirmed(target_of(entry)) and not entry.data.exists():
                 purge(entry.folder)
                 dropped.append(entry.folder)
         return dropped
@@ -267,6 +266,16 @@ def undelete(entry: Entry, path: Path, new_identity: str) -> None:
     atomic_file.sync_directory(entry.folder)
     identity.write(path, new_identity)
     log.info("%s is undeleted as %s", entry.data, path)
+
+
+def target_of(entry: Entry) -> Path:
+    """The directory to which an undeleted entry has given its data. Blocks."""
+    return Path(os.fsdecode((entry.folder / UNDELETED).read_bytes()))
+
+
+def unconfirmed_in(folder: Path) -> list[Entry]:
+    """The undeleted entries of a trash folder that `discard` would put back. Blocks."""
+    return [entry for entry in undeleted_in(folder) if identity.origin_of(target_of(entry)) == entry.data]
 
 
 def _put_back(path: Path, origin: Path) -> Path:

@@ -70,6 +70,11 @@ def revived(entries: Iterable[Entry], volumes: Iterable[StorageObject]) -> list[
     return [entry for entry in entries if entry.is_deleted and is_revived(entry)]
 
 
+def is_in_use(directory: Path, volumes: Iterable[StorageObject]) -> bool:
+    """Whether a volume that keeps its data names this directory. Pure."""
+    return any(Path(host_path_of(volume)).name == directory.name for volume in volumes if _keeps_its_data(volume))
+
+
 def _keeps_its_data(volume: StorageObject) -> bool:
     retained = volume.spec.get("persistentVolumeReclaimPolicy") != "Delete"
     phase = volume.status.get("phase")

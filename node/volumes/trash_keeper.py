@@ -141,6 +141,17 @@ class TrashKeeper(Holder):
                 failures.append(f"{folder} cannot be read: {error}")
         return entries, failures
 
+    async def undeleting(self) -> list[Entry]:
+        """The entries whose undelete has not taken effect. No claim has their data, so it still counts as deleted."""
+        entries, _ = await self.entries(trash.unconfirmed_in)
+        # In doubt an entry stays, so that no command takes its claim for one that never had data.
+        with suppress(OSError, VolumeError, StatusError):
+            volumes = await self._records(()) if entries else []
+            for entry in list(entries):
+                if trash_gate.is_in_use(await self._prober.run(entry.folder, partial(trash.target_of, entry)), volumes):
+                    entries.remove(entry)
+        return entries
+
     async def usage(self, entry: Entry) -> Amount:
         """The room that an entry takes; zeros if it cannot be measured, so that it can still be purged."""
         if entry.folder not in self._usage:

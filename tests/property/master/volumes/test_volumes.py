@@ -9,6 +9,7 @@ ROUND = len(mixtures.TURNS)
 FOUND = {
     "RETENTION": [1369, 9769],
     "TRASH": [2988, 4736, 6516, 6840],
+    "COMPOSE": [6746],
     "APPLY": [5370, 5874],
     "EXPORTS": [196],
     "LEAVING": [893],

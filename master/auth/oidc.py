@@ -11,7 +11,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import aiohttp
 import jwt
@@ -85,8 +85,8 @@ class Issuers:
             key = await keys.of(jwt.get_unverified_header(token).get("kid"))
             claims = jwt.decode(
                 token,
-                key,
-                algorithms=_ALGORITHMS,
+                key.public,
+                algorithms=key.algorithms,
                 audience=config.issuer.audiences,
                 issuer=issuer,
                 # Times are compared below, by the clock that was passed in.
@@ -110,19 +110,31 @@ def _number(value: Any) -> bool:
     return isinstance(value, int | float) and not isinstance(value, bool)
 
 
+class _Key(NamedTuple):
+    public: Any
+    algorithms: list[str]
+
+
+def _key_of(document: dict[str, Any]) -> _Key:
+    """`alg` is optional, and an RSA key without it fits every algorithm for RSA. A curve has only one."""
+    key = jwt.PyJWK(document)
+    fitting = ("RS", "PS") if key.key_type == "RSA" and not document.get("alg") else (key.algorithm_name,)
+    return _Key(key.key, [name for name in _ALGORITHMS if name.startswith(fitting)])
+
+
 class _KeySet:
     """The public keys of an issuer."""
 
     def __init__(self, configured: JwtAuthenticator, clock: Clock) -> None:
         self._issuer = configured.issuer
         self._clock = clock
-        self._keys: dict[str, jwt.PyJWK] = {}
+        self._keys: dict[str, _Key] = {}
         # The times of the last fetch attempt and the last successful one.
         self._attempted_at = self._fetched_at = float("-inf")
         self._fetching: asyncio.Task[None] | None = None
         self._failing = False
 
-    async def of(self, name: str | None) -> jwt.PyJWK:
+    async def of(self, name: str | None) -> _Key:
         """The key of that name; the only one when a token names none.
 
         Raises:
@@ -174,12 +186,12 @@ class _KeySet:
     def _discovery_url(self) -> str:
         return self._issuer.discovery_url or f"{self._issuer.url.rstrip('/')}/.well-known/openid-configuration"
 
-    def _find(self, name: str | None) -> jwt.PyJWK | None:
+    def _find(self, name: str | None) -> _Key | None:
         if name is None and len(self._keys) == 1:
             return next(iter(self._keys.values()))
         return self._keys.get(name or "")
 
-    async def _fetch(self) -> dict[str, jwt.PyJWK]:
+    async def _fetch(self) -> dict[str, _Key]:
         context = context_trusting(self._issuer.certificate_authority)
         where = self._discovery_url
         async with aiohttp.ClientSession(
@@ -195,7 +207,7 @@ class _KeySet:
         for key in listed["keys"]:
             try:
                 if isinstance(key, dict) and key.get("use", "sig") == "sig":
-                    keys_by_id[str(key.get("kid", ""))] = jwt.PyJWK(key)
+                    keys_by_id[str(key.get("kid", ""))] = _key_of(key)
             except jwt.PyJWTError:
                 # An unsupported key type.
                 continue

@@ -47,9 +47,9 @@ class Issuer:
         self.asked += 1
         return web.json_response({"keys": [{**_public(key), "kid": name} for name, key in self.keys.items()]})
 
-    def sign(self, kid: str, /, *, key: Any = None, **claims: Any) -> str:
+    def sign(self, kid: str, /, *, key: Any = None, algorithm: str = "", **claims: Any) -> str:
         key = key or self.keys[kid]
-        algorithm = "RS256" if isinstance(key, rsa.RSAPrivateKey) else "ES256"
+        algorithm = algorithm or ("RS256" if isinstance(key, rsa.RSAPrivateKey) else "ES256")
         all_claims = {"iss": self.url, "aud": "kubernetes", "exp": NOW + timedelta(hours=1), "sub": "7", **claims}
         return jwt.encode(all_claims, key, algorithm=algorithm, headers={"kid": kid})
 
@@ -202,3 +202,13 @@ async def test_keys_that_cannot_be_fetched_are_a_finding_until_they_can(issuer: 
         issuer.url, clock.ahead = url, 60
         await server.authenticator.token(token)
         assert problems().current() == []
+
+
+async def test_an_rsa_key_without_alg_fits_every_rsa_algorithm_and_no_other(issuer, tmp_path):
+    issuer.keys["rsa"] = rsa.generate_private_key(65537, 2048)
+    async with ApiServer(MemoryStore(), cluster=new_cluster(), issuers=configured(tmp_path, issuer)) as server:
+        for algorithm in ("RS256", "RS512", "PS256"):
+            assert (await server.authenticator.token(issuer.sign("rsa", algorithm=algorithm))).name == "corp:7"
+        for algorithm, key in (("ES256", issuer.keys["one"]), ("HS256", "k" * 32)):
+            with pytest.raises(StatusError):
+                await server.authenticator.token(issuer.sign("rsa", key=key, algorithm=algorithm))

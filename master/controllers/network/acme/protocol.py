@@ -12,6 +12,7 @@ import ssl
 import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
 from datetime import datetime
+from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 import requests
@@ -22,6 +23,7 @@ from josepy.errors import Error as JoseError
 
 from kybern.client import host_proxy
 from kybern.config.models import Acme
+from kybern.tls_client import context_trusting
 from master.controllers.network.acme import keys
 from master.controllers.network.acme.dns01.solver import Solver
 from master.controllers.network.acme.schedule import DEFAULT_RETRY_AFTER, AcmeError
@@ -49,6 +51,19 @@ class Certificate(NamedTuple):
 class _ProxyAdapter(requests.adapters.HTTPAdapter):
     """Sends a request through the machine's proxy, if there is one for its URL."""
 
+    def __init__(self, ca_file: str) -> None:
+        super().__init__()
+        self._ca_file = ca_file
+
+    @functools.cached_property
+    def _context(self) -> ssl.SSLContext:
+        return context_trusting(Path(self._ca_file).read_text(encoding="utf-8"))
+
+    def build_connection_pool_key_attributes(self, *arguments: Any, **options: Any) -> Any:
+        """From Python 3.13 on, the context of urllib3 would refuse a private CA without a key usage."""
+        host, pool = super().build_connection_pool_key_attributes(*arguments, **options)
+        return host, {**pool, "ssl_context": self._context} if self._ca_file else pool
+
     def send(self, request: requests.PreparedRequest, *arguments: Any, **options: Any) -> requests.Response:
         if proxy := host_proxy.proxy_for(request.url or ""):
             options["proxies"] = {"all": proxy}
@@ -66,7 +81,7 @@ class _Connection:
         self.network.verify_ssl = ca_file or True  # type: ignore[assignment]
         self.network.session.hooks["response"].append(self._note)
         for scheme in ("http://", "https://"):
-            self.network.session.mount(scheme, _ProxyAdapter())
+            self.network.session.mount(scheme, _ProxyAdapter(ca_file))
         self._last: requests.Response | None = None
         # Why the last validation has failed. Some CAs keep trying, so that the order only times out.
         self.complaint = ""

@@ -50,7 +50,7 @@ def pod_field(pod: Pod, path: str, host: HostFacts, address: str = "") -> str:
 def resource_field(pod: Pod, container: Container | None, selector: ResourceFieldSelector, host: HostFacts) -> str:
     """A request or limit of a container, in units of the divisor, rounded up.
 
-    A limit that is not set is what the node has.
+    A limit that is not set is the pod's, or else what the node has.
 
     Raises:
         VolumeError: when container or resource do not exist.
@@ -66,6 +66,8 @@ def resource_field(pod: Pod, container: Container | None, selector: ResourceFiel
     value = quantity.of(table.get(name))
     if not value and kind == "requests":
         value = quantity.of(resources.limits.get(name))
+    if not value and kind == "limits" and pod.spec.resources is not None:
+        value = quantity.of(pod.spec.resources.limits.get(name))
     if not value and kind == "limits":
         nodes = {"memory": host.memory_bytes, "ephemeral-storage": host.storage_bytes}
         value = quantity.of(f"{host.cpu_milli}m") if name == "cpu" else quantity.of(nodes.get(name, 0))

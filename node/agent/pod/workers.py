@@ -193,8 +193,9 @@ class PodWorkers:
                 predecessor.released.set()
         backoff = Backoff(base=1.0, cap=60.0)
         for other in [m for u, m in self._members.items() if m.key == entry.key and u != uid]:
-            # A namesake that is on its way out: two pods of one name never run at the same time.
-            if other.gone:
+            # A namesake that is on its way out: two pods of one name never run at the same time. A pod that is gone
+            # itself starts nothing, and two of those would wait for each other.
+            if other.gone and not entry.gone:
                 await other.released.wait()
         while True:
             try:

@@ -11,7 +11,7 @@ import pytest
 from kybern.api import resources
 from node.agent.slots import MAX_CLEANUP_DELAY
 from node.runtime.fake.runtime import FakeRuntime
-from node.runtime.interface import ContainerRuntimeError
+from node.runtime.interface import ContainerRuntimeError, PodIdentity, SandboxConfig
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
 
 _SLOW_TO_STOP = container(command=["sh", "-c", "trap; serve"])
@@ -112,5 +112,16 @@ def test_nothing_leaks_wherever_the_agent_is_killed(tmp_path: Path) -> None:
             assert not node.exists("p")
             assert not await _leftovers(node)
         assert stages == {(True, True), (False, True), (False, False)}
+
+    scenario(tmp_path, steps)
+
+
+def test_two_leftovers_of_one_name_do_not_wait_for_each_other(tmp_path):
+    async def steps(node):
+        for uid in ("first", "second"):
+            await node.runtime.run_sandbox(SandboxConfig(PodIdentity(namespace="default", name="db-0", uid=uid)))
+        node.start()
+        await asyncio.sleep(120)
+        assert await _leftovers(node) == []
 
     scenario(tmp_path, steps)

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from kybern.api import metadata, wellknown
-from kybern.api.helpers import default_classes, replication
+from kybern.api.helpers import accounts, default_classes, replication
 from kybern.api.helpers.backups import namespace_uids, recovery, volume_transfers
 from kybern.api.helpers.backups.recovery import Awaited
 from kybern.api.helpers.backups.volume_backups import encode
@@ -173,7 +173,8 @@ def rewritten(stored: Stored, target: str, backup: str) -> Document:
     """
     document: Document = metadata.copy_json(stored.document)
     document["metadata"] = {key: document["metadata"][key] for key in _KEPT_METADATA if key in document["metadata"]}
-    annotate(document, {recovery.RESTORED_FROM: backup})
+    # A user's tokens name the UID of the old account, so the new one has no token that a key has signed.
+    annotate(document, {recovery.RESTORED_FROM: backup, accounts.KEY_ID: None})
     if "." not in stored.plural:
         # The status of a custom resource without that subresource is part of its data.
         document.pop("status", None)

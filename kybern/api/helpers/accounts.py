@@ -80,7 +80,7 @@ def user_of(
         state = "removed"
     elif makers.are_revoked(makers.annotated(account.metadata.annotations, TOKEN_MAKERS), revocations or {}):
         state = "ended with its maker"
-    elif not expires:
+    elif not expires or not key_id:
         state = "no kubeconfig"
     elif key_id not in keys:
         state = "key replaced"

@@ -11,8 +11,10 @@ import pytest
 
 from kybern.admin.backups.restoring import images
 from kybern.admin.backups.restoring.creating import Creator
+from kybern.api.helpers import accounts
 from kybern.api.helpers.backups import recovery
 from kybern.api.kinds.core.volumes import VOLUME_HOLD
+from kybern.api.types import Object
 from kybern.backups import helm_releases, namespace_objects
 from kybern.backups.cluster_state import IMAGES_KEYS, SavedState
 from kybern.backups.namespace_objects import rewritten
@@ -162,3 +164,10 @@ def test_a_copy_of_a_namespace_is_not_on_the_originals_shared_networks():
         {"team": "a"},
         labels,
     ]
+
+
+def test_a_user_whose_account_is_created_again_has_no_kubeconfig():
+    saved = stored("serviceaccounts/kybern-users/ada", "ServiceAccount")
+    saved.document["metadata"]["annotations"] = {accounts.EXPIRES: "2999", accounts.KEY_ID: "a"}
+    account = msgspec.convert(rewritten(saved, "kybern-users", "abc"), Object)
+    assert accounts.user_of(account, (), ["a"], datetime.now(UTC)).state == "no kubeconfig"

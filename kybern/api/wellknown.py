@@ -84,3 +84,6 @@ NODE_SHUTDOWN = "kybern.io/shutdown"
 EVENT_DELETION_BLOCKED = "DeletionBlocked"
 # The API server sets it on an event that a user has written whose right to do so is limited to namespaces.
 ANNOTATION_TENANT_EVENT: Final = "kybern.io/written-by-tenant"
+
+# The message of a pod that its node has not admitted begins with this.
+POD_REJECTED = "Pod was rejected: "

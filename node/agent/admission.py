@@ -18,6 +18,7 @@ from kybern.api.helpers import sysctls
 from kybern.api.helpers.pods import node_affinity
 from kybern.api.helpers.pods.pod_requests import PODS, HostPort, amount_of, host_ports, total_requests
 from kybern.api.types import Node, Pod
+from kybern.api.wellknown import POD_REJECTED
 from kybern.clock import rfc3339
 from node.agent.devices.manager import DeviceManager
 from node.agent.state.model import SYSTEM_CRITICAL_PRIORITY
@@ -43,7 +44,7 @@ class Rejection:
         return {
             "phase": "Failed",
             "reason": self.reason,
-            "message": f"Pod was rejected: {self.message}",
+            "message": POD_REJECTED + self.message,
             "startTime": rfc3339(now),
             "conditions": [{"type": "PodScheduled", "status": "True", "lastTransitionTime": rfc3339(now)}],
         }

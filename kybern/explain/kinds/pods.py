@@ -11,6 +11,7 @@ from kybern.api.helpers.pods.tolerations import FAILOVER_CONDITION, UNREACHABLE,
 from kybern.api.printers.pods import summarize
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Node, Pod
+from kybern.api.wellknown import POD_REJECTED
 from kybern.explain import messages
 from kybern.explain.cluster_state import ClusterState
 from kybern.explain.kinds import backups
@@ -192,9 +193,11 @@ def _failed(pod: Pod, about: Ref, where: Ref, findings: tuple[Finding, ...]) -> 
         scarce = messages.search(_SCARCE_RESOURCE, message)
         cause, details = f"The node evicted the pod: {message}.", (scarce[1],) if scarce else ()
         return broken(about, "was evicted", Finding(reasons.EVICTED, cause, step, details=details))
-    if pod.status.message.startswith("Pod was rejected: "):
+    if pod.status.message.startswith(POD_REJECTED):
         cause = f"Node {pod.spec.node_name} rejected the pod: {message.partition(': ')[2]}."
         step = edit(where, "Change what the pod asks for, or leave out nodeName so that the scheduler picks a node")
+        if reason == "SysctlForbidden":
+            step = edit(where, "Have an administrator allow the sysctl on the node, or remove it")
         return broken(about, "was rejected by its node", Finding(FindingReason(reason), cause, step))
     if reason == "DeadlineExceeded":
         cause = f"The pod ran longer than its activeDeadlineSeconds of {pod.spec.active_deadline_seconds} s allow."

@@ -20,6 +20,7 @@ from kybern.api.kinds.apps import CONTROLLER_REVISIONS, STATEFUL_SETS
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
 from kybern.api.types import Object, Pod
 from kybern.api.types.workloads import ControllerRevision, StatefulSet
+from kybern.api.wellknown import POD_REJECTED
 from kybern.client import kinds
 from kybern.client.controller import Controller, ControllerContext
 from kybern.client.events import WARNING
@@ -44,6 +45,8 @@ INDEX_LABEL = "apps.kubernetes.io/pod-index"
 _STEM = "claim-stem"
 # Restarts from which a pod that keeps crashing is not expected to recover by itself.
 _CRASH_LOOP = 3
+# Seconds for which a rejected pod stays. Its node would reject the next one at once, and nobody could read why.
+_REJECTED_INTERVAL = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +101,13 @@ def plan(owner: StatefulSet, owned: Collection[Pod], current: str, newest: str, 
         waits = surplus[0].deleting or (last in unhealthy and len(unhealthy) > 1)
         return Plan() if waits else Plan(delete=(surplus[0],))
     return Plan(delete=outdated)
+
+
+def _is_newly_rejected(pod: Pod, newest: str, now: datetime) -> bool:
+    """Whether a node has just refused a pod whose replacement would be the same."""
+    created = pod.metadata.creation_timestamp
+    is_new = created is not None and 0 <= (now - created).total_seconds() < _REJECTED_INTERVAL
+    return is_new and revision_of(pod) == newest and pod.status.message.startswith(POD_REJECTED)
 
 
 def _max_unavailable(owner: StatefulSet) -> int:
@@ -252,17 +262,18 @@ def _stems(owner: StatefulSet) -> list[str]:
 
 
 def status(owner: StatefulSet, owned: Collection[Pod], newest: str, now: datetime) -> Document:
-    """Compute the status. A rollout is complete when every pod is updated and ready."""
+    """Compute the status. A rollout is complete when every pod is updated and available."""
     ready = [p for p in owned if p.ready and not p.finished]
     updated = sum(revision_of(p) == newest and not p.deleting for p in owned)
     current = owner.status.current_revision or newest
-    if updated == len(owned) == len(ready) == owner.spec.replicas:
+    available = sum(pods.available(p, owner.spec.min_ready_seconds, now) for p in ready)
+    if updated == len(owned) == available == owner.spec.replicas:
         current = newest
     return {
         "observedGeneration": owner.metadata.generation or None,
         "replicas": len(owned),
         "readyReplicas": len(ready) or None,
-        "availableReplicas": sum(pods.available(p, owner.spec.min_ready_seconds, now) for p in ready),
+        "availableReplicas": available,
         "currentReplicas": sum(revision_of(p) == current and not p.deleting for p in owned) or None,
         "updatedReplicas": updated or None,
         "currentRevision": current,
@@ -331,12 +342,15 @@ class StatefulSetController(Controller):
         # Before any pod is deleted, so that its claims go with it even if this process does not get further.
         await self._apply_retention(owner, owned)
         await self._restore_identity(owner, owned)
-        refused = await self._create(owner, step, owned, revisions) + await self._pod_control.delete(owner, step.delete)
+        due = tuple(pod for pod in step.delete if not _is_newly_rejected(pod, todo.name, now))
+        refused = await self._create(owner, step, owned, revisions) + await self._pod_control.delete(owner, due)
         await self._update_status(
             owner, await self.decide(key, len(owned), partial(status, owner, owned, todo.name, now))
         )
         if refused:
             raise refused[0]
+        if len(due) < len(step.delete):
+            return 1.0
         return pods.next_available(owned, owner.spec.min_ready_seconds, now)
 
     async def _create(

@@ -29,6 +29,7 @@ _PATIENCE: Mapping[str, float] = {
     reasons.IMAGE_PLATFORM_MISSING: 5.0,
     reasons.COMMAND_MISSING: 5.0,
     reasons.COMMAND_DENIED: 5.0,
+    "SysctlForbidden": 30.0,
     reasons.CRASHES: 90.0,
     reasons.OUT_OF_MEMORY: 90.0,
 }

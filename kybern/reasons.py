@@ -292,6 +292,8 @@ INGRESS_STALE = _reason("IngressStale")
 # The proxy serves an old table, or runs although it is off.
 PROXY_TABLE_UNREADABLE = _reason("ProxyTableUnreadable")
 PROXY_NOT_STOPPED = _reason("ProxyNotStopped")
+# Sites do not answer on [IPv6](ingress.md#ipv6), because another program has the port there.
+PROXY_IPV6_TAKEN = _reason("ProxyIPv6Taken")
 # The kernel has no memory cgroup.
 MEMORY_LIMITS_IGNORED = _reason("MemoryLimitsIgnored")
 # Pods are not kept out of the reserved memory.

@@ -237,6 +237,8 @@ class Cluster(_Config):
     # Public IPv4 addresses by node, instead of those on its interfaces: `{n1: 203.0.113.7}`. `none` gives a node none.
     # They apply whatever `public_addresses` says. An empty value withdraws an entry of the masters' files.
     public_address_of: Annotated[dict[str, str], OMIT_DEFAULT] = msgspec.field(default_factory=dict)
+    # Whether the Ingress proxy also listens on the nodes' IPv6 addresses. With `pod_cidr_v6` it always does.
+    ingress_ipv6: Annotated[bool, OMIT_DEFAULT] = False
     # The socket of the cloud provider (kybern.v1.CloudProvider) on every master: `unix:///run/cloud.sock`.
     # Empty for bare machines.
     cloud_provider: str = ""

@@ -14,6 +14,7 @@ from kybern.config.models import NEW_IMAGE_KEEP_LAST, NEW_LEFTOVER_DAYS, Cluster
 
 NEW_SETTINGS: Mapping[str, Any] = {
     "trusted_networks": [],
+    "ingress_ipv6": True,
     "volume_backup_pause": "auto",
     "tenant_placement": "strict",
     "pod_confinement": "docker",

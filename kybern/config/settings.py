@@ -56,7 +56,7 @@ MASTERS_ONLY = (
 )
 # Settings that a new cluster has and nodes use. node.yaml lacks them too, and agents take them from cluster.yaml.
 # Each stands with its safe value.
-FROM_CLUSTER_FILE = {"pod_confinement": "docker"}
+FROM_CLUSTER_FILE = {"pod_confinement": "docker", "ingress_ipv6": False}
 
 
 def parse(text: str) -> Document:

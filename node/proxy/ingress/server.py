@@ -49,6 +49,7 @@ from node.proxy.ingress.config.acme import stands_in
 from node.proxy.ingress.config.compiler import Files, compile_ingresses
 from node.proxy.ingress.config.gateways import route_source
 from node.proxy.ingress.config.ownership import Reservations, Source
+from node.proxy.ingress.haproxy import ipv6
 from node.proxy.ingress.haproxy.config_check import bisect_rejected, validate
 from node.proxy.ingress.haproxy.files import ConfigDirectory
 from node.proxy.ingress.haproxy.loader import Loader
@@ -76,6 +77,7 @@ class _Snapshot:
     reservations: Reservations
     cluster: Cluster
     classes: Mapping[str, IngressClass]
+    ipv6: bool
 
     def versions(self) -> dict[Source, object]:
         """The objects, each with a value that changes when it does."""
@@ -260,8 +262,10 @@ class IngressServer:
         services = Services(by_key.get, self._reach, self._shared.slices_of, by_key.values())
         passwords = {key: secret.data for key in logins if (secret := secrets.get(key)) is not None}
         reservations = reservations_of(self._namespaces.all())
+        cluster = self._live.current
+        on_ipv6 = ipv6.listens(cluster, self._ports)
         snapshot = _Snapshot(
-            ingresses, table, automatic, pems, services, passwords, reservations, self._live.current, classes
+            ingresses, table, automatic, pems, services, passwords, reservations, cluster, classes, on_ipv6
         )
         self._services = None
         files = await self._apply(snapshot)
@@ -319,7 +323,7 @@ class IngressServer:
             classes=snapshot.classes,
             gateways=snapshot.table,
             automatic=snapshot.automatic,
-            ipv6=bool(self._cluster.pod_cidr_v6),
+            ipv6=snapshot.ipv6,
             reservations=snapshot.reservations,
             rejected=rejected,
             user=worker_identity(),

@@ -128,11 +128,11 @@ class Proxy:
         name, _, path = url.partition("/")
         return await self.send(f"GET /{path} HTTP/1.1", f"Host: {host or name}", *headers)
 
-    async def send(self, *head: str) -> str:
+    async def send(self, *head: str, address: str = "127.0.0.1") -> str:
         """The same for a request's first line and its headers."""
         lines = [*head, "Connection: close", "", ""]
         try:
-            reader, writer = await asyncio.open_connection("127.0.0.1", self.ports[0])
+            reader, writer = await asyncio.open_connection(address, self.ports[0])
             with contextlib.closing(writer):
                 writer.write("\r\n".join(lines).encode())
                 answer = (await reader.read()).decode()

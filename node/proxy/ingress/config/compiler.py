@@ -34,6 +34,8 @@ CONFIG = "haproxy.cfg"
 # The empty directory that is the workers' root.
 JAIL = "empty"
 _NOT_FOUND = 'status 404 content-type text/plain string "no Ingress or HTTPRoute has this host and path\\n"'
+# Pods without an IPv6 range can still have link-local addresses, which their NetworkPolicies do not name.
+_NO_LINK_LOCAL = "tcp-request connection reject if { src fe80::/10 }"
 _UNLESS_ROUTED = "unless { var(txn.to) -m found }"
 
 
@@ -107,6 +109,7 @@ def compile_ingresses(
     acme.report_wildcards(automatic, ingresses, table, cluster.acme, ownership, certified, problems)
     challenges, challenged = acme.challenge_rules(automatic, ownership.admitted, folder)
     rules = [
+        *([_NO_LINK_LOCAL] if ipv6 and not cluster.pod_cidr_v6 else ()),
         *forwarding.of_connection(),
         *(access_log.FRONTEND_LINES if logs.in_use else ()),
         *auth.frontend_lines(services.reach),

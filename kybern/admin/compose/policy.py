@@ -14,8 +14,6 @@ class Policy:
     # A backup that fails stops the update.
     requires_backups: bool = True
     honours_failure_action: bool = True
-    # A service whose profile is not active is no orphan.
-    spares_inactive_services: bool = True
     # A new project must get its external networks and volumes, and shares those that have a `name`.
     shares_by_name: bool = True
     # Pods are replaced in the file's order, a site is drained, and a service without a known port stops first.

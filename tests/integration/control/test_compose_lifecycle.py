@@ -15,6 +15,7 @@ from kybern.admin.compose.cluster.objects import RESOURCES, ProjectClient
 from kybern.admin.compose.cluster.state import read_state
 from kybern.admin.compose.cluster.status import find_services
 from kybern.admin.compose.https_choices import HttpsChoices, Site
+from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service import one_off
 from kybern.admin.compose.service.pod_builder import ConvertOptions
@@ -214,3 +215,21 @@ async def test_up_of_one_service_leaves_the_password_of_anothers_share(shop: Sho
     await shop.apply("volumes: ['v:/v']", rest % "old")
     await shop.apply("volumes: ['v:/v']", rest % "new", up_options(services=["web"]))
     assert shop.read(RESOURCES["Secret"], "smb-v-shop")["data"]["password"] == "b2xk"
+
+
+async def test_the_older_command_too_keeps_a_service_whose_profile_is_not_named(shop):
+    await shop.apply("", "  web: {image: b}", up_options(like_up=False))
+    await shop.apply("", "  web: {image: b, profiles: [x]}", up_options(like_up=False, prune=True))
+    assert shop.has(RESOURCES["Deployment"], "web")
+
+
+async def test_neither_a_rollback_nor_a_restart_ends_the_pod_that_holds_a_deleted_claim(shop):
+    for version in "12":
+        await shop.apply(f"volumes: ['rows:/data'], command: [v{version}]", "volumes: {rows: {}}")
+    claims = RESOURCES["PersistentVolumeClaim"]
+    await shop.client.api.patch(claims, "rows", {"metadata": {"finalizers": ["example.org/in-use"]}}, "shop")
+    await shop.client.delete(("PersistentVolumeClaim", "rows"))
+    for command in (shop.roll_back, lambda: Lifecycle(shop.client, shop, timeout=20).restart(Scope())):
+        with pytest.raises(BlockedError) as refusal:
+            await command()
+        assert any("rows is being deleted" in note.text for note in refusal.value.notes)

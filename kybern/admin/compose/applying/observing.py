@@ -57,9 +57,7 @@ class Goal:
         """What becomes of the objects that the project no longer has."""
         found = removing.removals(self.converted, self.state, self.mounted.renamed)
         outdated = [name for name in found.outdated if name[0] not in WORKLOADS or name[1] not in self.scope.idle]
-        orphans = found.orphans
-        if self.options.policy.spares_inactive_services:
-            orphans = removing.of_removed_services(orphans, self.converted, self.state)
+        orphans = removing.of_removed_services(found.orphans, self.converted, self.state)
         outdated += [name for name in orphans if self.options.prune or name in self.unwanted]
         return Removals(outdated, [name for name in orphans if name not in outdated], found.unlabelled)
 

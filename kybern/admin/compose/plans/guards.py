@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import claim_changes, inheriting, moved_out, protections, renewal
+from kybern.admin.compose.applying import claim_changes, deleted_claims, inheriting, moved_out, protections, renewal
 from kybern.admin.compose.applying.changes import Action, Step
 from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.protections import Protection
@@ -57,6 +57,8 @@ def check(goal: Goal, seen: Observed) -> Demands:
         demands.renewed = renewed.claims
         demands.steps |= dict.fromkeys((*renewed.users, *renewed.claims), Step(Action.CREATE))
         demands.notes += renewed.notes
+    changed = [each.document for each in converted.workloads if name_of(each.document)[1] in demands.changed_workloads]
+    demands.notes += deleted_claims.notes(goal.state, changed)
     demands.stale_claims = moved_out.stale_claims(goal.state, goal.scope.covered(converted))
     demands.notes += moved_out.notes(goal.state, demands.stale_claims, converted.namespace, with_data=options.with_data)
     demands.inherited, about_routes = protections.plan(converted, goal.state, removed, goal.mounted.renamed)

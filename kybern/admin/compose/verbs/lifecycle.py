@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from functools import partial
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.applying import deleting
+from kybern.admin.compose.applying import deleted_claims, deleting
 from kybern.admin.compose.applying.observing import has_recovered
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, containers_of, images_of, name_of
 from kybern.admin.compose.cluster.state import State, read_state
 from kybern.admin.compose.images import pinning
-from kybern.admin.compose.notes import Output
+from kybern.admin.compose.notes import Output, require_no_blockers
 from kybern.admin.compose.operations.base import Plan, Tell
 from kybern.admin.compose.ownership import is_applied
 from kybern.admin.compose.plans.down import DownOptions, plan_down, plan_removal
@@ -92,6 +92,7 @@ class Lifecycle:
             names = self._existing(scope, state)
             if dependents and scope.names and scope.project is not None:
                 names = Scope(selecting.with_restarted(scope.project, scope.names), scope.project).workloads(state)
+            require_no_blockers(deleted_claims.notes(state, [state.owned[name] for name in names]), strict=False)
             moved = await pinning.moved_tags(session.client, state.workloads)
             await session.execute(plan_restart(state, names, names if scope.names else (), moved, grace), state)
 

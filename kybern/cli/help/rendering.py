@@ -13,6 +13,7 @@ from typing import Any, Literal, get_args, get_origin
 from kybern.cli.arguments import CONNECTION_OPTIONS
 from kybern.cli.catalog import SECTIONS
 from kybern.cli.help.examples import EXAMPLES
+from kybern.cli.help.option_groups import GROUPS
 
 WIDTH = 80
 # The description of a longer term begins on the next line.
@@ -42,7 +43,7 @@ def page(name: str, command: Any) -> str:
         _section("Examples", (f"  {name} {example}".rstrip() for example in examples)),
         *_command_sections(name, children),
         _parameter_section("Arguments", arguments),
-        _parameter_section("Options", options),
+        *_option_sections(GROUPS.get(name.removeprefix("kybern "), {}), options),
         _parameter_section("Cluster and namespace", connection),
         f"`{name} COMMAND --help` describes a command." if children else "",
     ]
@@ -98,6 +99,12 @@ def _command_sections(name: str, children: Mapping[str, Any]) -> Iterator[str]:
 
 def _first_sentence(text: str) -> str:
     return " ".join(text.split()).partition(". ")[0].removesuffix(".") + "."
+
+
+def _option_sections(groups: Mapping[str, str], options: list[Any]) -> list[str]:
+    rest = {option.opts[0]: option for option in options}
+    sections = [_parameter_section(title, [*map(rest.pop, names.split())]) for title, names in groups.items()]
+    return [_parameter_section("Options", list(rest.values())), *sections]
 
 
 def _parameter_section(title: str, parameters: list[Any]) -> str:

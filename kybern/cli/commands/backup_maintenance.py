@@ -35,11 +35,12 @@ from kybern.cli.util.claims import TimeoutOption, run_requests, tell
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.tables import OutputOption, format_size, render
+from kybern.cli.util.tables import OutputOption, render
 from kybern.client.objects import ObjectsClient
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import count, printable
+from kybern.formatting import size as format_size
 
 T = TypeVar("T")
 

@@ -41,12 +41,13 @@ from kybern.cli.util.backup_access import (
 from kybern.cli.util.host_setup import join_instructions, set_up_master
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ApiAddressOption, DataOption, FolderOption, NodeOption, was_given
-from kybern.cli.util.tables import format_size, render
+from kybern.cli.util.tables import render
 from kybern.client.kubeconfig import KubeconfigError
 from kybern.client.objects import ObjectsClient
 from kybern.config.models import VolumeBackup
 from kybern.errors import UserError
 from kybern.formatting import printable
+from kybern.formatting import size as format_size
 from kybern.host.restic import provide_restic
 
 # The options that only one kind of restore has, by parameter.

@@ -33,11 +33,12 @@ from kybern.cli.util.claims import (
 )
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.tables import OutputOption, format_size, render
+from kybern.cli.util.tables import OutputOption, render
 from kybern.client.objects import ObjectsClient, path
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import printable, several
+from kybern.formatting import size as format_size
 
 volume = typer.Typer(help="Back up, list and restore single claims.", no_args_is_help=True)
 

@@ -20,11 +20,12 @@ from kybern.api.errors import StatusError
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, load_access
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.tables import OutputOption, format_size, render
+from kybern.cli.util.tables import OutputOption, render
 from kybern.client.kubeconfig import Access, KubeconfigError
 from kybern.client.rest import Api
 from kybern.errors import UserError
 from kybern.formatting import printable, several
+from kybern.formatting import size as format_size
 from kybern.images.push import Progress, Pushed, list_images, push_archive, push_from_docker, remove_image
 
 T = TypeVar("T")

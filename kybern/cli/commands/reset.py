@@ -21,11 +21,11 @@ from kybern.admin.host.resetting import (
 from kybern.bootstrap.cluster_file import Layout
 from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.options import DataOption, FolderOption
-from kybern.cli.util.tables import format_size
 from kybern.config.models import NodeConfig
 from kybern.daemon import require_root
 from kybern.errors import UserError
 from kybern.formatting import printable
+from kybern.formatting import size as format_size
 
 
 def reset(

@@ -24,10 +24,11 @@ from kybern.cli.util.console import run_with_spinner
 from kybern.cli.util.console import run_with_spinner as _run
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, access_unless_on_master, call_api, rest_client
 from kybern.cli.util.options import ReadOnlyFolderOption
-from kybern.cli.util.tables import Output, OutputOption, format_size, render
+from kybern.cli.util.tables import Output, OutputOption, render
 from kybern.config.loading import load
 from kybern.config.models import StoreConfig, Tls
 from kybern.errors import UserError
+from kybern.formatting import size as format_size
 from kybern.pb.etcd.maintenance_pb2 import AlarmRequest
 from kybern.rpc.credentials import channel_credentials
 from kybern.tls import client_context

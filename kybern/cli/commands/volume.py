@@ -37,9 +37,10 @@ from kybern.cli.util.confirmation import YesOption, confirm
 from kybern.cli.util.kubeconfig import ContextOption, KubeconfigOption, NamespaceOption
 from kybern.cli.util.options import ReadOnlyFolderOption
 from kybern.cli.util.progress import ProgressLine
-from kybern.cli.util.tables import OutputOption, format_size
+from kybern.cli.util.tables import OutputOption
 from kybern.errors import UserError
 from kybern.formatting import printable
+from kybern.formatting import size as format_size
 
 volume = typer.Typer(
     help="Move, import, export and replicate the data of claims, and bring deleted claims back.", no_args_is_help=True

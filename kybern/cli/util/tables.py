@@ -16,13 +16,3 @@ def render(rows: Sequence[Sequence[str]]) -> str:
     widths = [max(len(row[n]) for row in rows) for n in range(len(rows[0]))] if rows else []
     lines = ("   ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) for row in rows)
     return "\n".join(line.rstrip() for line in lines)
-
-
-def format_size(number: float) -> str:
-    """A short text of a number of bytes, such as `17 B`, `1.5 kB` or `2.1 GB` (powers of 1000)."""
-    units = ["B", "kB", "MB", "GB"]
-    # A value that would round to 1000 moves to the next unit.
-    while number >= 999.95 and len(units) > 1:
-        number /= 1000
-        units.pop(0)
-    return f"{number:.0f} B" if units[0] == "B" else f"{number:.1f} {units[0]}"

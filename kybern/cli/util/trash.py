@@ -14,11 +14,12 @@ from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_exports import Note
 from kybern.api.helpers.backups.volume_trash import TRASH_PATH, Item, Listing, Piece, Room
 from kybern.api.helpers.replication import FOLDER_SUFFIX
-from kybern.cli.util.tables import format_size, render
+from kybern.cli.util.tables import render
 from kybern.client.rest import Api
 from kybern.duration import format_age
 from kybern.errors import UserError
 from kybern.formatting import printable
+from kybern.formatting import size as format_size
 
 # A node may have to walk millions of files.
 _TIMEOUT = 360.0

@@ -565,9 +565,9 @@ VOLUME_CAN_HANG = _reason("VolumeCanHang")
 # newest.
 VOLUME_DATA_SET_ASIDE = _reason("VolumeDataSetAside", LISTS_DIRECTORIES)
 # Within the last day, a node has purged deleted files before their time, because [its disk was short of
-# room](storage.md#when-a-disk-is-short-of-room).
+# room](storage.md#when-a-disk-is-low-on-space).
 TRASH_PURGED_EARLY = _reason("TrashPurgedEarly")
-# A disk is short of room, and its trash cannot give way: a restore or import holds the entries, or the node cannot
+# A disk is low on space, and its trash cannot give way: a restore or import holds the entries, or the node cannot
 # compare them with the cluster's records.
 TRASH_HELD = _reason("TrashHeld")
 # A claim [exceeds its size](storage.md#a-claim-that-exceeds-its-size) on a disk that is low on space, and that has

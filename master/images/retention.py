@@ -97,7 +97,7 @@ class ImageRetention:
 
 def _switched_off(count: int) -> Finding:
     cause = f"Pushed images stay for ever, although {count} of them are old builds that no workload names."
-    step = Next("Let old builds go by themselves", f"kybern config set image_keep_last={NEW_IMAGE_KEEP_LAST}")
+    step = Next("Let old builds expire", f"kybern config set image_keep_last={NEW_IMAGE_KEEP_LAST}")
     return Finding(reasons.IMAGE_RETENTION_OFF, cause, step, severity=Severity.WARNING)
 
 

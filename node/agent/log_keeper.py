@@ -129,7 +129,7 @@ class LogKeeper(Holder):
 
     @override
     async def remove(self, item: Item) -> bool:
-        log.info("removing the kept log of container %s: its disk is short of room", item.key)
+        log.info("removing the kept log of container %s: its disk is low on space", item.key)
         async with asyncio.timeout(_DISK_TIMEOUT):
             await self._blocking(partial(self.archive.remove, item.key))
         return True

@@ -1,6 +1,6 @@
 """Keeps what interrupted imports have unpacked, so that the next import of the claim sends only the rest.
 
-The files become a temporary copy, which gives way when its disk is short of room and does not outlast the agent. Their
+The files become a temporary copy, which gives way when its disk is low on space and does not outlast the agent. Their
 tar stays as it is and waits for the next byte, so an import that continues is unpacked exactly as one that never broke.
 """
 

@@ -91,10 +91,10 @@ class Copy:
             finally:
                 self._use = None
         if self._is_given_up:
-            raise NoCopyError("its copy was given up, because the disk became short of room")
+            raise NoCopyError("its copy was given up, because the disk became low on space")
 
     async def watch(self, disks: Disks) -> None:
-        """Wait until the copy's disk is short of room, and then remove the copy, before anything else has to go."""
+        """Wait until the copy's disk is low on space, and then remove the copy, before anything else has to go."""
         while True:
             await asyncio.sleep(_ROOM_INTERVAL)
             with contextlib.suppress(OSError):

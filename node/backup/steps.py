@@ -393,7 +393,7 @@ class VolumeSteps:
             await run_in_thread(lambda: self._trash.discard(staging, Removal.UNUSED))
             async with keeper.disk.scratch(copy.parent, (await keeper.measure(path)).size) as granted:
                 if not granted:
-                    raise BackupError("its disk is short of room")  # noqa: TRY301
+                    raise BackupError("its disk is low on space")  # noqa: TRY301
                 await run_in_thread(lambda: directories.begin_restore(copy))
                 await command.run_async([*_COPY, path, staging], timeout=_COPY_TIMEOUT)
                 await command.run_async(["sync", "--file-system", staging], timeout=None)

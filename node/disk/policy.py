@@ -1,4 +1,4 @@
-"""Decides what gives way on a disk that is short of room. Pure.
+"""Decides what gives way on a disk that is low on space. Pure.
 
 What can be fetched or made again goes first. Kept logs and the trash are last copies, so they go only if that helps,
 and the namespace with the most pays first. Pods are evicted only when all of that is not enough. The room that a claim
@@ -48,7 +48,7 @@ class Levels:
 
     # Below this, the disk is nearly full: pods are about to be evicted, or their writes to fail.
     urgent: Amount
-    # Below this, the disk is short of room.
+    # Below this, the disk is low on space.
     reserve: Amount
     # What can be fetched or made again goes until this much is free.
     ample: Amount

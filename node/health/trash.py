@@ -1,4 +1,4 @@
-"""Reports the data that the node has set aside, has purged before its time, or cannot purge from a short disk."""
+"""Reports the data that the node has set aside, has purged before its time, or cannot purge from a full disk."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
         claims = list(dict.fromkeys(claim for claim, _ in reversed(losses)))
         cause = (
             f"The node has purged the deleted files of {several(claims)} before their time, because their disk was "
-            f"short of room; the last time was {losses[-1][1]:%Y-%m-%d %H:%M} UTC."
+            f"low on space; the last time was {losses[-1][1]:%Y-%m-%d %H:%M} UTC."
         )
         step = on_node("delete files or enlarge the disk, so that the trash can keep deleted claims", "sudo df -h")
         findings.append(warning(reasons.TRASH_PURGED_EARLY, cause, step))
@@ -84,7 +84,7 @@ async def shortages(keeper: TrashKeeper, blocking: Blocking) -> list[Finding]:
         claims = list(dict.fromkeys(e.record.claim.key if e.record and e.record.claim else e.data.name for e in kept))
         why = "a restore or import has replaced them, or they may be newer than what it has brought"
         why = f"it cannot compare them with the cluster's records: {keeper.closed}" if keeper.closed else why
-        cause = f"A disk is short of room, but the node keeps the deleted files of {several(claims)}, because {why}."
+        cause = f"A disk is low on space, but the node keeps the deleted files of {several(claims)}, because {why}."
         step = Next("Import what you still need, then purge it", f"kybern volume purge {argument(kept[0].folder.name)}")
         if keeper.closed:
             # A purge goes through a master, which may be down because this very disk is full.

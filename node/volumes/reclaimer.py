@@ -161,7 +161,7 @@ class Reclaimer:
     def _report_shortage(self, claim: str) -> None:
         # As in a kubelet's events, the node's name stands for its uid.
         node = Object(api_version="v1", kind="Node", metadata=ObjectMeta(self._node, uid=self._node))
-        text = f"The deleted files of {claim} were purged before their time, because their disk is short of room"
+        text = f"The deleted files of {claim} were purged before their time, because their disk is low on space"
         self._events.record(node, "TrashPurged", text, type=WARNING)
 
     async def _adopt(self) -> None:

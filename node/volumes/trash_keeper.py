@@ -78,7 +78,7 @@ class TrashKeeper(Holder):
         self.trash = trash.Trash(data_dir, clock)
         self.disk = disk
         self.overfull = OverfullClaims(disk, records, self.measure, clock)
-        # This is told the claim whose files go before their time, because their disk is short of room.
+        # This is told the claim whose files go before their time, because their disk is low on space.
         self.on_shortage: Callable[[str], None] = lambda _: None
         # Why the last comparison with the records has failed; empty if it has not.
         self.closed = ""
@@ -271,7 +271,7 @@ class TrashKeeper(Holder):
         folder = Path(item.key)
         with as_os_error():
             entry = next((entry for entry in await self._deleted(folder.parent) if entry.folder == folder), None)
-            if entry is None or not await self._purge_if_free(entry, "its disk is short of room", item.hold):
+            if entry is None or not await self._purge_if_free(entry, "its disk is low on space", item.hold):
                 return False
         claim = entry.record.claim.key if entry.record and entry.record.claim else entry.data.name
         if item.age < self.retention:

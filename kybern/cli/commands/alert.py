@@ -153,7 +153,7 @@ def unsilence(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """End a silence. What is still wrong is sent now."""
+    """Remove a silence. What is still wrong is sent now."""
 
     def change(stored: Document) -> Document:
         if name not in _silences(stored):

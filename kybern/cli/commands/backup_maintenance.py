@@ -133,7 +133,7 @@ def remove(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Remove backups for good, and free the room that only they take."""
+    """Remove backups for good, and free the space that only they take."""
     if sum(map(bool, (ids, claim, every))) != 1:
         raise UserError("name backups, or --claim, or --all", "`kybern backup list --all` shows them")
     if not ids and not namespace:

@@ -359,7 +359,7 @@ def destroy(
     sudo_password_file: PasswordOption = None,
     dry_run: DryRunOption = False,
 ) -> None:
-    """End the cluster: reset all of its machines, and delete its volumes, its contexts and its file.
+    """Delete the cluster: reset all of its machines, and delete its volumes, its contexts and its file.
 
     It first names the claims that it would delete. The backups stay, and so does the program on the machines.
     """

@@ -72,7 +72,7 @@ def replace_ca(
     accept_host_keys: HostKeysOption = False,
     sudo_password_file: PasswordOption = None,
 ) -> None:
-    """Replace the CAs, and end every old credential.
+    """Replace the CAs, and revoke every old credential.
 
     It replaces both CAs and the key of service account tokens, while pods keep running. Run it again after an
     interruption, or when a node that was off is back: it then only finishes the last replacement.

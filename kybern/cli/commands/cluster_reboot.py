@@ -25,7 +25,7 @@ def reboot(
     machines: Annotated[list[str] | None, typer.Argument(metavar="MACHINE...", help="Default: all.")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the order and any outages; change nothing.")] = False,
     watch: Annotated[bool, typer.Option("--watch", help="Only show the current reboots, or the last.")] = False,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Give up the reboots that have not begun.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the reboots that have not begun.")] = False,
     go_on: Annotated[bool, typer.Option("--continue", help="Go on after a machine did not come back.")] = False,
     force: Annotated[
         bool, typer.Option("--force", help="Accept outages: pass disruption budgets and unhealthy machines.")

@@ -111,7 +111,7 @@ def down(
 ) -> None:
     """Stop and remove services, and keep their volumes.
 
-    Each service ends before those that it depends on. A named service takes those with it that depend on it.
+    Each service stops before those that it depends on. A named service takes those with it that depend on it.
     """
     if all_data and not volumes:
         raise UserError("--all-data is an option of --volumes")
@@ -151,7 +151,7 @@ def rm(
 def stop(ctx: typer.Context, services: ServicesArgument = None, timeout: GraceOption = None) -> None:
     """Stop services until `start` or `up`.
 
-    Each service ends before those that it depends on. Files outside of volumes do not survive a stop.
+    Each service stops before those that it depends on. Files outside of volumes do not survive a stop.
     """
     selection = selection_of(ctx)
     name, scope = selection.scope(services)

@@ -37,7 +37,8 @@ user = typer.Typer(help="Give people and CI jobs access, and take it back.", no_
 
 NameArgument = Annotated[str, typer.Argument(help="Name of the person or job, such as ada or ci.")]
 OutOption = Annotated[
-    str, typer.Option("--out", metavar="FILE", help="Where the kubeconfig goes; - prints it. Default: NAME.kubeconfig.")
+    str,
+    typer.Option("--out", metavar="FILE", help="Where to write the kubeconfig; - prints it. Default: NAME.kubeconfig."),
 ]
 TtlOption = Annotated[str, typer.Option(metavar="TIME", help="How long the kubeconfig is valid: 10m to 365d.")]
 RoleOption = Annotated[str, typer.Option(help="view, edit, admin, cluster-admin, or another ClusterRole.")]
@@ -128,7 +129,7 @@ def renew(
 ) -> None:
     """Write another kubeconfig for a user.
 
-    The earlier kubeconfigs stay valid. To end one that is lost, remove the user and add the user again.
+    The earlier kubeconfigs stay valid. To revoke one that is lost, remove the user and add the user again.
     """
     order = _check_order(name, ttl, out, force=force, any_account=True)
     access = load_access(kubeconfig, context, folder)
@@ -187,7 +188,7 @@ def remove(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """End a user's access within seconds, and every token and certificate that the user has made.
+    """Revoke a user's access within seconds, and every token and certificate that the user has made.
 
     Removing kubernetes-admin revokes all copies of admin.kubeconfig, and all join tokens. Each master then writes
     itself a new admin.kubeconfig.

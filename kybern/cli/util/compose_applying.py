@@ -30,7 +30,7 @@ ForceOption = Annotated[
         "--force-conflicts",
         help="Overwrite fields that others have changed, and go on although a port or host is taken. It also "
         "gives up data: a mounted folder may leave its claim or node, and a container may be replaced although "
-        "only it has the files. It lifts no other guard of a claim.",
+        "only it has the files. All other checks of volumes still apply.",
     ),
 ]
 RenameOption = Annotated[
@@ -69,7 +69,7 @@ WithDataOption = Annotated[
 ]
 AtomicOption = Annotated[
     bool,
-    typer.Option("--atomic", help="Wait, and go back if the update fails, unless a new image may have changed data."),
+    typer.Option("--atomic", help="Wait, and roll back if the update fails, unless a new image may have changed data."),
 ]
 NoBackupOption = Annotated[
     bool, typer.Option("--no-backup", help="Do not back volumes up before their services get other images.")

@@ -349,7 +349,7 @@ def _of_orphans(tended: Mapping[str, Tended], claims: Sequence[AnyObject], now: 
             f"Namespaces that were deleted more than {_ORPHAN_AGE.days} days ago still have backups, "
             f"which stay until they are removed: {several(names)}."
         )
-        text = f"Remove them with `kybern backup remove --all -n {argument(names[0])}`, or let them go by themselves"
+        text = f"Remove them with `kybern backup remove --all -n {argument(names[0])}`, or let them expire"
         step = Next(text, f"kybern config set leftover_days={NEW_LEFTOVER_DAYS}")
         yield Finding(reasons.BACKUPS_ORPHANED, cause, step, CLUSTER, severity=Severity.WARNING)
 

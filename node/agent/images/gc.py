@@ -79,7 +79,7 @@ class ImageGC(Holder):
 
     @override
     async def remove(self, item: Item) -> bool:
-        log.info("removing the image %s: its disk is short of room", item.key)
+        log.info("removing the image %s: its disk is low on space", item.key)
         async with _asking_the_runtime():
             try:
                 await self._runtime.remove_image(item.key)

@@ -1,4 +1,4 @@
-"""Old builds go by themselves, and what a workload, a rollback or a backup needs stays."""
+"""Old builds expire, and what a workload, a rollback or a backup needs stays."""
 
 import asyncio
 from datetime import timedelta

@@ -142,7 +142,7 @@ async def test_an_import_continues(importer: Importer, how: str, monkeypatch: py
     await eventually_async(lambda: not importer.kept())
 
 
-@pytest.mark.parametrize("why", ["changed", "shorter", "a pipe", "short of room", "too old"])
+@pytest.mark.parametrize("why", ["changed", "shorter", "a pipe", "low on space", "too old"])
 async def test_an_import_that_cannot_continue_begins_again(
     importer: Importer, why: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -152,7 +152,7 @@ async def test_an_import_that_cannot_continue_begins_again(
         change_in_secret(importer.source / "large", PIECE_BYTES)
     elif why == "shorter":
         os.truncate(importer.source / "large", PIECE_BYTES)
-    elif why == "short of room":
+    elif why == "low on space":
         scratch = importer.site.steps.reader.scratch
         (item,) = await scratch.offers(importer.site.folder / "volumes")
         await scratch.remove(item)

@@ -115,7 +115,7 @@ class NoteBackups(HistoryChange):
     exact: Revision | None = None
 
     def describe(self) -> str:
-        return "the way back would be noted"
+        return "the backups would be recorded"
 
     def after(self, history: History) -> History:
         entry = history.entries[self.slot]
@@ -155,7 +155,7 @@ class KeepWayBack(HistoryChange):
         return WAY_BACK, CURRENT
 
     def describe(self) -> str:
-        return "the way back to before the last update would be kept"
+        return "the state before the last update would be kept"
 
     def after(self, history: History) -> History:
         current = replace(history.current, way_back=history.previous.mark)

@@ -43,7 +43,7 @@ class Listing(msgspec.Struct, frozen=True):
 
 
 class Room(msgspec.Struct, frozen=True):
-    """The bytes that an entry takes, and the bytes that its disk can still take before it is short of room."""
+    """The bytes that an entry takes, and the bytes that its disk can still take before it is low on space."""
 
     used: int
     spare: int

@@ -166,7 +166,7 @@ async def test_a_copy_gives_way_when_its_disk_gets_short_and_its_reader_is_inter
     disks = Disks(volume.parent)
     async with Scratch(tmp_path / "state", disks).copy_of(volume, contents.measure(volume)) as copy:
         disks.roomy.clear()
-        with pytest.raises(NoCopyError, match="short of room"):
+        with pytest.raises(NoCopyError, match="low on space"):
             async with copy.in_use():
                 await asyncio.Event().wait()
         while list(volume.parent.iterdir()) != [volume]:  # noqa: ASYNC110
@@ -206,5 +206,5 @@ async def test_a_copy_makes_room_for_a_restore_before_the_trash_does(volume, tmp
         (copy.path / "rows").write_bytes(bytes(20))
         await owner.make_room(volume.parent, 45)
         assert (len(entries_in(disk.root / FOLDER)), copy.path.exists()) == (1, False)
-        with pytest.raises(NoCopyError, match="short of room"):
+        with pytest.raises(NoCopyError, match="low on space"):
             await copy.update(0, contents.Mappings(0, {}))

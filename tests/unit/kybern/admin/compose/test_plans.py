@@ -107,7 +107,7 @@ def test_an_update_and_its_repetition(shop):
     plan = shop.plan({"db": DB, "web": NEW_WEB}, atomic=True)
     assert list(plan.describe()) == [
         "volume x would be backed up (another image for web)",
-        "the way back would be noted (for --rollback)",
+        "the backups would be recorded (for --rollback)",
         "this apply would be recorded (for --rollback)",
         "deployment/web would be changed (it differs)",
         "the project's mounts and images would be recorded (the services have them now)",

@@ -20,7 +20,8 @@ def notes(state: State, replaced: Sequence[Document]) -> list[Note]:
             service,
             "volumes",
             f"the claim {claim} is being deleted, and lasts only as long as its present pods. To keep its files, "
-            f"save them with `kybern volume export {argument(claim)} FOLDER -n {state.namespace}`. Then stop the service",
+            f"save them with `kybern volume export {argument(claim)} FOLDER -n {state.namespace}`. Then "
+            "stop the service",
             Weight.BLOCKS,
         )
         for claim, service in needed.items()

@@ -17,6 +17,7 @@ set -euo pipefail
 umask 022
 
 PREFIX=${KYBERN_PREFIX:-/opt/kybern}
+PREFIX=${PREFIX%/}
 UNITS=${KYBERN_UNITS:-/etc/systemd/system}
 COMMANDS=${KYBERN_COMMANDS:-/usr/local/bin}
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." 2>/dev/null && pwd)
@@ -46,6 +47,30 @@ if [ -n "$repair" ]; then
   [ -z "$source${options[*]}" ] || die "--repair keeps what is installed, so it takes neither a SOURCE nor --node"
   [ -f "$PREFIX/pyvenv.cfg" ] || die "--repair: Kybern is not installed in $PREFIX"
 fi
+
+# An environment links to the system's Python, and has its packages in a folder that is named for the minor version.
+packages() { "$PREFIX/bin/python" -I -c 'import sysconfig; print(sysconfig.get_path("purelib"))' 2>/dev/null; }
+# This links to the old .dist-info folder until a rebuild is on the disk. pip syncs nothing.
+rebuilding=$PREFIX/lib/rebuilding
+# Prints Kybern's .dist-info folder if only another Python has one. pip writes INSTALLER after the package's files.
+stranded() {
+  readlink "$rebuilding" || compgen -G "$(packages)/kybern-*.dist-info/INSTALLER" >/dev/null ||
+    ls -t "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER 2>/dev/null | sed -n '1s|/INSTALLER$||p' || true
+}
+if [ -z "$dry" ] && [ -w "$PREFIX/lib" ] && [ -n "$(stranded)" ]; then
+  # kybern-repair.service may be at work too. No other user can open this file, and so none can hold its lock.
+  (umask 077 && : >>"$rebuilding.lock")
+  exec 8<"$rebuilding.lock"
+  flock --nonblock 8 || { echo "==> waiting for another repair"; flock 8; }
+fi
+# Each start of a daemon gets this far, so nothing above may need room on a disk.
+if [ -n "$repair" ] && [ -z "$(stranded)" ]; then
+  echo "The Python of $PREFIX has not changed, so nothing was done."
+  exit 0
+fi
+
+# Debian 13 keeps /tmp in memory, of which a small machine has none to spare for pip's downloads.
+[ -n "${TMPDIR-}" ] || [ "$(stat --file-system --format=%T /tmp)" != tmpfs ] || [ ! -w /var/tmp ] || export TMPDIR=/var/tmp
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 if [ -f "$HERE/debs/Packages" ]; then
@@ -83,18 +108,6 @@ if [ -z "$python" ]; then python=python3.11 need=(python3.11 python3.11-venv)
 elif ! command -v "$python" >/dev/null || ! fits "$python"; then die "needs Python 3.11 to 3.14: set PYTHON"
 elif ! "$python" -c 'import ensurepip' 2>/dev/null; then need=("$(basename "$python")-venv"); fi
 case $source in git+*) command -v git >/dev/null || need+=(git) ;; esac
-
-# An environment links to the system's Python, and has its packages in a folder that is named for the minor version.
-packages() { "$PREFIX/bin/python" -I -c 'import sysconfig; print(sysconfig.get_path("purelib"))' 2>/dev/null; }
-# Prints Kybern's .dist-info folder if only another Python has one. pip writes INSTALLER after the package's files.
-stranded() {
-  compgen -G "$(packages)/kybern-*.dist-info/INSTALLER" >/dev/null ||
-    ls -t "$PREFIX"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER 2>/dev/null | sed -n '1s|/INSTALLER$||p' || true
-}
-if [ -n "$repair" ] && [ -z "$(stranded)" ]; then
-  echo "The Python of $PREFIX has not changed, so nothing was done."
-  exit 0
-fi
 
 if [ -n "$dry" ]; then
   [ ${#need[@]} = 0 ] || echo "would install ${need[*]} with apt-get"
@@ -138,6 +151,7 @@ if [ ${#need[@]} -gt 0 ]; then
       remedy="\`apt-get update\` must work, on Ubuntu with the universe repository; or set PYTHON to another Python" ;;
     *) remedy="apt's reason is above" ;;
     esac
+    fits "$python" || remedy+=". Kybern needs Python 3.11 to 3.14, and this system has $(python3 --version 2>/dev/null || echo none)"
     die "cannot install ${need[*]}: $remedy"
   fi
 fi
@@ -150,6 +164,14 @@ pip=("$PREFIX/bin/python" -m pip --quiet --disable-pip-version-check)
 # A host of a cluster keeps its version until `kybern upgrade` has seen the new one serve.
 kept=$PREFIX.previous
 
+# Prints the tested libraries of the folder of packages $1, each at the version that is installed there. Otherwise a
+# rebuild would undo a security fix that was installed with pip.
+versions_in() {
+  ls "$1" | awk -F '==' '
+    function key(name) { gsub(/[-.]/, "_", name); return tolower(name) }
+    !tested { if (sub(/\.dist-info$/, "") && split($0, part, "-") == 2) has[key(part[1])] = part[2]; next }
+    { print((key($1) in has) ? $1 "==" has[key($1)] : $0) }' - tested=1 "$1/kybern/share/constraints.txt"
+}
 # Installs the version with the .dist-info folder $1 for today's Python. Kybern is pure Python, so its installed files
 # make a wheel. Many of its libraries are compiled, so pip fetches those again.
 reinstall() (
@@ -159,11 +181,9 @@ reinstall() (
   cut -d, -f1 "$1/RECORD" | grep -vE '^\.\./|__pycache__|/INSTALLER$' | sort -u |
     tar -c -C "$old" -T - | tar -x -C "$scratch/installed" || exit
   (cd "$scratch/installed" && "$PREFIX/bin/python" -I -m zipfile --create "$wheel" ./*) || exit
-  tested=$scratch/installed/kybern/share/constraints.txt
-  [ ! -f "$tested" ] || export PIP_CONSTRAINT=$tested
   # An interrupted run may have left this, and pip would take Kybern for installed.
   rm -rf "$(packages)/${info:?}"
-  "${pip[@]}" install "$wheel" || exit
+  "${pip[@]}" install --constraint "$scratch/versions.txt" "$wheel" || exit
   [ ! -f "$1/direct_url.json" ] || cp "$1/direct_url.json" "$(packages)/$info"
 )
 # Installs what `kybern install --dns-provider` has added to the folder of packages $1.
@@ -173,7 +193,7 @@ reinstall_dns_library() {
   for name in $(sed -n 's/^Requires-Dist: \([A-Za-z0-9_.-]*\).*extra ==.*/\1/p' "$metadata" | sort -u); do
     [ -z "$(find "$1" -maxdepth 1 -iname "${name//[-.]/?}-*.dist-info")" ] || names+=("$name")
   done
-  "${pip[@]}" install --constraint "$1/kybern/share/constraints.txt" "${names[@]}" ||
+  "${pip[@]}" install --constraint "$scratch/versions.txt" "${names[@]}" ||
     echo "note: certificates by DNS-01 need \`kybern install --dns-provider NAME\` again"
 }
 
@@ -182,27 +202,38 @@ if [ -n "$(stranded)" ] || ! "$PREFIX/bin/python" -c 'import pip' 2>/dev/null; t
   # venv keeps the links that exist, even if they lead nowhere. $python may be one of them.
   python=$("$python" -c 'import sys; print(sys._base_executable)')
   rm -f "$PREFIX"/bin/python{,3,3.*}
+  own=$PREFIX/lib/$("$python" -c 'import sys; print("python%d.%d" % sys.version_info[:2])')
+  before=$(stranded)
+  # Kybern's own Python may still be there under another name. Then new links are enough.
+  if [[ -z $before || $before == "$own"/* ]]; then rm -f "$rebuilding"
+  # A power cut during the last rebuild may have left empty files.
+  elif [ -L "$rebuilding" ]; then rm -rf "$own"
+  else ln -s "$before" "$rebuilding"; sync "$PREFIX/lib"; fi
   "$python" -m venv "$PREFIX"
 fi
 # This comes before an upgrade too, so that its rollback finds a version that starts.
-before=$(stranded)
-if [ -n "$before" ]; then
+if before=$(readlink "$rebuilding"); then
   echo "==> rebuild $PREFIX for $("$PREFIX/bin/python" --version)"
   # A version that was saved for the old Python does not start either. After the rebuild, no second run gets here.
   rm -rf "$kept/settings" "$kept"
+  if [ -f "${before%/*}/kybern/share/constraints.txt" ]; then versions_in "${before%/*}"; fi >"$scratch/versions.txt"
   reinstall_dns_library "${before%/*}"
   if reinstall "$before"; then
     sync --file-system "$PREFIX" || true
+    rm "$rebuilding"
+    sync "$PREFIX/lib"
     rm -rf "${before%/site-packages/*}"
   elif [ -n "$repair" ]; then
-    die "cannot rebuild $PREFIX: fix the error above and run this again, or run a later version's install.sh without --repair"
+    die "cannot rebuild $PREFIX for the new Python: pip needs PyPI or an offline bundle, and its error is above." \
+      "Fix that and run this again, or run a later version's install.sh without --repair"
   else
+    rm "$rebuilding"
     echo "note: the installed version cannot be rebuilt for this Python, so there is no rollback to it"
   fi
 fi
 if [ -n "$repair" ]; then
   "$PREFIX/bin/kybern" install --units "$UNITS" --commands "$COMMANDS" >/dev/null
-  echo "Repaired. Next, restart Kybern's daemons or reboot."
+  echo "Repaired. Daemons that still run on the old Python need a restart."
   exit 0
 fi
 
@@ -258,5 +289,7 @@ fi
 
 installed || "${pip[@]}" install --upgrade "file://$wheel#sha256=$digest"
 installed || "${pip[@]}" install --force-reinstall --no-deps "file://$wheel#sha256=$digest"
+# While a later upgrade replaces this version, a repair would otherwise bring back the one that could not be rebuilt.
+[ -z "$before" ] || rm -rf "${before%/site-packages/*}"
 [ ! -f "$HERE/debs/Packages" ] || [ ! -f "$HERE/restic" ] || install "$HERE/restic" "$PREFIX/bin"
 "$PREFIX/bin/kybern" install --units "$UNITS" --commands "$COMMANDS" "${options[@]}"

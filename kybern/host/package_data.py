@@ -29,5 +29,10 @@ def installer() -> Path:
     return _first_existing(_PACKAGE / "install.sh", _CHECKOUT / "deploy" / "install.sh")
 
 
+def uninstaller() -> Path:
+    """`deploy/uninstall.sh`."""
+    return _first_existing(_PACKAGE / "uninstall.sh", _CHECKOUT / "deploy" / "uninstall.sh")
+
+
 def _first_existing(*places: Path) -> Path:
     return next((place for place in places if place.exists()), places[0])

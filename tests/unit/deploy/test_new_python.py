@@ -12,6 +12,11 @@ from tests.manual import ROOT
 
 # Each new environment takes seconds.
 pytestmark = pytest.mark.slow
+# It takes the place of `sync`, and loses what pip has written.
+POWER_CUT = """#!/bin/sh
+[ "$1" = --file-system ] || exit 0
+truncate --size=0 opt/lib/python3.1*/site-packages/kybern/__init__.py; kill $PPID
+"""
 
 
 def write_wheel(folder: Path, name: str, version: int, *requirements: str) -> None:
@@ -76,11 +81,24 @@ def test_an_upgrade_saves_a_version_that_starts(host: Path) -> None:
 
 def test_an_upgrade_goes_on_without_the_old_libraries_and_no_repair_undoes_it(host: Path) -> None:
     assert "no rollback" in shell(host, "rm library-1-*.whl; bash install.sh kybern-2-*.whl")
-    shell(host, "test ! -e opt.previous; bash install.sh --repair")
+    shell(host, "test ! -e opt.previous; test ! -e opt/lib/python3.9; bash install.sh --repair")
     assert shell(host, "opt/bin/kybern") == "2\n"
 
 
-def test_an_interrupted_repair_leaves_no_rollback_to_the_old_python(host: Path) -> None:
-    shell(host, "cp -a opt opt.previous; mkdir opt.previous/settings; printf '#!/bin/sh\\nkill $PPID' >sync")
+def test_a_power_cut_in_a_repair_leaves_no_empty_files_and_no_rollback_to_the_old_python(host: Path) -> None:
+    (host / "sync").write_text(POWER_CUT)
+    shell(host, "cp -a opt opt.previous; mkdir opt.previous/settings")
     shell(host, "if bash install.sh --repair; then exit 1; fi; : >sync; bash install.sh --repair")
     assert shell(host, "test ! -e opt.previous; opt/bin/kybern") == "1\n"
+
+
+def test_two_repairs_at_once_keep_a_library_that_is_later_than_its_pin(host: Path) -> None:
+    shell(host, "cd opt/lib/python3.9/site-packages; mv library-1.dist-info Library-2.dist-info")
+    said = shell(host, "bash install.sh --repair & bash install.sh --repair; wait $!")
+    assert (said.count("==> rebuild"), shell(host, "opt/bin/kybern; opt/bin/library")) == (1, "1\n2\n")
+
+
+def test_a_python_that_has_only_moved_needs_no_package_index(host: Path) -> None:
+    shell(host, f"mv opt/lib/python3.9 opt/lib/python3.{sys.version_info.minor}; rm *.whl; bash install.sh --repair")
+    assert shell(host, "opt/bin/kybern") == "1\n"
+    assert "nothing was done" in shell(host, "TMPDIR=/missing bash install.sh --repair --dry-run")

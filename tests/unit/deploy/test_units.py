@@ -14,8 +14,9 @@ from kybern.daemon import EXIT_CONFIG
 
 ROOT = Path(__file__).parents[3]
 UNITS = sorted((ROOT / "deploy" / "systemd").glob("*.service"))
-# What runs once a day, or for one connection, is no daemon.
-DAEMONS = [unit for unit in UNITS if unit.stem not in ("kybern-renew", "kybern-address@", "kybern-reboot@")]
+# What runs once a day, before a start, or for one connection, is no daemon.
+HELPERS = ("kybern-renew", "kybern-repair", "kybern-address@", "kybern-reboot@")
+DAEMONS = [unit for unit in UNITS if unit.stem not in HELPERS]
 SCRIPTS = sorted([*ROOT.glob("deploy/*.sh"), *ROOT.glob("vagrant/*.sh")])
 
 

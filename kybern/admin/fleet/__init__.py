@@ -13,8 +13,9 @@ needs no record of the first. Machines run the ordinary commands: `install.sh`, 
 | `plan.py` | plan: the steps, or why there are none |
 | `up.py`, `maintenance.py`, `upgrading.py`, `configuring.py`, `masters.py` | act |
 | `recovering.py`, `restoring.py`, `destroying.py`, `journals.py` | `recover`, `restore`, `destroy` and `logs` |
-| `emptying.py`, `volumes.py` | the pods and volumes of a machine that leaves |
+| `emptying.py`, `volumes.py`, `resetting.py` | the pods, volumes and program of a machine that leaves |
 | `repairing.py`, `reviving.py` | machines whose Python has changed, or whose certificates have expired |
+| `readdressing.py`, `reserves.py` | the only master's new address; what machines keep for the host |
 | `executing.py` | `exec` |
 | `package.py`, `kubeconfig.py` | the wheel that machines get; the user's kubeconfig |
 """

@@ -1,4 +1,4 @@
-"""Writes the cluster file's endpoint, authentication, audit policy and proxy ports into the machines' own files.
+"""Writes the endpoint, authentication, audit policy, proxy ports and reserves into the machines' own files.
 
 The files are edited on this computer as plain YAML, without their typed models, so machines may run any version.
 """
@@ -15,6 +15,7 @@ import yaml
 from kybern.admin.fleet import masters
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Machine, front_address
+from kybern.admin.fleet.reserves import Reserve, amounts_for
 from kybern.admin.fleet.shell import Shell, resource
 from kybern.admin.reporting import Report
 from kybern.config import yaml_edit, yaml_file
@@ -38,7 +39,7 @@ class Change:
     restarts: tuple[str, ...]
 
 
-def change_for(machine: Machine, wanted: Inventory) -> Change:
+def change_for(machine: Machine, wanted: Inventory, reserves: Sequence[Reserve] = ()) -> Change:
     """Compute the file edits, commands and restarts that make a member match the cluster file. Pure.
 
     The result has no files if the machine already matches.
@@ -50,6 +51,8 @@ def change_for(machine: Machine, wanted: Inventory) -> Change:
         _set_endpoint(after, wanted.endpoint)
     if "node.yaml" in after and wanted.proxy_ports is not None:
         after["node.yaml"]["ingress"] = None if wanted.proxy_ports is False else wanted.proxy_ports
+    if "node.yaml" in after:
+        _set_reserved(after["node.yaml"], amounts_for(machine.name, reserves))
     documents = _configure_master(after["master.yaml"], machine, wanted) if "master.yaml" in after else {}
     new = {
         name: yaml_edit.edit(files[name], before[name], after[name]) for name in names if after[name] != before[name]
@@ -65,6 +68,13 @@ def change_for(machine: Machine, wanted: Inventory) -> Change:
         commands.append("kybern certs renew >/dev/null")
     readers = {"master": {"master.yaml", *documents}, "node": {"node.yaml"}}
     return Change(new, commands, tuple(daemon for daemon, read in readers.items() if read & new.keys()))
+
+
+def _set_reserved(config: dict[str, Any], amounts: Mapping[str, str]) -> None:
+    """Write amounts into the parsed node.yaml. An empty one takes its entry out."""
+    before = config.get("reserved") or {}
+    if (after := {resource: amount for resource, amount in {**before, **amounts}.items() if amount != ""}) != before:
+        config["reserved"] = after
 
 
 def _set_endpoint(documents: Mapping[str, Any], endpoint: str) -> None:
@@ -119,8 +129,26 @@ def _dump(document: object) -> bytes:
     return yaml.safe_dump(document, sort_keys=False, allow_unicode=True).encode()
 
 
+async def apply(change: Change, machine: Machine, shell: Shell, report: Report) -> None:
+    """Write a change into a machine's files, and run its commands and restarts.
+
+    Raises:
+        HostError: when one of those fails. The machine gets its old files back.
+    """
+    report(f"{machine.name}: changing {', '.join(change.files)}")
+    commands = [*change.commands, *(f"systemctl restart kybern-{daemon}" for daemon in change.restarts)]
+    files = {f"new/{name}": data for name, data in change.files.items()}
+    files |= {f"old/{name}": data for name, data in machine.facts.files.items() if name in change.files}
+    script = f"apply() {{ {' && '.join(commands) or 'true'}; }}\n{resource('configure.sh').decode()}"
+    await shell.change(script, report, files)
+
+
 async def configure(
-    machines: Sequence[Machine], wanted: Inventory, shells: Mapping[str, Shell], report: Report
+    machines: Sequence[Machine],
+    wanted: Inventory,
+    shells: Mapping[str, Shell],
+    report: Report,
+    reserves: Sequence[Reserve] = (),
 ) -> bool:
     """Update the machines' configuration files one machine at a time, masters first. Return whether any changed.
 
@@ -128,14 +156,9 @@ async def configure(
         HostError: at the first machine whose daemon refuses the change. That machine gets its old files back.
     """
     ordered = sorted(machines, key=lambda machine: not machine.is_master)
-    changes = [(machine, change) for machine in ordered if (change := change_for(machine, wanted)).files]
+    changes = [(machine, change) for machine in ordered if (change := change_for(machine, wanted, reserves)).files]
     for machine, change in changes:
-        report(f"{machine.name}: changing {', '.join(change.files)}")
-        commands = [*change.commands, *(f"systemctl restart kybern-{daemon}" for daemon in change.restarts)]
-        files = {f"new/{name}": data for name, data in change.files.items()}
-        files |= {f"old/{name}": data for name, data in machine.facts.files.items() if name in change.files}
-        script = f"apply() {{ {' && '.join(commands) or 'true'}; }}\n{resource('configure.sh').decode()}"
-        await shells[machine.name].change(script, report, files)
+        await apply(change, machine, shells[machine.name], report)
         if change.restarts:
             await masters.until_serving(shells[ordered[0].name], {machine.name: change.restarts})
     return bool(changes)

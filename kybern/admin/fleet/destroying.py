@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-from kybern.admin.fleet import calling, inventory, kubeconfig, maintenance, masters, up, volumes
+from kybern.admin.fleet import calling, inventory, kubeconfig, maintenance, masters, repairing, resetting, up, volumes
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.maintenance import Fleet
 from kybern.admin.fleet.plan import Machine
@@ -35,6 +35,7 @@ class Ending:
 
     confirm: Callable[[Sequence[str]], None]
     keep_volumes: bool = False
+    uninstall: bool = False
 
 
 async def destroy(ending: Ending, request: up.Request, connections: Connections, report: Report) -> None:
@@ -51,6 +52,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
     if not doomed:
         problem = f"no machine that answers is in the cluster of {request.file}; nothing was changed"
         raise UserError(problem, "see `kybern cluster status`; if the cluster has ended, delete that file")
+    repairing.require_none(doomed)
     for machine in doomed if ending.keep_volumes else ():
         if not await calling.abilities(shells[machine.name], "keep-volumes"):
             problem = f"the version of Kybern on {machine.name} cannot keep volumes; nothing was changed"
@@ -59,6 +61,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
         f"The cluster {wanted.name} will end, and all of its objects will be deleted. Its backups stay.",
         *(KEEP_PASSWORD.splitlines() if fleet.masters else ()),
         f"These machines will be reset: {', '.join(f'{m.name} ({m.host.ssh})' for m in doomed)}.",
+        *(["Kybern will be uninstalled from them."] if ending.uninstall else ()),
         *(f"{name} does not answer, and will not be reset." for name in connections.failures),
         *await _volume_warnings(fleet, doomed, wanted, shells, keep_volumes=ending.keep_volumes),
     ]
@@ -74,13 +77,14 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
     for group in ([m for m in doomed if not m.is_master], [m for m in doomed if m.is_master]):
         for machine in group:
             report(f"{machine.name}: resetting")
-        await on_all(shells[machine.name].change(command, report) for machine in group)
+        await on_all(resetting.reset(shells[m.name], command, report, uninstall=ending.uninstall) for m in group)
     if connections.failures:
         inventory.save(request.file, replace(wanted, hosts={name: wanted.hosts[name] for name in connections.failures}))
         remedy = f"run this again when they answer; if they are gone for good, delete {request.file}"
         raise UserError(f"these machines were not reset: {', '.join(connections.failures)}", remedy)
     request.file.unlink()
-    report(f"The cluster {wanted.name} has ended, and {request.file} was deleted. Kybern stays installed.")
+    fate = "was uninstalled" if ending.uninstall else "stays installed"
+    report(f"The cluster {wanted.name} has ended, and {request.file} was deleted. Kybern {fate}.")
 
 
 async def _volume_warnings(

@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Sequence
 
 from kybern.admin.fleet import facts
-from kybern.admin.fleet.shell import HostError, Shell, on_all
+from kybern.admin.fleet.shell import CANNOT_START, PYTHON_CHANGED, HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.reporting import Report
 from kybern.errors import UserError
@@ -75,4 +75,6 @@ async def _run(shell: Shell, command: Sequence[str], stdin: bytes, prefix: str, 
             code = int(line.removeprefix(mark))
         else:
             report(prefix + line.expandtabs())
+            if command[0] == "kybern" and CANNOT_START.search(line):
+                report(f"{shell.name}: {PYTHON_CHANGED}")
     return code

@@ -89,6 +89,9 @@ class Facts:
     release: str = "12"
     architecture: str = "amd64"
     free_disk: int = 1 << 40
+    # In bytes. Both are 0 if the machine does not say.
+    memory: int = 0
+    cpus: int = 0
     controllers: frozenset[str] = frozenset({"cpu", "memory", "pids"})
     # The `flag` lines of facts.sh.
     flags: frozenset[str] = frozenset({"systemd", "apt"})
@@ -210,6 +213,8 @@ def parse(lines: Iterable[str]) -> Facts:
         release=first_value("release"),
         architecture=first_value("architecture"),
         free_disk=int(first_value("free_disk") or 1 << 40),
+        memory=int(first_value("memory") or 0) << 10,
+        cpus=int(first_value("cpus") or 0),
         controllers=frozenset(first_value("controllers").split()),
         flags=flags,
         listening=frozenset(map(int, values.get("port", ()))),

@@ -11,6 +11,8 @@ echo "architecture $(dpkg --print-architecture || uname -m)"
 echo "machine_id $(cat /etc/machine-id)"
 echo "boot_id $(cat /proc/sys/kernel/random/boot_id)"
 echo "free_disk $(df --block-size=1 --output=avail /opt /var/lib | tail -n +2 | sort -n | head -n 1)"
+echo "memory $(sed -n 's/^MemTotal: *\([0-9]*\).*/\1/p' /proc/meminfo)"
+echo "cpus $(nproc)"
 echo "controllers $(cat /sys/fs/cgroup/cgroup.controllers) $(sed -n 's/^\([a-z_]*\)\t.*\t1$/\1/p' /proc/cgroups | xargs)"
 flag systemd test -d /run/systemd/system
 flag apt has apt-get
@@ -44,8 +46,9 @@ if has kybern; then
   prefix=$(dirname "$(readlink -f "$(command -v kybern)")")/..
   # The same test as `stranded` in install.sh. Kybern does not start then, so its files have to tell the version.
   packages=$prefix/lib/python$("$prefix/bin/python" --version | grep -o '3\.[0-9]*' | head -n 1)/site-packages
-  info=$(ls -t "$prefix"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER | sed -n '1s|/INSTALLER$||p')
-  if [ -f "$prefix/pyvenv.cfg" ] && [ -n "$info" ] && ! compgen -G "$packages/kybern-*.dist-info/INSTALLER" >/dev/null; then
+  info=$(readlink "$prefix/lib/rebuilding" || compgen -G "$packages/kybern-*.dist-info/INSTALLER" >/dev/null ||
+    ls -t "$prefix"/lib/python*/site-packages/kybern-*.dist-info/INSTALLER | sed -n '1s|/INSTALLER$||p')
+  if [ -f "$prefix/pyvenv.cfg" ] && [ -n "$info" ]; then
     echo "flag python_changed"
     echo "version $(sed -n 's/^Version: //p' "$info/METADATA")$(sed 's/^/+/' "$info/../kybern/BUILD")"
   else

@@ -21,6 +21,7 @@ from kybern.admin.fleet import (
     plan,
     record,
     repairing,
+    resetting,
     up,
     upgrade_notes,
     upgrading,
@@ -30,7 +31,7 @@ from kybern.admin.fleet.emptying import Emptying
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import MASTER, NODE, Inventory
 from kybern.admin.fleet.plan import Machine, Refusal, RefusedError
-from kybern.admin.fleet.shell import HostError, Shell, on_all
+from kybern.admin.fleet.shell import PYTHON_CHANGED, HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.admin.reporting import Report
@@ -157,7 +158,7 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
         elif fleet.masters and member.role == MASTER and machine not in fleet.masters:
             problem = f"the other masters have given it up: kybern cluster remove {machine.name}"
         elif machine.facts.has_changed_python:
-            problem = "its Python has changed, so Kybern cannot start: kybern cluster up"
+            problem = PYTHON_CHANGED
         elif member.address_gone:
             problem = "none of its interfaces has that address: kybern cluster up"
         elif "upgrading" in machine.facts.flags:
@@ -272,6 +273,7 @@ class Removal:
     name: str
     confirm: Callable[[Sequence[str]], None]
     drain: bool = True
+    uninstall: bool = False
 
 
 async def remove(removal: Removal, request: up.Request, connections: Connections, report: Report) -> None:
@@ -314,7 +316,7 @@ async def remove(removal: Removal, request: up.Request, connections: Connections
     emptied = await _confirm(removal, wanted, shells[name] if resets else None, _serving(staying, state, shells))
     # The drain comes first, so that the cluster does not lose a master if the pods cannot move.
     left_behind = await _empty(emptied, staying, shells, report) if emptied is not None else []
-    await _take_out(name, emptied, staying if is_master else (), shells, report)
+    await _take_out(removal, emptied, staying if is_master else (), shells, report)
     for line in left_behind:
         report(line)
     after = record.after_removal(fleet.cluster.record if fleet.cluster else record.Record(), wanted, name)
@@ -391,9 +393,10 @@ async def _empty(
 
 
 async def _take_out(
-    name: str, emptied: Emptying | None, to_tell: Sequence[Machine], shells: Mapping[str, Shell], report: Report
+    removal: Removal, emptied: Emptying | None, to_tell: Sequence[Machine], shells: Mapping[str, Shell], report: Report
 ) -> None:
     """Have the masters in `to_tell` forget the machine, and reset it. `emptied` is None if it is gone."""
+    name = removal.name
     for master in to_tell:
         report(f"{master.name}: removing the master {name}")
         try:
@@ -402,7 +405,9 @@ async def _take_out(
             raise HostError(str(error), error.hint or _NEEDS_MAJORITY) from error
     if emptied is not None:
         report(f"{name}: resetting")
-        await shells[name].change(emptied.reset_command, report)
+        await resetting.reset(shells[name], emptied.reset_command, report, uninstall=removal.uninstall)
+    elif removal.uninstall:
+        report(f"{name} is not reset, so Kybern is not uninstalled there.")
 
 
 def require_majority_without(name: str, state: ClusterStatus) -> None:

@@ -24,6 +24,7 @@ from kybern.admin.fleet.network import Dial, Reach, Survey
 from kybern.admin.host.status_report import ClusterStatus
 from kybern.bootstrap import cluster_file
 from kybern.bootstrap.cluster_file import ClusterFile, Ports
+from kybern.config.models import Cluster
 from kybern.config.validation import MAX_MASTER_NAME_LENGTH, MAX_NODE_NAME_LENGTH
 from kybern.errors import UserError
 from kybern.host import firewalls, installer
@@ -282,12 +283,10 @@ def _contradictions(machine: Machine) -> Iterator[Refusal]:
         yield Refusal(machine.host.ssh, f"it has joined as {member.name}, not as {machine.name}", remedy)
     if member.role == MASTER and not machine.is_master:
         yield Refusal(machine.host.ssh, "it is a master, and the cluster file makes it a node", remedy)
-    if machine.host.address not in ("", member.address) and not machine.moves:
+    if machine.host.address not in ("", member.address) and not member.address_gone:
         yield Refusal(machine.host.ssh, f"it has joined at {member.address}, not at {machine.host.address}", remedy)
-    if member.address_gone and member.role == MASTER:
+    if member.address_gone and member.role == MASTER and len(member.masters) > 1:
         otherwise = f"`kybern cluster remove {member.name}`, and add it again"
-        if len(member.masters) == 1:
-            otherwise = "`sudo kybern master set-address ADDRESS` there"
         problem = f"it is a master at {member.address}, and none of its interfaces has that address"
         yield Refusal(machine.host.ssh, problem, f"give it that address again; or run {otherwise}")
 
@@ -410,6 +409,11 @@ def _rank(address: str) -> int:
     """Return an address's index in `_PRIVATE`, or the length of `_PRIVATE` for a public address. Lower is better."""
     matches = (n for n, ranges in enumerate(_PRIVATE) if any(IPv4Address(address) in IPv4Network(r) for r in ranges))
     return next(matches, len(_PRIVATE))
+
+
+def are_alike(one: str, other: str) -> bool:
+    """Whether two addresses are both public, or of the same kind of private range."""
+    return _rank(one) == _rank(other)
 
 
 def candidates(machine: Machine, inventory: Inventory) -> list[str]:
@@ -611,6 +615,12 @@ def _firewall_notes(machines: Sequence[Machine], addresses: Mapping[str, str]) -
             yield f"{firewall} is on at {machine.name}. Unless it allows the other machines already, run there: {allow}"
 
 
+def ranges_of(member: Membership) -> Cluster:
+    """Settings with only the addresses that a member's cluster gives out."""
+    ranges = {field: member.settings.get(field) for field in ("pod_cidr", "service_cidr", "virtual_address")}
+    return cluster_file.parse_settings([], **ranges)
+
+
 def _address_conflicts(
     inventory: Inventory, machines: Sequence[Machine], addresses: Mapping[str, str]
 ) -> Iterator[Refusal]:
@@ -622,8 +632,7 @@ def _address_conflicts(
         settings = cluster_file.parse_settings(inventory.assignments(), name=inventory.name)
         cluster_file.check_new(ClusterFile("https://localhost", {}, settings), ())
     else:
-        ranges = {field: own.settings.get(field) for field in ("pod_cidr", "service_cidr", "virtual_address")}
-        settings = cluster_file.parse_settings([], **ranges)
+        settings = ranges_of(own)
     nodes = {machine.name for machine in machines if not machine.is_master}
     for machine in joining:
         address = addresses[machine.name]

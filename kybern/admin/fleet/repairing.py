@@ -1,6 +1,7 @@
 """Brings back machines whose Python has changed, as it does in an upgrade of the distribution.
 
 No command of Kybern starts there, so this client sends its own installer. The machine keeps its version of Kybern.
+A machine that has kybern-repair.service makes the same repair by itself, when one of its daemons starts.
 """
 
 from __future__ import annotations
@@ -8,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from kybern.admin.fleet import masters
-from kybern.admin.fleet.plan import Machine
-from kybern.admin.fleet.shell import PYTHON, Shell, on_all
+from kybern.admin.fleet.plan import Machine, Refusal, RefusedError
+from kybern.admin.fleet.shell import PYTHON_CHANGED, WITH_PREFIX, Shell, on_all
 from kybern.admin.reporting import Report
 from kybern.host import package_data
 
@@ -19,6 +20,16 @@ _DOING = "rebuilding Kybern's environment, because its Python has changed"
 def broken(machines: Sequence[Machine]) -> list[Machine]:
     """The members that need a repair. A machine that is no member yet gets one when Kybern is installed. Pure."""
     return [machine for machine in machines if machine.member and machine.facts.has_changed_python]
+
+
+def require_none(machines: Sequence[Machine]) -> None:
+    """Check that Kybern starts on these machines, before a command that would otherwise fail halfway.
+
+    Raises:
+        RefusedError: naming those that need a repair.
+    """
+    if unfit := broken(machines):
+        raise RefusedError(Refusal(machine.name, PYTHON_CHANGED) for machine in unfit)
 
 
 def preview(machines: Sequence[Machine], report: Report) -> None:
@@ -42,12 +53,13 @@ async def repair(machines: Sequence[Machine], shells: Mapping[str, Shell], repor
     """
     files = {"deploy/install.sh": package_data.installer().read_bytes()}
     restarted_masters: dict[str, tuple[str, ...]] = {}
+    has_lost_master = any(m.is_master and m.member and m.member.address_gone for m in machines)
 
     async def rebuild(machine: Machine) -> None:
         report(f"{machine.name}: {_DOING}")
-        lines = [f"python={PYTHON}", 'KYBERN_PREFIX="${python%/bin/python}" bash deploy/install.sh --repair']
+        lines = [f"{WITH_PREFIX} bash deploy/install.sh --repair"]
         # Without its address or a valid certificate, a daemon gets ready only after later steps.
-        is_stuck = machine.moves or machine.facts.has_invalid_certificate
+        is_stuck = has_lost_master or machine.moves or machine.facts.has_invalid_certificate
         lines += [f"systemctl restart {'--no-block ' if is_stuck else ''}kybern-{kind}" for kind in daemons(machine)]
         await shells[machine.name].change("\n".join(lines), report, files)
         if machine.is_master and not is_stuck:

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import io
 import os
+import re
 import secrets
 import shlex
 import signal
@@ -32,6 +33,11 @@ BUSY = 75
 LOCK_TIMEOUT = 1800
 # A shell expression for the Python interpreter of the installed `kybern`.
 PYTHON = '"$(dirname "$(readlink -f "$(command -v kybern || echo /opt/kybern/bin/kybern)")")/python"'
+# Put before install.sh or uninstall.sh, this has them work on that installation.
+WITH_PREFIX = f'python={PYTHON}; KYBERN_PREFIX="${{python%/bin/python}}"'
+PYTHON_CHANGED = "its Python has changed, so Kybern cannot start: kybern cluster up"
+# What Python says when its minor version is another one, and what bash says when it is gone.
+CANNOT_START = re.compile(r"No module named 'kybern'|/kybern: (cannot execute: required file|\S+: bad interpreter)")
 _PROGRESS = "==> "
 # Seconds without a line, after which the user is told that a step goes on.
 _MAX_SILENCE = 20.0
@@ -144,6 +150,8 @@ class Shell:
         """Raise BusyError or HostError for a script's non-zero exit code. `last` are its last lines of output."""
         if code == BUSY:
             raise BusyError(f"{self.name}: another run of kybern is changing this machine", "let it finish")
+        if code and any(map(CANNOT_START.search, last)):
+            raise HostError(f"{self.name}: {PYTHON_CHANGED}")
         if code:
             said = [line for line in last if not line.startswith((_PROGRESS, "note: "))]
             raise HostError(f"{self.name}: failed{_quoted(said) or f' with exit code {code}'}")

@@ -20,14 +20,17 @@ from kybern.admin.fleet import (
     network,
     package,
     plan,
+    readdressing,
     record,
     repairing,
+    reserves,
     reviving,
     upgrading,
 )
 from kybern.admin.fleet.credentials import is_job, laptop_token
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.plan import Action, Machine, Plan, Refusal, RefusedError, Step
+from kybern.admin.fleet.reserves import Reserve
 from kybern.admin.fleet.shell import BusyError, HostError, Shell, on_all
 from kybern.admin.fleet.ssh import Connections, Destination, UnreachableError
 from kybern.admin.host.calls import Invitation
@@ -61,6 +64,7 @@ class Request:
     given: Collection[str] = ()
     # Whether the command has changed a machine already, as a restore has.
     has_changed: bool = False
+    reserves: Sequence[Reserve] = ()
 
 
 def require_all(connections: Connections, new: Collection[str] = ()) -> None:
@@ -112,16 +116,22 @@ async def _checked_machines(request: Request, by_key: Mapping[str, Shell], repor
 async def _working_machines(
     request: Request, by_key: Mapping[str, Shell], report: Report
 ) -> tuple[list[Machine], bool]:
-    """Check the machines, and repair their environments and certificates. Return them, and whether any has changed."""
+    """Check the machines, and repair environments, addresses and certificates. Return them, and if any has changed."""
     try:
         machines = await _checked_machines(request, by_key, report)
     except RefusedError:
         # The facts may be inconsistent if another run changed a machine while they were gathered, so they are read
         # again.
         machines = await _checked_machines(request, by_key, report)
-    if request.dry_run or not (repairing.broken(machines) or reviving.overdue(machines)):
+    reserves.check(request.reserves, machines)
+    move = readdressing.planned(machines, request.inventory, request.loaded)
+    if request.dry_run and move:
+        report(f"{move.master}: would be {move}")
+    if request.dry_run or not (move or repairing.broken(machines) or reviving.overdue(machines)):
         return machines, False
     await repairing.repair(machines, by_name(machines, by_key), report)
+    if move:
+        await readdressing.carry_out(move, machines, by_name(machines, by_key), report)
     if reviving.overdue(machines):
         await reviving.revive(machines, by_name(machines, by_key), report)
     return await _checked_machines(request, by_key, report), True
@@ -142,7 +152,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     """Make one attempt at `up`: gather facts, plan, run the steps, and update the record and the user's files."""
     wanted = request.inventory
     machines, has_revived = await _working_machines(request, by_key, report)
-    if request.dry_run and repairing.broken(machines):
+    if request.dry_run and (repairing.broken(machines) or readdressing.planned(machines, wanted, request.loaded)):
         repairing.preview(machines, report)
         return
     shells = by_name(machines, by_key)
@@ -169,7 +179,9 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         state = await masters.status(shells[guide.name])
         upgrading.require_no_reboots(state)
         plan.check_against(state, machines, recorded.hosts.keys() - named)
-    elif guide.member and any(m.member and configuring.change_for(m, wishes).restarts for m in machines):
+    elif guide.member and any(
+        m.member and configuring.change_for(m, wishes, request.reserves).restarts for m in machines
+    ):
         upgrading.require_no_reboots(await masters.status(shells[guide.name]))
     # Settings are checked before they are saved, because a refused setting in the file would fail every later run.
     if (
@@ -181,7 +193,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         # A real run prints the warnings when it stores the settings.
         await masters.check_settings(shells[guide.name], wishes, report if request.dry_run else None)
     if request.dry_run:
-        _preview(planned, machines, wishes, report)
+        _preview(planned, machines, wishes, request.reserves, report)
         return
     # The file is saved first, so that `kybern cluster up` without arguments can finish an interrupted run.
     has_news = saved is None or replace(saved, id=wanted.id, revision=wanted.revision) != wanted
@@ -199,7 +211,8 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
     members = await _with_fresh_facts(machines, shells) if planned.steps else machines
-    changed |= await configuring.configure(members, wishes, shells, report) or request.has_changed or has_revived
+    changed |= await configuring.configure(members, wishes, shells, report, request.reserves)
+    changed |= request.has_changed or has_revived
     after = await _record(request, wanted, wishes, members, shells, report)
     for line in (*_outcome(request, after, changed=changed), *unlisted(state, shells, request.file)):
         report(line)
@@ -235,14 +248,16 @@ def by_name(machines: Sequence[Machine], by_key: Mapping[str, Shell]) -> dict[st
     return {shell.name: shell for shell in by_key.values()}
 
 
-def _preview(planned: Plan, machines: Sequence[Machine], wishes: Inventory, report: Report) -> None:
+def _preview(
+    planned: Plan, machines: Sequence[Machine], wishes: Inventory, reserved: Sequence[Reserve], report: Report
+) -> None:
     """Report what a dry run would have done."""
     for machine in reviving.overdue(machines):
         report(f"{machine.name}: would be renewing its certificates, which are not valid today")
     for step in planned.steps:
         report(f"{step.machine.name}: would be {_describe_step(step)}")
     for machine in machines:
-        if machine.member and (files := configuring.change_for(machine, wishes).files):
+        if machine.member and (files := configuring.change_for(machine, wishes, reserved).files):
             report(f"{machine.name}: would be changing {', '.join(files)}")
     report("Nothing was changed.")
 

@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from kybern.admin.fleet import destroying, executing, inventory, journals, maintenance, recovering, restoring
+from kybern.admin.fleet import destroying, executing, inventory, journals, maintenance, recovering, reserves, restoring
 from kybern.admin.fleet import up as bringing_up
 from kybern.admin.fleet.inventory import DEFAULT_FILE, Inventory
 from kybern.admin.fleet.maintenance import Removal, Upgrade
@@ -58,6 +58,7 @@ SetOption = Annotated[
     list[str] | None,
     typer.Option("--set", metavar="NAME=VALUE", help="A cluster setting, such as acme.email=admin@example.org."),
 ]
+UninstallOption = Annotated[bool, typer.Option("--uninstall", help="After the reset, remove Kybern's program too.")]
 
 
 @cluster.command("up")
@@ -69,6 +70,13 @@ def up(
     name: Annotated[str, typer.Option(help="Name of the cluster and of its context. Default: kybern.")] = "",
     masters: MastersOption = 0,
     set_: SetOption = None,
+    reserve: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="[NAME:]RESOURCE=AMOUNT",
+            help="What all machines, or one, keep for the host, such as memory=512Mi. It is saved on the machines.",
+        ),
+    ] = None,
     network: NetworkOption = "",
     endpoint: EndpointOption = "",
     runtime: RuntimeOption = "",
@@ -94,7 +102,8 @@ def up(
     wanted = _with(wanted, set_, name=name, network=network, endpoint=endpoint, runtime=runtime, identity=identity)
     wanted = inventory.with_hosts(wanted, hosts or ())
     named, given = inventory.keys_of(wanted, hosts or ()), [*_settings(set_), *(["endpoint"] if endpoint else [])]
-    request = Request(wanted, file, kubeconfigs(kubeconfig), masters, dry_run, loaded, named, given)
+    reserved = [reserves.parse(option) for option in reserve or ()]
+    request = Request(wanted, file, kubeconfigs(kubeconfig), masters, dry_run, loaded, named, given, reserves=reserved)
     _up(request, login_for(request.inventory, file, accept_host_keys, sudo_password_file))
 
 
@@ -131,6 +140,7 @@ def remove(
             "the cluster goes on without that disk's volumes, even the only current copy of a replicated one."
         ),
     ] = True,
+    uninstall: UninstallOption = False,
     yes: YesOption = False,
     file: FileOption = DEFAULT_FILE,
     kubeconfig: TargetKubeconfigOption = None,
@@ -141,6 +151,8 @@ def remove(
 
     Volumes that cannot be moved stay on its disk. Its configuration and Kybern's other data are deleted.
     """
+    if gone and uninstall:
+        raise UserError("--uninstall needs the machine, so it cannot be combined with --gone")
     wanted = loaded = existing(file)
     if has_destination := "=" in machine:
         wanted, machine = inventory.with_hosts(loaded, [machine]), machine.partition("=")[0]
@@ -151,7 +163,7 @@ def remove(
         if name not in request.inventory.hosts and not gone:
             remedy = f"if it still runs, write {name}=USER@HOST; if not, add --gone"
             raise UserError(f"{file} has no machine {name}; it has {', '.join(request.inventory.hosts)}", remedy)
-        await maintenance.remove(Removal(name, asking(name, yes=yes), drain), request, reached, say)
+        await maintenance.remove(Removal(name, asking(name, yes=yes), drain, uninstall), request, reached, say)
 
     nodes = {other for other, host in wanted.hosts.items() if host.role == inventory.NODE}
     request = Request(wanted, file, kubeconfigs(kubeconfig), loaded=loaded, named=[name] if has_destination else [])
@@ -352,6 +364,7 @@ def destroy(
     keep_volumes: Annotated[
         bool, typer.Option("--keep-volumes", help="Leave the data of volumes on the disks.")
     ] = False,
+    uninstall: UninstallOption = False,
     yes: YesOption = False,
     file: FileOption = DEFAULT_FILE,
     kubeconfig: TargetKubeconfigOption = None,
@@ -361,11 +374,12 @@ def destroy(
 ) -> None:
     """End the cluster: reset all of its machines, and delete its volumes, its contexts and its file.
 
-    It first names the claims that it would delete. The backups stay, and so does the program on the machines.
+    It first names the claims that it would delete. The backups stay. So does the program, without --uninstall.
     """
     wanted = existing(file)
     login = login_for(wanted, file, accept_host_keys, sudo_password_file)
-    work = partial(destroying.destroy, destroying.Ending(asking(wanted.name, yes=yes), keep_volumes), report=say)
+    ending = destroying.Ending(asking(wanted.name, yes=yes), keep_volumes, uninstall)
+    work = partial(destroying.destroy, ending, report=say)
     run(Request(wanted, file, kubeconfigs(kubeconfig), dry_run=dry_run), login, work, action="ending the cluster")
 
 

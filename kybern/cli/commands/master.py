@@ -151,7 +151,8 @@ def set_address(
     run_with_spinner("telling the store", update_peer_address(load(layout.folder / "store.yaml", StoreConfig)))
     services.start(others)
     typer.echo(f"The master {name} is running at {address}. Next:")
-    typer.echo(f"  replace your copies of {layout.folder}/admin.kubeconfig")
+    typer.echo(f"  on a computer with the cluster file, run `kybern cluster up {name}=USER@HOST`")
+    typer.echo(f"  put {address} into all other kubeconfigs, such as CI's and copies of admin.kubeconfig")
     typer.echo("  run `kybern token create` here, then its command on each other node with --force")
 
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from functools import partial
 from unittest.mock import AsyncMock
+
+import pytest
 
 from kybern.admin.fleet import masters, repairing
 from kybern.admin.fleet.facts import Facts, Membership
 from kybern.admin.fleet.inventory import Host
 from kybern.admin.fleet.plan import Machine
+from kybern.admin.fleet.shell import HostError, Shell
 
 
 def master(name: str, *flags: str) -> Machine:
@@ -33,3 +37,11 @@ async def test_stopped_masters_start_together_before_running_ones_restart_in_tur
     monkeypatch.setattr(masters, "until_serving", serving)
     await repairing.repair(machines, {m.name: AsyncMock(change=partial(change, m.name)) for m in machines}, print)
     assert " ".join(events) == "+m3 +m4 -m3 -m4 m3,m4 +m1 -m1 m3,m4,m1 +m2 -m2"
+
+
+@pytest.mark.parametrize(
+    "program", [f"#!{sys.executable} -IS\nimport kybern", "#!/missing/python3"], ids=["new", "gone"]
+)
+async def test_any_step_that_fails_for_the_python_names_the_cure(program: str) -> None:
+    with pytest.raises(HostError, match=r"^m1: its Python has changed.*kybern cluster up$"):
+        await Shell("m1").ask("chmod +x kybern; ./kybern status", {"kybern": program.encode()})

@@ -1,0 +1,90 @@
+"""Moves a cluster's only master to the address that its machine has now, and tells the nodes.
+
+A node that has lost its address joins again instead (`plan.py`), and so does one of several masters.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from kybern.admin.fleet import configuring, masters, plan
+from kybern.admin.fleet.inventory import Inventory
+from kybern.admin.fleet.plan import Machine, Refusal, RefusedError
+from kybern.admin.fleet.shell import Shell, on_all
+from kybern.admin.reporting import Report
+from kybern.bootstrap import cluster_file
+from kybern.config import yaml_edit, yaml_file
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """A master's name, and its address before and after."""
+
+    master: str
+    old: str
+    new: str
+
+    def __str__(self) -> str:
+        return f"moving the master from {self.old} to {self.new}"
+
+
+def planned(machines: Sequence[Machine], wanted: Inventory, loaded: Inventory | None) -> Move | None:
+    """The move that these machines need, if any. `loaded` is the cluster file without the command line. Pure.
+
+    An interface may only be down, so the user must have given the machine a new `address` or a new ssh destination.
+
+    Raises:
+        UserError: when the new address is not certain, or is one that the cluster gives out.
+    """
+    master = next((m for m in machines if m.is_master and not m.joins and m.member and m.member.address_gone), None)
+    if master is None or (member := master.member) is None:
+        return None
+    new, own = master.host.address, master.facts.addresses
+    before = loaded.hosts.get(master.name) if loaded else None
+    if own and not new and before is not None and before.ssh != master.host.ssh:
+        front = plan.front_address(master.facts)
+        # The traffic of a private network must not move to a public one unasked.
+        if (len(machines) == 1 and not wanted.network) or (len(own) == 1 and plan.are_alike(front, member.address)):
+            new = front
+    if new not in own:
+        problem = f"it is a master at {member.address}, and none of its interfaces has that address"
+        remedy = (
+            f"give it that address again; or set hosts.{master.name}.address in the cluster file to one that it has"
+        )
+        raise RefusedError([Refusal(master.host.ssh, problem, f"{remedy}: {', '.join(own)}")])
+    cluster_file.check_host(cluster_file.ClusterFile("", {}, plan.ranges_of(member)), "the new address", new)
+    return Move(master.name, member.address, new)
+
+
+def change_for(node: Machine, move: Move) -> configuring.Change:
+    """The edits that lead a node to the master's new address. Pure."""
+    files = {name: node.facts.files[name] for name in ("cluster.yaml", "node.yaml")}
+    before, after = ({name: yaml_file.parse(data) for name, data in files.items()} for _ in range(2))
+    cluster, config = after["cluster.yaml"], after["node.yaml"]
+    # A node's files name the masters of the day when it joined.
+    former = {move.old, *cluster["members"].values()}
+    cluster["members"] = {move.master: move.new}
+    if (host := urlsplit(cluster["endpoint"]).hostname) in former:
+        cluster["endpoint"] = cluster["endpoint"].replace(host, move.new)
+    addresses = (address.rpartition(":") for address in config["masters"])
+    config["masters"] = list(dict.fromkeys(f"{move.new if at in former else at}:{port}" for at, _, port in addresses))
+    new = {n: yaml_edit.edit(data, before[n], after[n]) for n, data in files.items() if after[n] != before[n]}
+    # The agent gets ready only once the master has moved.
+    return configuring.Change(new, ["systemctl restart --no-block kybern-node"], ())
+
+
+async def carry_out(move: Move, machines: Sequence[Machine], shells: Mapping[str, Shell], report: Report) -> None:
+    """Make a move. The master is last, so that the run after an interrupted one still finds its address gone.
+
+    Raises:
+        HostError: when a step fails.
+    """
+    changes = [(m, change_for(m, move)) for m in machines if m.member and m.name != move.master]
+    await on_all(configuring.apply(change, node, shells[node.name], report) for node, change in changes if change.files)
+    report(f"{move.master}: {move}")
+    await shells[move.master].change(shlex.join(["kybern", "master", "set-address", move.new]), report)
+    report(f"Replace {move.old} with {move.new} in your DNS records, and in the kubeconfigs of colleagues and CI.")
+    await masters.until_serving(shells[move.master], {move.master: ("store", "master")})

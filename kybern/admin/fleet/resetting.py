@@ -1,0 +1,23 @@
+"""Resets a machine that leaves its cluster, and uninstalls Kybern there if the user has asked for that."""
+
+from __future__ import annotations
+
+from kybern.admin.fleet.shell import WITH_PREFIX, Shell
+from kybern.admin.reporting import Report
+from kybern.host import package_data
+
+# --purge would delete the volumes that the reset has kept.
+_UNINSTALL = f"echo '==> uninstalling Kybern'\n{WITH_PREFIX} bash uninstall.sh"
+
+
+async def reset(shell: Shell, command: str, report: Report, *, uninstall: bool) -> None:
+    """Run a `kybern reset` command line. One script does both, because a second run leaves a reset machine alone.
+
+    Raises:
+        HostError: when either fails.
+    """
+    if uninstall:
+        files = {"uninstall.sh": package_data.uninstaller().read_bytes()}
+        await shell.change(f"{command}\n{_UNINSTALL}", report, files)
+    else:
+        await shell.change(command, report)

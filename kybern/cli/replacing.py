@@ -14,6 +14,7 @@ import ctypes
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -53,6 +54,8 @@ def replace(wheel: Path, prefix: Path) -> None:
     previous = save_previous(prefix)
     try:
         _install(wheel, prefix)
+        for line in older_libraries(previous, prefix):
+            print(line, flush=True)
         restart(prefix)
     except (UpgradeError, subprocess.CalledProcessError) as error:
         print(f"restoring the old version: {_describe_error(error)}", file=sys.stderr, flush=True)
@@ -62,6 +65,25 @@ def replace(wheel: Path, prefix: Path) -> None:
     # pip syncs nothing: a power cut must not find the new version unwritten and the old one gone.
     _sync(prefix)
     _discard(previous)
+
+
+def older_libraries(previous: Path, prefix: Path) -> list[str]:
+    """A note for each library that has an earlier version than before, which may have undone a security fix."""
+
+    def versions(environment: Path) -> dict[str, str]:
+        packages = environment / f"lib/python3.{sys.version_info.minor}/site-packages"
+        names = (path.stem.partition("-") for path in packages.glob("*.dist-info"))
+        return {name.lower(): version for name, _, version in names if name != "kybern"}
+
+    def numbers(version: str) -> list[int]:
+        return [int(number) for number in re.findall(r"\d+", version)]
+
+    before = versions(previous)
+    return [
+        f"note: the library {name} goes back from {before[name]} to {version}, which this version of Kybern pins"
+        for name, version in sorted(versions(prefix).items())
+        if numbers(version) < numbers(before.get(name, ""))
+    ]
 
 
 def discard_outdated(prefix: Path) -> None:

@@ -40,6 +40,8 @@ nav:
       - Cloud and NAT: providers.md
       - Reboot: reboots.md
       - Upgrade: upgrade.md
+      - Upgrade Debian: upgrade-system.md
+      - Library fixes: library-fixes.md
       - Settings: settings.md
       - Highly available API: api-address.md
       - Change an address: addresses.md

@@ -101,6 +101,8 @@ PACKAGES: dict[str, dict[str, str]] = {
     "arm64": {"qemu-system-aarch64": "qemu-system-arm", "mmdebstrap": "mmdebstrap", "mkfs.ext4": "e2fsprogs"},
     # For tests/lab/guides, beyond what a lab needs.
     "guides": _ROOTLESS,
+    # For tests/lab/machines/two_debians.py.
+    "two-debians": {"mmdebstrap": "mmdebstrap", "dpkg-scanpackages": "dpkg-dev", "git": "git"},
     # For tests/newest.
     "sid": {"mmdebstrap": "mmdebstrap", "git": "git"},
     # For `make conformance`: the pause image's program is C.

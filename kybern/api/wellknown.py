@@ -10,6 +10,8 @@ from typing import Final
 LABEL_COMPOSE_PROJECT: Final = "compose.kybern.io/project"
 # The names of the objects and volumes with a copy of a Compose project's files begin with this.
 COMPOSE_COPY_PREFIX: Final = "files-"
+# The Secret in which `kybern compose up --with-registry-auth` stores logins.
+COMPOSE_PULL_SECRET = "kybern-registry-logins"  # noqa: S105 - a name
 # The size of a Compose volume whose file names none.
 COMPOSE_VOLUME_SIZE: Final = "10Gi"
 LABEL_HOSTNAME: Final = "kubernetes.io/hostname"

@@ -11,7 +11,7 @@ from kybern import reasons
 from kybern.api.helpers.docker_network import DOCKER_DNS
 from kybern.api.types import Container, Pod
 from kybern.api.types.base import Object
-from kybern.api.wellknown import COMPOSE_COPY_PREFIX, LABEL_COMPOSE_PROJECT
+from kybern.api.wellknown import COMPOSE_COPY_PREFIX, COMPOSE_PULL_SECRET, LABEL_COMPOSE_PROJECT
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.model import Diagnosis, State
 from kybern.explain.owners import workload_changed_by
@@ -79,6 +79,11 @@ def in_terms_of_the_file(subject: Object, verdict: Diagnosis) -> Diagnosis:
 
 
 def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
+    # A finding about a registry, or about another Secret, is about a login that somebody has set up by hand.
+    is_ours = finding.object is None or finding.object.name == COMPOSE_PULL_SECRET
+    if finding.reason in (reasons.IMAGE_DENIED, reasons.REGISTRY_LOGIN_REFUSED) and is_ours:
+        text = "If `image` is right, log in to its registry with Docker, and send that login"
+        return replace(finding, next=Next(text, f"{apply_command(project, namespace)} --with-registry-auth"))
     if not (service := workload_changed_by(finding.next, namespace).partition("/")[2]):
         return finding
     if finding.reason == reasons.ROLLOUT_STUCK:

@@ -90,6 +90,7 @@ class Applier:
                 await _create_namespace(session, draft.converted)
                 draft = await preparer.draft(project, settings, namespace)
             pins, operations = draft.pins, Operations(draft.state)
+            await preparer.send_logins(draft)
             tags = await preparer.pull(draft, ("IfNotPresent", "Always"))
             operations.store("for the next `up`", structs.replace(draft.settings.mounted.record, images=pins.recorded))
             for service, tag in tags.items():

@@ -19,7 +19,7 @@ from kybern.admin.compose.cluster.state import State, being_deleted, read_state
 from kybern.admin.compose.converting import convert
 from kybern.admin.compose.drafting import keeping, renames
 from kybern.admin.compose.drafting.draft import Draft, Scope
-from kybern.admin.compose.images import docker_images, pinning, registry_images
+from kybern.admin.compose.images import docker_images, pinning, pull_secret, registry_images
 from kybern.admin.compose.images.docker_images import LocalImage
 from kybern.admin.compose.images.inspection import Inspector
 from kybern.admin.compose.images.registry_images import Pins
@@ -83,6 +83,7 @@ class Preparer:
         present = {image.partition("@")[2] for image in pins.named.values()}
         for name, source in built.items():
             draft.digests[name] = await self._session.uploads.add(source, name, present)
+        await self.send_logins(draft)
         if options.pull == "always":
             await self.pull(draft, ("IfNotPresent", "Always"))
         elif options.policy.pins_images and not options.pull:
@@ -126,6 +127,13 @@ class Preparer:
             self._session.line(warning(f"{image.service} may get another {image.tag} than Docker has: {error.message}"))
         else:
             self._session.line(f"{image.service} keeps the {image.tag} that Docker has, until `kybern compose pull`")
+
+    async def send_logins(self, draft: Draft) -> None:
+        """Carry out --with-registry-auth. Built and pushed images need no login."""
+        if self._options.with_registry_auth:
+            workloads = [each.document for each in pinning.pinned(draft.converted, draft.digests).workloads]
+            images = set(images_of(workloads).values()) - pinning.annotated_digests(workloads).keys()
+            self.inspector.pull_secrets = await pull_secret.send(self._client, images, self._session.line)
 
     async def pull(self, draft: Draft, policies: Collection[str]) -> dict[str, str]:
         """Ask the registries what the chosen services' tags stand for. Returns those tags, by service."""

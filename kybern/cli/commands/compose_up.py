@@ -28,6 +28,7 @@ from kybern.cli.util.compose_applying import (
     OrphansOption,
     OutputOption,
     PullOption,
+    RegistryAuthOption,
     RenameOption,
     RollbackOption,
     RouteLabelsOption,
@@ -70,6 +71,7 @@ def up(
     build: BuildOption = False,
     no_build: NoBuildOption = False,
     pull: PullOption = "policy",
+    with_registry_auth: RegistryAuthOption = False,
     force_recreate: Annotated[bool, typer.Option("--force-recreate", help="Replace unchanged pods too.")] = False,
     recreate_deps: Annotated[
         bool, typer.Option("--always-recreate-deps", help="As --force-recreate, for the dependencies too.")
@@ -163,6 +165,7 @@ def up(
     _exclusive(
         "--renew-anon-volumes", renew, "--no-recreate, --no-start or --rollback", no_recreate or no_start or rollback
     )
+    _exclusive("--with-registry-auth", with_registry_auth, "--rollback or -o", rollback or output != "table")
     _exclusive("-o", output != "table", "services", bool(names))
     _exclusive("--rename-from", rename_from is not None, "--copy-from", copy_from is not None)
     parent = rename_from if copy_from is None else copy_from
@@ -191,6 +194,7 @@ def up(
         recreate=Recreate.ALWAYS if force_recreate or renew else Recreate.NEVER if no_recreate else Recreate.CHANGED,
         renews_volumes=renew,
         pull="" if pull == "policy" else pull,
+        with_registry_auth=with_registry_auth,
         like_up=True,
         to=to or 0,
         parent=None if parent is None else parents.parse_flag(parent, is_copy=copy_from is not None),
@@ -244,6 +248,7 @@ def pull_images(
     ignore_buildable: Annotated[
         bool, typer.Option("--ignore-buildable", help="Leave out services with `build:`.")
     ] = False,
+    with_registry_auth: RegistryAuthOption = False,
     # The nodes set the pace.
     _needless: Annotated[bool, typer.Option("--parallel", "--no-parallel", hidden=True)] = False,
 ) -> None:
@@ -270,7 +275,8 @@ def pull_images(
         for group in groups:
             can_build = group[0] in buildable
             settings = Choices(no_build=can_build).settings(project)
-            applier = Applier(client, ApplyOptions(services=group, like_up=True), running.Steps(output, quiet=quiet))
+            options = ApplyOptions(services=group, like_up=True, with_registry_auth=with_registry_auth)
+            applier = Applier(client, options, running.Steps(output, quiet=quiet))
             try:
                 await applier.pull(project, settings, selection.namespace)
             except UserError as error:

@@ -122,6 +122,10 @@ OrphansOption = Annotated[
 PullOption = Annotated[
     Literal["policy", "always", "missing", "never"], typer.Option("--pull", help="Takes the place of `pull_policy`.")
 ]
+RegistryAuthOption = Annotated[
+    bool,
+    typer.Option("--with-registry-auth", help="Store your `docker login` for the images' registries in the namespace."),
+]
 BuildOption = Annotated[bool, typer.Option("--build", help="Build also where the project has pulled the `image:`.")]
 # These are about Docker's display.
 NeedlessOption = Annotated[bool, typer.Option("--quiet-pull", "--quiet-build", hidden=True)]

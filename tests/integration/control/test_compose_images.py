@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -12,6 +14,7 @@ from kybern.admin.compose.cluster.objects import RESOURCES
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.service import anonymous
 from kybern.api import resources
+from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop, up_options
 
@@ -114,3 +117,29 @@ async def test_the_volume_of_an_image_that_came_beside_an_older_node_is_not_empt
     shop.world.agents.inspection["message"] = '{"volumes": ["/db"]}'
     with pytest.raises(UserError, match="only the running container has the data in /db"):
         await shop.apply("", changed)
+
+
+async def test_a_refusal_names_the_option_that_sends_only_the_projects_logins(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DOCKER_CONFIG", str(shop.folder))
+    logins = {"reg.example": {"auth": "dTpw"}, "unrelated.example": {"auth": "dTpx"}}
+    (shop.folder / "config.json").write_text(json.dumps({"auths": logins}))
+    await shop.apply("")
+    web, answer = "  web: {image: reg.example/web}", shop.world.agents.inspection
+    for message, advice in (("401 Unauthorized", "private image"), ("429 Too Many Requests", "try again later")):
+        shop.world.agents.inspection = {"reason": "ErrImagePull", "message": message}
+        with pytest.raises(UserError) as refusal:
+            await shop.apply("", web)
+        assert all(words in refusal.value.hint for words in (advice, "login reg.example", "--with-registry-auth"))
+    assert not shop.has(resources.SECRETS, COMPOSE_PULL_SECRET)
+    shop.world.agents.inspection = answer
+    account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}}
+    await shop.client.apply({**account, "imagePullSecrets": [{"name": "own"}]}, force=False, manager="user")
+    for sends in (True, True, False):
+        await shop.apply("", web, options=up_options(with_registry_auth=sends, prune=True))
+        assert "deployment/db unchanged" in shop.said
+    (stored,) = shop.read(resources.SECRETS, COMPOSE_PULL_SECRET)["data"].values()
+    assert json.loads(base64.b64decode(stored)) == {"auths": {"reg.example": {"auth": "dTpw"}}}
+    secrets = shop.read(resources.SERVICE_ACCOUNTS, "default")["imagePullSecrets"]
+    assert secrets == [{"name": "own"}, {"name": COMPOSE_PULL_SECRET}]

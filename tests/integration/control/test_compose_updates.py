@@ -105,6 +105,24 @@ async def test_only_up_gives_a_service_its_first_pin(shop: Shop) -> None:
     assert image(shop) == f"a@{TWO}"
 
 
+async def test_a_pin_needs_no_registry_and_an_older_one_keeps_its_pods(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def policy_after(more: str = "") -> str:
+        await shop.apply(f"pull_policy: always, {more}", options=UP)
+        return str(
+            shop.read(resources.DEPLOYMENTS, "db")["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"]
+        )
+
+    tag_means(shop, ONE)
+    with monkeypatch.context() as released:
+        released.setattr("kybern.admin.compose.images.registry_images.pulled_once", lambda converted, *_: converted)
+        assert await policy_after() == "Always"
+    assert await policy_after() == await policy_after("scale: 2") == "Always"
+    tag_means(shop, TWO)
+    assert await policy_after() == await policy_after() == "IfNotPresent"
+
+
 async def test_a_service_without_a_pin_goes_back_to_the_image_that_it_ran(shop: Shop) -> None:
     await shop.apply("", options=up_options(like_up=False, wait=True))
     (pod,) = await shop.client.labelled("Pod")

@@ -48,6 +48,8 @@ class ApplyOptions:
     renews_volumes: bool = False
     # A `pull_policy` that takes the place of the file's: always, missing or never.
     pull: str = ""
+    # Whether the namespace gets this computer's logins for the images' registries.
+    with_registry_auth: bool = False
     # Whether the command is `kybern compose up`. Only `policy` reads this.
     like_up: bool = False
     # Whether claims are backed up before their services get other images.

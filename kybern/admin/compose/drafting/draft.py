@@ -160,7 +160,8 @@ class Draft:
         }
         pins = self.pins.wanted(built, _services(same | alike) - renewed)
         known = self.pins.carried_over(self.settings.images, pins)
-        return registry_images.pinned(built, pins, known), known, same
+        staying = (each for each in present.values() if renewed.isdisjoint(services_of(each)))
+        return registry_images.pulled_once(registry_images.pinned(built, pins, known), pins, staying), known, same
 
 
 def _services(workloads: Mapping[ObjectName, Document]) -> set[str]:

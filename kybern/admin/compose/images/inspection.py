@@ -18,12 +18,14 @@ import msgspec
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.images.pull_secret import registry_of
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import Document
 from kybern.admin.waiting import until
 from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers import pull_faults
 from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
 from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart
 from kybern.api.types import Node, Pod, decode
@@ -45,6 +47,7 @@ class _Service:
 
     container: Document
     workload: Document
+    pull_secrets: Sequence[Document] = ()
 
     @property
     def label(self) -> str:
@@ -65,6 +68,8 @@ class Inspector:
         # The ready nodes that are known to ignore the requests of pods.
         self.older_nodes: list[str] = []
         self.nodes_without_extras: list[str] = []
+        # Those that the namespace has just been given. A master may not add them to new pods yet.
+        self.pull_secrets: Sequence[Document] = ()
         # Why no node can be asked at all.
         self.obstacle = ""
         # Whether that cannot change by itself or with an upgrade: the cause is a role, a quota or the runtime.
@@ -105,7 +110,11 @@ class Inspector:
             UserError: when an image cannot be pulled.
         """
         images = dict(known)
-        services = (_Service(c, each.document) for each in converted.workloads for c in containers_of(each.document))
+        services = (
+            _Service(c, each.document, self.pull_secrets)
+            for each in converted.workloads
+            for c in containers_of(each.document)
+        )
         new = [s for s in services if s.label not in known or known[s.label].reference != s.reference]
         # On an older node, the empty claim for a VOLUME would hide the image's files.
         if not new or self.is_unable:
@@ -216,13 +225,27 @@ def _answer(pod: Pod | None, service: _Service, overdue: float) -> ImageFacts | 
         with suppress(msgspec.DecodeError):
             return msgspec.json.decode(state.message, type=ImageFacts)
     if state is not None and state.reason != "ContainerCreating":
-        raise UserError(f"{problem}: {state.message}", "check `image:`; `kybern image push` copies a local image")
+        raise UserError(f"{problem}: {state.message}", _advice(service.reference, state.message))
     is_pulling = state is not None and not state.message
     if pod.finished or overdue > (_PULL_TIMEOUT if is_pulling else 0):
         scheduled = pod.condition("PodScheduled")
         cause = pod.status.message or (state and state.message) or (scheduled and scheduled.message)
         raise UserError(f"{problem}: {cause or 'its node does not answer'}", "see `kybern status`, then apply again")
     return None
+
+
+def _advice(image: str, message: str) -> str:
+    """What to do about a pull that has failed with this message. Pure."""
+    check = "check `image:`; `kybern image push` copies a local image"
+    log_in = f"after `docker login {registry_of(image)}`, give `kybern compose up` or `pull` --with-registry-auth once"
+    match pull_faults.of_runtime(message).reason:
+        case "Denied":
+            # Registries also refuse the names that they do not have.
+            return f"a private image needs a valid login: {log_in}. Otherwise {check}"
+        case "RateLimited":
+            return f"the registry limits pulls, so try again later. A login may raise the limit: {log_in}"
+        case _:
+            return check
 
 
 def _pod(name: str, project: str, service: _Service, requests: Mapping[str, str]) -> dict[str, Any]:
@@ -241,6 +264,7 @@ def _pod(name: str, project: str, service: _Service, requests: Mapping[str, str]
     }
     spec = {
         "containers": [container],
+        "imagePullSecrets": service.pull_secrets,
         "restartPolicy": "Never",
         "activeDeadlineSeconds": _PULL_TIMEOUT,
         "terminationGracePeriodSeconds": 0,

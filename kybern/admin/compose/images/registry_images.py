@@ -134,6 +134,23 @@ def pinned(
     return replace(converted, workloads=workloads)
 
 
+def pulled_once(
+    converted: ConvertedProject, services: Collection[str], running: Iterable[Document]
+) -> ConvertedProject:
+    """The project in which these pinned services start without their registries. Pure.
+
+    `pull_policy: always` is about `up`, which has looked the tag up.
+    """
+    # Legacy (0.4.0): it left the policy Always beside a pin. To change only that would replace the pods.
+    containers = (container for workload in running for container in containers_of(workload))
+    kept = {(each["name"], each["image"]) for each in containers if each.get("imagePullPolicy") == "Always"}
+    workloads = copy.deepcopy(converted.workloads)
+    for container in (container for workload in workloads for container in containers_of(workload.document)):
+        if container["name"] in services and (container["name"], container["image"]) not in kept:
+            container["imagePullPolicy"] = "IfNotPresent"
+    return replace(converted, workloads=workloads)
+
+
 def only(converted: ConvertedProject, services: Collection[str], policy: str = "") -> ConvertedProject:
     """What to inspect for the images of these services alone, if need be with another pull policy. Pure."""
     workloads = copy.deepcopy(converted.workloads)

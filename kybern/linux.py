@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import re
@@ -60,6 +61,16 @@ def open_regular(directory: Path, name: str, flags: int = os.O_RDONLY) -> Binary
                 raise OSError(errno.EINVAL, "Not a regular file", name)
             descriptor = os.open(file, flags & ~os.O_CREAT | os.O_NONBLOCK)
     return os.fdopen(descriptor, "r+b") if flags & os.O_RDWR else os.fdopen(descriptor, "rb")
+
+
+def sync_file_system(descriptor: int) -> None:
+    """Write out the file system of an open file. One flush for each file would take minutes for a large folder.
+
+    Raises:
+        OSError: when a write has failed.
+    """
+    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def mount_points(root: Path = Path("/")) -> list[Path]:

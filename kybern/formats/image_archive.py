@@ -19,14 +19,7 @@ def image_archive(references: Sequence[str], layer: bytes, config: Mapping[str, 
     `layer` is a tar of its files, `config` what containers start with (`Entrypoint`, `Cmd`, `Env`, `User`, `Labels`).
     References are in full: `docker.io/kybern/busybox:1`.
     """
-    machine = platform.machine()
-    image_config = {
-        "architecture": ARCHITECTURES.get(machine, machine),
-        "os": "linux",
-        "config": dict(config),
-        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{_digest(layer)}"]},
-    }
-    document = json.dumps(image_config, sort_keys=True).encode()
+    document = image_config(layer, config)
     names = (f"{_digest(document)}.json", f"{_digest(layer)}/layer.tar")
     manifest = [{"Config": names[0], "RepoTags": list(references), "Layers": [names[1]]}]
     out = io.BytesIO()
@@ -36,6 +29,18 @@ def image_archive(references: Sequence[str], layer: bytes, config: Mapping[str, 
             entry.size = len(data)
             archive.addfile(entry, io.BytesIO(data))
     return out.getvalue()
+
+
+def image_config(layer: bytes, config: Mapping[str, object]) -> bytes:
+    """The configuration of such an image, whose digest is the image's id."""
+    machine = platform.machine()
+    document = {
+        "architecture": ARCHITECTURES.get(machine, machine),
+        "os": "linux",
+        "config": dict(config),
+        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{_digest(layer)}"]},
+    }
+    return json.dumps(document, sort_keys=True).encode()
 
 
 def config_of(instructions: Iterable[str]) -> dict[str, object]:

@@ -18,7 +18,7 @@ from node.runtime.interface import Image
 
 
 class PushedSource:
-    """Implements `relay.Source`."""
+    """Implements `contents.Source`."""
 
     def __init__(self, document: bytes, agents: Sequence[AgentAddress], blobs: BlobService) -> None:
         """`document` and `agents` are those of a master's `Resolve`.

@@ -70,7 +70,7 @@ async def connect(
 
 
 class RegistrySource:
-    """Implements `relay.Source`."""
+    """Implements `contents.Source`."""
 
     def __init__(
         self, session: aiohttp.ClientSession, url: URL, login: Mapping[str, str] | None, image: Reference

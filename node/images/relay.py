@@ -9,10 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 from aiohttp import web
 
@@ -20,22 +19,11 @@ from kybern.images.manifests import digest_of, is_digest
 from node.images.failures import PullError, pull_error
 from node.images.names import RELAYED
 from node.runtime.interface import ContainerRuntimeError, Image, ImageReceiver, Runtime
+from node.runtime.layers.contents import Source
 
 # Runtimes try TLS first, which is no news.
 _quiet = logging.getLogger(f"{__name__}.http")
 _quiet.disabled = True
-
-
-class Source(Protocol):
-    """Where an image comes from. Every method raises ContainerRuntimeError."""
-
-    async def manifest(self, digest: str) -> tuple[str, bytes]:
-        """Media type and contents of a manifest; without a digest, of the image's own manifest or index."""
-        ...
-
-    def blob(self, digest: str) -> AsyncGenerator[bytes, None]:
-        """A layer or a config."""
-        ...
 
 
 async def pull(runtime: Runtime, source: Source, name: str) -> Image:

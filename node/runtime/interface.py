@@ -263,6 +263,8 @@ class Image:
     digests: tuple[str, ...]
     size_bytes: int
     user: str = ""
+    # The digest that the tag by which it was found had at its last pull, if that is known. `digests` keeps older ones.
+    tag_digest: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)

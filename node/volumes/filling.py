@@ -8,7 +8,6 @@ and replaces nothing.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import fcntl
 import os
@@ -18,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
+from kybern.linux import sync_file_system
 from node.volumes.fs import tree
 
 WORK_FOLDER = ".kybern-filling"
@@ -70,17 +70,11 @@ def _stage(root: int, source: Path) -> None:
         if not _is_ours(work):
             raise OSError(errno.EPERM, "its file system does not keep owners and modes")
         _copy_directory(source, _PARTIAL, work, work, depth=0)
-        _sync_file_system(work)
+        sync_file_system(work)
         # A container that has written meanwhile has made the volume its own.
         if _is_empty(root):
             os.rename(_PARTIAL, _COMPLETE, src_dir_fd=work, dst_dir_fd=work)
             os.fsync(work)
-
-
-def _sync_file_system(descriptor: int) -> None:
-    """One flush for each file would take minutes for a folder such as node_modules."""
-    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def _finish(root: int) -> None:

@@ -10,6 +10,7 @@ It can be killed, stopped and started again. Afterwards all is gone: containers,
 from __future__ import annotations
 
 import contextlib
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -25,6 +26,8 @@ from tests.lab.engine import busybox_files, layer_of
 from tests.lab.network.hosts import retry
 from tests.lab.runtime_process import SYSTEMD_DRIVER, TIMEOUT, RuntimeProcess
 
+# Found now, because tests take it away from the code that they test.
+_CTR = shutil.which("ctr") or "ctr"
 PAUSE = "docker.io/kybern/pause:1"
 
 
@@ -64,7 +67,7 @@ options = {{ Root = "{self.folder}/other", SystemdCgroup = {str(SYSTEMD_DRIVER).
 
     def ctr(self, *arguments: str, stdin: bytes = b"") -> str:
         """What containerd's own tool says."""
-        command = ["ctr", "--address", str(self.socket), "--namespace", "k8s.io", *arguments]
+        command = [_CTR, "--address", str(self.socket), "--namespace", "k8s.io", *arguments]
         done = subprocess.run(command, input=stdin, capture_output=True, check=False, timeout=TIMEOUT)
         assert done.returncode == 0, done.stderr.decode()
         return done.stdout.decode()

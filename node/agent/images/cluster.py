@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
-from collections.abc import Awaitable, Callable
-from itertools import zip_longest
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import product, zip_longest
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import grpc.aio
@@ -32,6 +33,7 @@ from node.images.failures import PullError, classified, joined
 from node.images.names import relayed_name
 from node.images.service import BlobService
 from node.runtime.interface import ContainerRuntimeError, Image, Runtime
+from node.runtime.layers.contents import Source
 from node.runtime.references import Reference, parse
 
 if TYPE_CHECKING:
@@ -117,6 +119,28 @@ class ClusterImages:
                         self._bypassed |= {url: reference for url, error in failures if error.fault.reason != "Missing"}
                     return image
         raise joined([failure for _, failure in failures])
+
+    async def sources(self, reference: Reference, digest: str, logins: Sequence[Login]) -> AsyncGenerator[Source, None]:
+        """The places that may have an image's layers, in the order of a pull. `digest` is its registry's, if any."""
+        from node.images import registry  # noqa: PLC0415 - loaded at the first use
+
+        with suppress(StatusError, ContainerRuntimeError):
+            if (pushed := await self.find_pushed(reference, optional=True)) is not None:
+                yield pushed
+                return
+        if not digest:
+            return
+        exact = Reference(reference.domain, reference.path, digest=digest)
+        for endpoint, is_mirror in _in_order(await self._endpoints_of(reference.domain)):
+            own: Sequence[Login | None] = logins if logins and not is_mirror else [None]
+            attempts = [attempt for login in own for attempt in _attempts(endpoint, reference, login)]
+            # Runtimes do without TLS on loopback.
+            is_local = not is_mirror and reference.domain.partition(":")[0] in ("localhost", "127.0.0.1")
+            for url, attempt in product(
+                [endpoint.url, *([f"http://{reference.domain}"] if is_local else [])], attempts
+            ):
+                async with registry.connect(url, endpoint.ca, attempt.login, exact) as source:
+                    yield source
 
     async def findings(self) -> list[Finding]:
         """The mirrors and settings that pulls have had to do without, and that still fail when tried again."""

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -29,10 +30,14 @@ from node.agent.images.pull_records import PullIntent, PullRecords, name_of
 from node.agent.images.pull_secrets import Login, matching_logins
 from node.agent.state.failures import ActionError
 from node.agent.staticpods.file_source import is_static
+from node.agent.status.images import own_digest
 from node.findings import warning
 from node.images import names
 from node.images.failures import classified, pull_error
 from node.runtime.interface import ContainerRuntimeError, Image, Runtime
+from node.runtime.layers import contents
+from node.runtime.layers.keeper import LayerKeeper
+from node.runtime.layers.model import Archive, LayerStore
 from node.runtime.references import Reference, is_id, normalize, parse
 from node.volumes.interface import Blocking, Sources
 
@@ -52,6 +57,7 @@ class ReportPullEvent(Protocol):
 # How many of a pod's credentials are tried for one image.
 MAX_LOGINS = 50
 _MAX_LOGGED_LENGTH = 2000
+_REFUSALS = ("Denied", "SecretUnrelated")
 # The one event that is about the pod, not the container.
 MISSING_PULL_SECRET = "FailedToRetrieveImagePullSecret"  # noqa: S105 - a reason
 
@@ -92,6 +98,7 @@ class ImageManager:
         self._cluster = cluster
         self._pull_image = cluster.pull if cluster is not None else runtime.pull_image
         self._runtime = runtime
+        self._layers = LayerKeeper(runtime) if isinstance(runtime, LayerStore) else None
         self._sources = sources
         self._records = records
         self._blocking = blocking
@@ -109,7 +116,33 @@ class ImageManager:
             ActionError: with reason ErrImagePull, ErrImageNeverPull, ImageInspectError or InvalidImageName.
             ContainerRuntimeError: when the runtime does not answer.
         """
-        return await self._noted(partial(self._find_or_pull, pod, spec, report, in_use))
+        image = await self._noted(partial(self._find_or_pull, pod, spec, report, in_use))
+        if self._layers is None:
+            return image
+        outcome = await self._layers.settle(image.id, partial(self._origins, pod, spec.image, image))
+        if outcome.restored:
+            report("ImageRepaired", f'Restored {outcome.restored} damaged files of image "{spec.image}"', True)
+        if outcome.is_damaged:
+            text = f'Image "{spec.image}" is damaged on this node, and its layers cannot be fetched again now'
+            report("ImageDamaged", text, True)
+            # A pod that has run the image may not need the damaged files. A new one would copy them into its volumes.
+            if image.id not in in_use:
+                raise ActionError("ErrImagePull", text)
+        return image
+
+    async def _origins(self, pod: Pod, name: str, image: Image, diff_id: str) -> AsyncGenerator[Archive, None]:
+        """Where this pod may get a layer of its image again."""
+        if self._cluster is None or is_id(name):
+            return
+        reference = parse(name)
+        logins = [login for _, login in (await self._keyring(pod, reference)).logins]
+        digest = reference.digest or own_digest(name, image)
+        async with aclosing(self._cluster.sources(reference, digest, logins)) as sources:
+            async for source in sources:
+                yield partial(contents.layer, source, diff_id)
+
+    async def _synced(self, pull: Callable[[], Coroutine[Any, Any, Image]]) -> Image:
+        return await (self._layers.pulling(pull) if self._layers is not None else pull())
 
     async def _noted(self, get: Callable[[], Coroutine[Any, Any, Image]]) -> Image:
         """Get an image, and note that the garbage collection may remove it."""
@@ -148,9 +181,7 @@ class ImageManager:
             report("Failed", text, True, PullFault("Missing"))
             raise ActionError("ErrImagePull", text)
         report("Pulling", f'Pulling image "{spec.image}"', False)
-        image = await self._pull(pod, spec.image, await self._keyring(pod, reference), report)
-        report("Pulled", f'Successfully pulled image "{spec.image}"', False)
-        return image
+        return await self._pull(pod, spec.image, await self._keyring(pod, reference), report, in_use)
 
     async def _present(self, text: str) -> Image | None:
         """The image of a registry, or one that was loaded on the node."""
@@ -228,23 +259,33 @@ class ImageManager:
     def _holds_any(self, secret: Secret, fingerprints: set[str]) -> bool:
         return any(self._records.fingerprint(login) in fingerprints for login in registry_logins(secret).values())
 
-    async def _pull(self, pod: Pod, reference: str, keyring: _Keyring, report: ReportPullEvent) -> Image:
+    async def _pull(
+        self, pod: Pod, reference: str, keyring: _Keyring, report: ReportPullEvent, in_use: Collection[str]
+    ) -> Image:
         missing = ", ".join(fault.secret for fault in keyring.lacking if fault.reason == "SecretMissing")
         if missing:
             text = f"Unable to retrieve some image pull secrets ({missing}); the pull may not succeed"
             report(MISSING_PULL_SECRET, text, True)
         await self._records.load()
-        failure, reason = pull_error(""), ""
+        failure, reason, is_refused = pull_error(""), "", False
         for secret, login in keyring.logins or (("", None),):
             try:
                 key = (reference, self._records.fingerprint(login))
-                return await self._shared(key, partial(self._pull_and_record, reference, login))
+                image = await self._shared(key, partial(self._pull_and_record, reference, login))
             except ContainerRuntimeError as error:
                 if error.unavailable:
                     raise
                 note = " (with a pull secret of the pod)" if login is not None else ""
                 failure, reason = classified(error), error.reason
+                is_refused |= failure.fault.reason in _REFUSALS
                 failure = failure.noted("", note, keyring.explaining(failure.fault, secret))
+            else:
+                report("Pulled", f'Successfully pulled image "{reference}"', False)
+                return image
+        # With the policy Always, a registry can take an image away from a pod, but only by refusing it.
+        if not is_refused and (present := await self._present(reference)) is not None and present.id in in_use:
+            report("Pulled", f'Restarting with image "{reference}" as it is on the machine: {failure.public}', False)
+            return present
         text = str(failure)
         if text != failure.public and await self._confined(pod.namespace) is not False:
             log.info("pod %s cannot pull %s: %r", pod.key, reference, text[:_MAX_LOGGED_LENGTH])
@@ -257,7 +298,7 @@ class ImageManager:
         task = self._pulls.get(key)
         if task is None:
             # The image is noted here too, because the pod may be gone when it arrives.
-            task = self._pulls[key] = asyncio.create_task(self._noted(pull))
+            task = self._pulls[key] = asyncio.create_task(self._noted(partial(self._synced, pull)))
             task.add_done_callback(lambda done: self._forget(key, done))
         # A pod that goes must not end the pull that another one waits for.
         return await asyncio.shield(task)

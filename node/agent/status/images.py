@@ -30,8 +30,13 @@ def repository_digest(reference: str, digests: Sequence[str]) -> str:
 
 
 def digests_of(reference: str, image: Image) -> list[str]:
-    """An image's names `REPOSITORY@DIGEST`, with those that only the agent has noted for a reference's repository."""
-    return [*image.digests, *(() if is_id(reference) else relayed_digests(parse(reference), image))]
+    """An image's names `REPOSITORY@DIGEST`, with those that only the agent has noted for a reference's repository.
+
+    An image keeps the digest of every index that has listed it. The registry may have deleted all but its tag's last.
+    """
+    names = [*image.digests, *(() if is_id(reference) else relayed_digests(parse(reference), image))]
+    last = "" if is_id(reference) else f"{parse(reference).repository}@{image.tag_digest}"
+    return [last] if last in names else names
 
 
 def own_digest(reference: str, image: Image) -> str:

@@ -14,6 +14,7 @@ import grpc.aio
 from kybern.pb.cri import (
     containerd_containers_pb2_grpc,
     containerd_content_pb2_grpc,
+    containerd_diff_pb2_grpc,
     containerd_events_pb2_grpc,
     containerd_images_pb2_grpc,
     containerd_leases_pb2_grpc,
@@ -65,6 +66,7 @@ class CriClient:
         self.tasks = containerd_tasks_pb2_grpc.TasksStub(self._channel)
         self.containers = containerd_containers_pb2_grpc.ContainersStub(self._channel)
         self.content = containerd_content_pb2_grpc.ContentStub(self._channel)
+        self.diff = containerd_diff_pb2_grpc.DiffStub(self._channel)
         self.image_records = containerd_images_pb2_grpc.ImagesStub(self._channel)
         self.leases = containerd_leases_pb2_grpc.LeasesStub(self._channel)
         self.snapshots = containerd_snapshots_pb2_grpc.SnapshotsStub(self._channel)
@@ -137,6 +139,8 @@ class CriClient:
                 return DeadlineError(text, reason="RuntimeUnavailable", unavailable=True)
             case grpc.StatusCode.UNIMPLEMENTED:
                 return UnimplementedError(text)
+            case grpc.StatusCode.ALREADY_EXISTS:
+                return ExistsError(text)
             case code:
                 return ContainerRuntimeError(text, gone=code is grpc.StatusCode.NOT_FOUND)
 
@@ -152,3 +156,17 @@ class CriClient:
 
 class UnimplementedError(ContainerRuntimeError):
     """This version of the runtime does not have the call."""
+
+
+class ExistsError(ContainerRuntimeError):
+    """The runtime already has what the call would create."""
+
+
+@contextlib.contextmanager
+def ignore_not_found() -> Iterator[None]:
+    """Suppress the failure for something that the runtime does not have."""
+    try:
+        yield
+    except ContainerRuntimeError as failure:
+        if not failure.gone:
+            raise

@@ -24,10 +24,11 @@ from kybern.pb.cri import runtime_pb2 as pb
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
-from node.runtime.cri import containerd_api, convert, crio_store, ctr, image_mounts, log_rotation, setup, streams
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
+from node.runtime.cri import containerd_api, convert, crio_store, image_mounts, log_rotation, setup, streams
+from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found, unavailable_error
 from node.runtime.cri.events import EventSource
 from node.runtime.cri.exec_pipes import ExecPipes
+from node.runtime.cri.image_store import ImageStore
 from node.runtime.cri.log_rotator import LogRotator
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
@@ -53,6 +54,8 @@ from node.runtime.interface import (
     Sandbox,
     SandboxConfig,
 )
+from node.runtime.layers.keeper import LayerKeeper, of_pause
+from node.runtime.layers.model import Layer
 from node.runtime.logs import reader
 from node.runtime.logs.paths import pod_logs
 from node.runtime.oom import OomKills
@@ -87,6 +90,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._config = config
         self._clock = clock or SystemClock()
         self._client = CriClient(config.endpoint)
+        self._store = ImageStore(self._client, self._clock)
         self._settings: setup.CriSettings | None = None
         self._name = ""
         self._preparing = asyncio.Lock()
@@ -133,6 +137,8 @@ class CriRuntime(Runtime, ImageExporter):
             if cni_config := await asyncio.to_thread(setup.prepare_network, self._settings):
                 log.info("pods get their network by %s", cni_config)
             await self._wait_for_network()
+            if self._name == "containerd":
+                await self._recover_images()
             await self._ensure_pause()
             if self._rotating is None:
                 self._rotating = spawn_supervised(self._log_rotator.run, name="log-rotation")
@@ -191,12 +197,12 @@ class CriRuntime(Runtime, ImageExporter):
                 if container.pod_sandbox_id == sandbox_id:
                     await self._kill_for_crio(container)
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
-        with self._events.stopping(sandbox_id), _ignore_not_found():
+        with self._events.stopping(sandbox_id), ignore_not_found():
             await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
 
     @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
-        with _ignore_not_found():
+        with ignore_not_found():
             status_request = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
             inspected = (
                 await self._client.call(self._client.runtime.PodSandboxStatus, status_request, seconds=REQUEST_TIMEOUT)
@@ -270,7 +276,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        with self._events.stopping(container_id), _ignore_not_found():
+        with self._events.stopping(container_id), ignore_not_found():
             if grace_seconds > 0 and await self._stop_with_custom_signal(container_id, grace_seconds):
                 grace_seconds = 0
             seconds = cri_config.whole_seconds(grace_seconds)
@@ -292,7 +298,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def remove_container(self, container_id: str) -> None:
-        with _ignore_not_found():
+        with ignore_not_found():
             status = await self._last_status(container_id)
             await self._kill_for_crio(status)
             path = Path(status.log_path)
@@ -331,7 +337,13 @@ class CriRuntime(Runtime, ImageExporter):
     @override
     async def image(self, reference: str) -> Image | None:
         response = await self._image_status(normalize(reference), verbose=True)
-        return convert.image(response.image, response.info) if response.HasField("image") else None
+        if not response.HasField("image"):
+            return None
+        image = convert.image(response.image, response.info)
+        if self._name == "containerd" and normalize(reference) in image.tags:
+            with ignore_not_found():
+                return replace(image, tag_digest=(await self._store.target(normalize(reference))).digest)
+        return image
 
     @override
     async def image_directory(self) -> Path:
@@ -383,7 +395,7 @@ class CriRuntime(Runtime, ImageExporter):
             text = f"the container {user.name} of {user.pod.namespace}/{user.pod.name} uses {image_id}"
             raise ContainerRuntimeError(text, reason="ImageInUse")
         request = pb.RemoveImageRequest(image=pb.ImageSpec(image=image_id))
-        with _ignore_not_found():
+        with ignore_not_found():
             await self._client.call(self._client.images.RemoveImage, request, seconds=_START_TIMEOUT)
 
     async def receive_image(self, source: str, name: str) -> Image:
@@ -395,13 +407,23 @@ class CriRuntime(Runtime, ImageExporter):
             raise ContainerRuntimeError(f"this needs Docker, containerd or CRI-O; this node runs {self._name}")
         image = await self.pull_image(source)
         digests = [digest for digest in image.digests if digest.startswith(f"{source.rpartition(':')[0]}@")]
-        await ctr.rename_image(self._client.socket, source, name, digests)
-        # The CRI plugin learns of the new name a moment later.
+        await self._store.rename(source, name, digests)
+        await self._wait_for_name(name, image.id)
+        return image
+
+    async def _wait_for_name(self, name: str, image_id: str) -> None:
+        """The CRI plugin learns of a new name a moment after containerd."""
         for _ in range(int(REQUEST_TIMEOUT / _RENAME_INTERVAL)):
-            if (renamed := await self.image(name)) is not None and renamed.id == image.id:
-                return image
+            if (named := await self._image(name)) is not None and named.id == image_id:
+                return
             await asyncio.sleep(_RENAME_INTERVAL)
         raise ContainerRuntimeError(f"containerd does not show the new name {name}", reason="ErrImagePull")
+
+    async def image_layers(self, image_id: str) -> Sequence[Layer]:
+        """See `LayerStore`."""
+        if self._name != "containerd":
+            return []
+        return await self._store.layers((await self._store.target(image_id)).digest, image_id)
 
     async def image_config(self, image_id: str) -> bytes:
         """See `ImageReader`."""
@@ -410,7 +432,7 @@ class CriRuntime(Runtime, ImageExporter):
     @contextlib.asynccontextmanager
     async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
         """See `ImageReader`."""
-        async with image_mounts.mounted_image(self._client, image_id, scratch / "view", self._clock.now()):
+        async with image_mounts.mounted_image(self._store, image_id, scratch / "view"):
             yield MountedImage(scratch / "view")
 
     @override
@@ -420,7 +442,7 @@ class CriRuntime(Runtime, ImageExporter):
         image = await self.image(reference)
         if image is None:
             raise ContainerRuntimeError(f"the image {reference} is not on this node", reason="ErrImagePull")
-        await image_mounts.export_image(self._client, image.id, directory, self._clock.now())
+        await image_mounts.export_image(self._store, image.id, directory)
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
@@ -485,7 +507,7 @@ class CriRuntime(Runtime, ImageExporter):
         path = Path((await self._status(container_id)).log_path)
 
         async def ended() -> None:
-            with _ignore_not_found():
+            with ignore_not_found():
                 await self._exit_code(container_id)
 
         async for data in reader.read(path, reader.cri, options, ended):
@@ -514,7 +536,7 @@ class CriRuntime(Runtime, ImageExporter):
             return self._pids[container_id]
         request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
         inspected = pb.ContainerStatusResponse()
-        with _ignore_not_found():
+        with ignore_not_found():
             inspected = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)
         return int(convert.document(inspected.info, "info").get("pid") or 0)
 
@@ -582,7 +604,18 @@ class CriRuntime(Runtime, ImageExporter):
         if settings.crio is not None:
             await crio_store.import_pause(settings.crio)
         elif self._name == "containerd":
-            await setup.import_pause(self._client.socket, name)
+            image_id = await setup.import_pause(self._store, name)
+            await self._wait_for_name(name, image_id)
+            await LayerKeeper(self).settle(image_id, of_pause)
+
+    async def _recover_images(self) -> None:
+        """Undo what a power cut has done to pulls and to the sandboxes' image. containerd 2 only pins that image."""
+        await self._store.drop_interrupted_pulls()
+        listed = await self._client.call(
+            self._client.images.ListImages, pb.ListImagesRequest(), seconds=REQUEST_TIMEOUT
+        )
+        for image_id in {image.id for image in listed.images} - {image.id for image in await self.images()}:
+            await LayerKeeper(self).settle(image_id, of_pause)
 
     # Sandboxes and containers.
 
@@ -684,7 +717,7 @@ class CriRuntime(Runtime, ImageExporter):
     async def _image_status(self, reference: str, *, verbose: bool) -> pb.ImageStatusResponse:
         request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
         response = pb.ImageStatusResponse()
-        with _ignore_not_found():
+        with ignore_not_found():
             response = await self._client.call(self._client.images.ImageStatus, request, seconds=REQUEST_TIMEOUT)
         return response
 
@@ -731,12 +764,3 @@ def _with_reason(reason: str, *, gone: bool | None = None) -> Iterator[None]:
         raise ContainerRuntimeError(
             str(failure), reason=reason, gone=failure.gone if gone is None else gone
         ) from failure
-
-
-@contextlib.contextmanager
-def _ignore_not_found() -> Iterator[None]:
-    try:
-        yield
-    except ContainerRuntimeError as failure:
-        if not failure.gone:
-            raise

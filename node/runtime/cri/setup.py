@@ -14,10 +14,11 @@ from pathlib import Path
 from typing import Any
 
 from kybern import atomic_file
-from kybern.formats.image_archive import image_archive
+from kybern.formats.image_archive import image_archive, image_config
 from kybern.host.crio import CrioConfig
+from kybern.images.manifests import digest_of
 from node.runtime import pause
-from node.runtime.cri import ctr
+from node.runtime.cri.image_store import ImageStore
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.references import normalize
 from node.runtime.stats.cgroups import CGROUPS
@@ -29,6 +30,7 @@ PLUGIN = "kybern"
 CONFIGURATION = "01-kybern.conflist"
 # Legacy (0.2.0): its name for our CNI configuration, which hid those plugins.
 OLD_CONFIGURATION = "00-kybern.conflist"
+_PAUSE_CONFIG = {"Entrypoint": [pause.PAUSE_COMMAND]}
 _VERSION = "0.4.0"
 _CONFIGURATIONS = (".conf", ".conflist", ".json")
 # Podman and nerdctl keep the networks of their own containers in the same folder.
@@ -150,14 +152,17 @@ def _write(path: Path, text: str, mode: int) -> None:
 
 def pause_archive(reference: str) -> bytes:
     """Our pause image under a name, as runtimes import it."""
-    return image_archive([normalize(reference)], pause.image_tar(), {"Entrypoint": [pause.PAUSE_COMMAND]})
+    return image_archive([normalize(reference)], pause.image_tar(), _PAUSE_CONFIG)
 
 
-async def import_pause(socket: Path, reference: str) -> None:
-    """Give containerd our pause image, under the name by which its configuration asks for one.
+async def import_pause(store: ImageStore, reference: str) -> str:
+    """Give containerd our pause image, under the name by which its configuration asks for one. Returns its id.
 
     Raises:
-        ContainerRuntimeError: when its tool `ctr` is missing or fails.
+        ContainerRuntimeError: when containerd refuses.
     """
-    await ctr.import_image(socket, pause_archive(reference))
+    layer = pause.image_tar()
+    config = image_config(layer, _PAUSE_CONFIG)
+    await store.add(normalize(reference), config, layer)
     log.info("made the sandboxes' image %s", reference)
+    return digest_of(config)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from kybern.clock import Clock
 from node.runtime import pause
-from node.runtime.docker import calls, convert, groups, pull, timeouts
+from node.runtime.docker import calls, convert, groups, overlay2, pull, timeouts
 from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
 from node.runtime.docker.containers import Containers
@@ -23,20 +25,30 @@ from node.runtime.interface import (
     Image,
     ImageFiles,
 )
+from node.runtime.layers.model import Layer
 from node.runtime.references import normalize, parse
 from node.runtime.tar import unpack
+
+if TYPE_CHECKING:
+    from node.runtime.cri.client import CriClient
+
+log = logging.getLogger(__name__)
 
 # An engine reports that it stores images in containerd, but not containerd's root directory.
 _CONTAINERD_ROOT = Path("/var/lib/containerd")
 
 
 class Images:
-    """Caches only what never changes for an image's id."""
+    """Caches what never changes for an image's id, and the digests that pulls have given."""
 
-    def __init__(self, client: EngineClient, containers: Containers) -> None:
+    def __init__(self, client: EngineClient, containers: Containers, clock: Clock) -> None:
         self._client = client
         self._containers = containers
+        self._containerd: CriClient | None = None
         self._origins = Origins(client)
+        self._clock = clock
+        # By image id and tag.
+        self._tag_digests: dict[str, dict[str, str]] = {}
         self._users: dict[str, str] = {}
         # By image id and user.
         self._image_groups: dict[tuple[str, str], tuple[int, ...]] = {}
@@ -44,9 +56,12 @@ class Images:
     async def get(self, reference: str) -> Image | None:
         """An image by name or id; None if the engine lacks it."""
         # The engine answers nonsense with nonsense.
-        normalize(reference)
+        name = normalize(reference)
         inspected = await self._client.call(calls.inspect_image, reference)
-        return await self._origins.checked(convert.image(inspected)) if inspected is not None else None
+        if inspected is None:
+            return None
+        image = await self._origins.checked(convert.image(inspected))
+        return replace(image, tag_digest=self._tag_digests.get(image.id, {}).get(name, ""))
 
     async def all(self) -> Sequence[Image]:
         """All images except the pause image, which must not be garbage collected."""
@@ -66,17 +81,54 @@ class Images:
         """Pull an image; see `Runtime.pull_image`."""
         with with_reason("ErrImagePull", gone=False):
             present = bool(parse(reference).digest) and await self.get(reference) is not None
-            await pull.pull(self._client.http, await self._client.versioned(""), reference, auth, present=present)
+            api = await self._client.versioned("")
+            digest = await pull.pull(self._client.http, api, reference, auth, present=present)
         image = await self.get(reference)
         if image is None:
             raise ContainerRuntimeError(f"{reference} is missing after a successful pull", reason="ErrImagePull")
-        return image
+        self._tag_digests.setdefault(image.id, {})[normalize(reference)] = digest
+        return replace(image, tag_digest=digest)
+
+    async def layers(self, image_id: str) -> Sequence[Layer]:
+        """See `LayerStore`."""
+        # Without a version in the path, because only API 1.46 and later name containerd's socket.
+        info = await self._client.http.call("GET", "/info", seconds=timeouts.REQUEST)
+        if uses_containerd_store(info) and (containerd := info.get("Containerd")):
+            from node.runtime.cri.client import CriClient  # noqa: PLC0415 - loaded at the first use
+            from node.runtime.cri.image_store import ImageStore  # noqa: PLC0415
+
+            self._containerd = self._containerd or CriClient(f"unix://{containerd['Address']}")
+            store = ImageStore(self._containerd, self._clock, containerd["Namespaces"]["Containers"])
+            try:
+                return await store.layers(image_id, "")
+            except ContainerRuntimeError as failure:
+                # The engine answers, so pods can run even if its containerd is out of the agent's reach.
+                raise ContainerRuntimeError(str(failure)) from failure
+        if info.get("Driver") != "overlay2":
+            return []
+        try:
+            return await asyncio.to_thread(overlay2.layers, Path(info["DockerRootDir"]), image_id)
+        except (OSError, ValueError, KeyError) as error:
+            raise ContainerRuntimeError(f"the engine's records cannot be read: {error}") from error
+
+    async def restore_links(self) -> None:
+        """Repair what keeps the engine from mounting layers after a power cut."""
+        try:
+            await asyncio.to_thread(overlay2.restore_links, await self.directory())
+        except (OSError, KeyError) as error:
+            log.warning("the links between the engine's layers cannot be checked: %s", error)
+
+    async def close(self) -> None:
+        """Close the connection to the engine's containerd."""
+        if self._containerd is not None:
+            await self._containerd.close()
 
     async def remove(self, image_id: str) -> None:
         """Remove an image with all its names."""
         with with_reason("ImageInUse"):
             await self._client.call(calls.remove_image, image_id, seconds=timeouts.START)
         self._users.pop(image_id, None)
+        self._tag_digests.pop(image_id, None)
         self._origins.forget(image_id)
         self._image_groups = {key: ids for key, ids in self._image_groups.items() if key[0] != image_id}
 
@@ -85,6 +137,9 @@ class Images:
         images, (repository, _, tag) = await self._client.versioned("/images"), new.rpartition(":")
         await self._client.http.call("POST", f"{images}/{current}/tag", {"repo": repository, "tag": tag})
         await self._client.http.call("DELETE", f"{images}/{current}", {"noprune": 1}, seconds=timeouts.START)
+        for digests in self._tag_digests.values():
+            if current in digests:
+                digests[new] = digests.pop(current)
 
     async def export(self, reference: str, directory: Path) -> None:
         """See `ImageExporter`."""

@@ -19,8 +19,10 @@ _PROGRESS_TIMEOUT = 120.0
 _DENIED = re.compile(r"no basic auth|unauthorized|authentication required|denied|forbidden", re.IGNORECASE)
 
 
-async def pull(http: EngineHttp, api: str, reference: str, auth: Mapping[str, str] | None, *, present: bool) -> None:
-    """`api` is the prefix of the engine's paths; `present` says whether it has the image of a digest already.
+async def pull(http: EngineHttp, api: str, reference: str, auth: Mapping[str, str] | None, *, present: bool) -> str:
+    """Returns the digest that the registry has given, if the engine tells it.
+
+    `api` is the prefix of the engine's paths; `present` says whether it has the image of a digest already.
 
     Raises:
         ContainerRuntimeError: when the registry or the engine refuses, or the engine does not answer.
@@ -42,13 +44,13 @@ async def pull(http: EngineHttp, api: str, reference: str, auth: Mapping[str, st
     query = {"fromImage": parsed.repository, "tag": parsed.digest or parsed.tag}
     response = await http.open("POST", f"{api}/images/create", query, headers=headers, answer_seconds=_PROGRESS_TIMEOUT)
     try:
-        await _watch_pull(response, reference)
+        return await _watch_pull(response, reference)
     finally:
         response.close()
 
 
-async def _watch_pull(response: EngineResponse, reference: str) -> None:
-    lines = json_lines(response)
+async def _watch_pull(response: EngineResponse, reference: str) -> str:
+    lines, digest = json_lines(response), ""
     while True:
         try:
             async with asyncio.timeout(_PROGRESS_TIMEOUT):
@@ -57,6 +59,8 @@ async def _watch_pull(response: EngineResponse, reference: str) -> None:
             text = f"pulling {reference}: no progress for {_PROGRESS_TIMEOUT:g} s"
             raise ContainerRuntimeError(text, reason="ErrImagePull") from error
         if line is None:
-            return
+            return digest
+        if (status := str(line.get("status"))).startswith("Digest: "):
+            digest = status.removeprefix("Digest: ")
         if problem := (line.get("errorDetail") or {}).get("message") or line.get("error"):
             raise ContainerRuntimeError(f"pulling {reference}: {problem}", reason="ErrImagePull")

@@ -43,6 +43,8 @@ from node.runtime.interface import (
     Sandbox,
     SandboxConfig,
 )
+from node.runtime.layers.keeper import LayerKeeper, of_pause
+from node.runtime.layers.model import Layer
 from node.runtime.logs import reader
 from node.runtime.oom import OomKills
 from node.runtime.stats import cgroups, containers
@@ -60,7 +62,7 @@ class DockerRuntime(Runtime):
         self._clock = clock or SystemClock()
         self._client = EngineClient(config, threads)
         self._containers = Containers(self._client, self._clock)
-        self._images = Images(self._client, self._containers)
+        self._images = Images(self._client, self._containers, self._clock)
         self._processes = Processes(self._client, self._containers)
         self._preparing = asyncio.Lock()
         self._oom_score_detected = False
@@ -77,8 +79,11 @@ class DockerRuntime(Runtime):
         """Also starts one sandbox for trial, to learn whether scores below zero are allowed."""
         async with self._preparing:
             await self._client.version()
+            await self._images.restore_links()
             if await self._client.call(calls.inspect_image, pause.PAUSE_IMAGE) is None:
                 await self._client.call(calls.import_pause)
+            if (image := await self.image(pause.PAUSE_IMAGE)) is not None:
+                await LayerKeeper(self).settle(image.id, of_pause)
             if not self._oom_score_detected:
                 await self._detect_min_oom_score()
                 self._oom_score_detected = True
@@ -250,6 +255,10 @@ class DockerRuntime(Runtime):
         await self._images.rename(source, name)
         return image
 
+    async def image_layers(self, image_id: str) -> Sequence[Layer]:
+        """See `LayerStore`."""
+        return await self._images.layers(image_id)
+
     async def image_config(self, image_id: str) -> bytes:
         """See `ImageReader`."""
         return await self._images.config(image_id)
@@ -299,6 +308,7 @@ class DockerRuntime(Runtime):
     @override
     async def close(self) -> None:
         self._oom_kills.close()
+        await self._images.close()
         self._client.close()
 
     async def _detect_min_oom_score(self) -> None:

@@ -27,6 +27,14 @@ def backend(request: pytest.FixtureRequest) -> Iterator[Backend]:
         yield runtime_backend
 
 
+@pytest.fixture(autouse=True)
+def ctr_fails(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """containerd's debugging tool is no stable interface, so nothing may depend on it."""
+    folder = tmp_path_factory.mktemp("bin")
+    (folder / "ctr").symlink_to("/bin/false")
+    monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
+
+
 @pytest.fixture
 async def runtime(backend: Backend) -> AsyncIterator[Runtime]:
     container_runtime = runtime_on(backend)

@@ -99,7 +99,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._answer(
                 200, self.content.manifest, {"Content-Type": _MANIFEST, "Docker-Content-Digest": self.content.digest}
             )
-        elif kind == "manifests" and name == INDEX_TAG:
+        elif kind == "manifests" and name in (INDEX_TAG, _digest(self.content.index)):
             self._answer(200, self.content.index, {"Content-Type": _INDEX})
         elif kind == "blobs" and name in self.content.blobs:
             self._answer(200, self.content.blobs[name])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -18,18 +17,9 @@ from tests.lab.containerd import Containerd
 pytestmark = pytest.mark.parametrize("backend", ["containerd"], indirect=True)
 
 
-@pytest.fixture(autouse=True)
-def ctr_cannot_mount(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in containerd 2.2.1."""
-    ctr = tmp_path_factory.mktemp("bin") / "ctr"
-    ctr.write_text(f'#!/bin/sh\ncase "$*" in *"images mount"*) exit 1 ;; esac\nexec {shutil.which("ctr")} "$@"\n')
-    ctr.chmod(0o755)
-    monkeypatch.setenv("PATH", str(ctr.parent), prepend=os.pathsep)
-
-
 def leftovers(backend: Containerd, folder: Path) -> list[object]:
     lines = (backend.ctr("snapshots", "list") + backend.ctr("leases", "list")).splitlines()
-    return [*(line for line in lines if "kybern-view" in line), *mount_points(folder)]
+    return [*(line for line in lines if "kybern-" in line), *mount_points(folder)]
 
 
 @pytest.mark.parametrize(("count", "options"), [(1, ()), (3, ()), (120, ()), (2, ("--no-unpack",))])
@@ -66,7 +56,7 @@ async def test_a_dead_agents_mount_is_replaced(backend: Containerd, runtime: Cri
 
 
 async def test_a_missing_image_is_not_taken_for_empty(backend: Containerd, runtime: CriRuntime, tmp_path: Path) -> None:
-    with pytest.raises(ContainerRuntimeError, match="layers of the image"):
+    with pytest.raises(ContainerRuntimeError, match="not found"):
         async with runtime.image_files(f"sha256:{'0' * 64}", tmp_path):
             pass
     assert leftovers(backend, tmp_path) == []

@@ -6,11 +6,12 @@ import socket
 
 import pytest
 
+from node.agent.status.images import own_digest
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.pause import PAUSE_IMAGE
 from tests.lab.runtime.backends import Backend
 from tests.lab.runtime.pods import Pods
-from tests.lab.runtime.registry import AUTH, REPOSITORY, TAG, registry
+from tests.lab.runtime.registry import AUTH, INDEX_TAG, REPOSITORY, TAG, registry
 
 pytestmark = pytest.mark.lab
 
@@ -50,7 +51,7 @@ async def test_the_list_shows_users_and_spares_the_sandboxes_image(backend: Back
 
 
 async def test_an_image_in_use_stays_and_goes_with_all_its_names_later(backend: Backend, pods: Pods) -> None:
-    backend.load_busybox("doomed:1")
+    backend.load_busybox("doomed:1", "ENV DOOMED=1")
     backend.tag("doomed:1", "doomed:2")
     image = await pods.runtime.image("doomed:1")
     assert image is not None
@@ -87,6 +88,19 @@ async def test_pulling_with_and_without_the_password(pods: Pods) -> None:
             await pods.runtime.pull_image(f"{name}:v2", AUTH)
         assert unknown.value.reason == "ErrImagePull"
         await pods.runtime.remove_image(image.id)
+
+
+async def test_an_image_with_two_digests_is_pinned_to_that_of_its_tag(pods: Pods) -> None:
+    with registry() as (address, digest):
+        plain, listed = (f"{address}/{REPOSITORY}:{tag}" for tag in (TAG, INDEX_TAG))
+        await pods.runtime.pull_image(plain, AUTH)
+        pulled = await pods.runtime.pull_image(listed, AUTH)
+    found = await pods.runtime.image(plain)
+    assert found is not None
+    for image in (pulled, found):
+        await pods.runtime.remove_image(image.id)
+    assert own_digest(plain, found) == digest
+    assert own_digest(listed, pulled) not in ("", digest)
 
 
 async def test_pulling_from_an_unreachable_registry(pods: Pods) -> None:

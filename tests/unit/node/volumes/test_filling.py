@@ -15,7 +15,7 @@ from node.volumes import filling
 @pytest.fixture(autouse=True)
 def _without_flushes(monkeypatch: pytest.MonkeyPatch) -> None:
     """They would wait for all that other tests have written."""
-    monkeypatch.setattr(filling, "_sync_file_system", lambda _: None)
+    monkeypatch.setattr(filling, "sync_file_system", lambda _: None)
     monkeypatch.setattr(os, "fsync", lambda _: None)
 
 

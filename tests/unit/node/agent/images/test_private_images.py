@@ -155,6 +155,22 @@ def test_a_container_restarts_without_its_secret_and_its_registry(tmp_path: Path
     scenario(tmp_path, steps)
 
 
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_with_always_a_restart_needs_no_registry_but_obeys_its_refusal(tmp_path: Path, is_refused: bool) -> None:
+    async def steps(node: Bench) -> None:
+        registry = Registry(node)
+        registry.public = True
+        node.start()
+        assert await registry.runs("owner", policy="Always")
+        registry.public, registry.up = False, is_refused
+        node.runtime.finish((await node.containers("owner"))[0].id, 1)
+        await asyncio.sleep(60)
+        assert node.entry("owner")["ready"] is not is_refused
+        assert not await registry.runs("new", policy="Always")
+
+    scenario(tmp_path, steps)
+
+
 def test_pulls_do_not_take_a_preloaded_image_from_other_pods(tmp_path: Path) -> None:
     async def steps(node: Bench) -> None:
         registry = Registry(node)

@@ -198,7 +198,12 @@ class CriRuntime(Runtime, ImageExporter):
                     await self._kill_for_crio(container)
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
         with self._events.stopping(sandbox_id), ignore_not_found():
-            await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
+            try:
+                await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
+            except ContainerRuntimeError:
+                if not await asyncio.to_thread(setup.remove_emptied_results, sandbox_id):
+                    raise
+                await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
 
     @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
@@ -610,7 +615,10 @@ class CriRuntime(Runtime, ImageExporter):
 
     async def _recover_images(self) -> None:
         """Undo what a power cut has done to pulls and to the sandboxes' image. containerd 2 only pins that image."""
-        await self._store.drop_interrupted_pulls()
+        try:
+            await self._store.drop_interrupted_pulls()
+        except (ContainerRuntimeError, OSError) as failure:
+            log.warning("what interrupted pulls have left cannot be removed: %s", failure)
         listed = await self._client.call(
             self._client.images.ListImages, pb.ListImagesRequest(), seconds=REQUEST_TIMEOUT
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,8 @@ CONFIGURATION = "01-kybern.conflist"
 # Legacy (0.2.0): its name for our CNI configuration, which hid those plugins.
 OLD_CONFIGURATION = "00-kybern.conflist"
 _PAUSE_CONFIG = {"Entrypoint": [pause.PAUSE_COMMAND]}
+# Where runtimes note what CNI plugins have answered. They have no setting for it.
+_CNI_RESULTS = Path("/var/lib/cni/results")
 _VERSION = "0.4.0"
 _CONFIGURATIONS = (".conf", ".conflist", ".json")
 # Podman and nerdctl keep the networks of their own containers in the same folder.
@@ -148,6 +151,20 @@ def _write(path: Path, text: str, mode: int) -> None:
         return
     # Whole or not at all: the runtime looks at the folder while we write.
     atomic_file.write(path, text.encode(), mode=mode)
+
+
+def remove_emptied_results(sandbox_id: str) -> bool:
+    """Remove a sandbox's CNI results that a power cut has emptied, and return whether it had any.
+
+    containerd 1.6 cannot stop a sandbox with such a file, so its pod would never end.
+    """
+    has_removed = False
+    with suppress(OSError):
+        for path in _CNI_RESULTS.glob(f"*-{sandbox_id}-*"):
+            if not path.read_bytes().strip(b"\0"):
+                path.unlink()
+                has_removed = True
+    return has_removed
 
 
 def pause_archive(reference: str) -> bytes:

@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO
+from typing import IO, TypeVar
 from weakref import WeakValueDictionary
 
 from kybern.linux import sync_file_system
@@ -27,6 +27,8 @@ from node.runtime.interface import ContainerRuntimeError, Image
 from node.runtime.layers.model import Archive, Layer, LayerStore, make_folder
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 MARK = "kybern-synced"
 # The copy of an archive must not fill the disk under the node's pods.
@@ -50,6 +52,7 @@ class LayerKeeper:
 
     def __init__(self, store: LayerStore) -> None:
         self._store = store
+        self._turn = asyncio.Lock()
         self._locks: WeakValueDictionary[Path, asyncio.Lock] = WeakValueDictionary()
         # By image id. An image that is removed and comes back has other folders.
         self._known: dict[str, Sequence[Layer]] = {}
@@ -83,7 +86,7 @@ class LayerKeeper:
             for layer in await asyncio.to_thread(_unmarked, layers):
                 async with self._locks.setdefault(layer.folder, asyncio.Lock()):
                     if await asyncio.to_thread(_unmarked, [layer]):
-                        is_complete = await _mend(layer, origins, outcome)
+                        is_complete = await self._mend(layer, origins, outcome)
                         await asyncio.to_thread(_sync, layer.folder, [layer] if is_complete else [])
         except OSError as error:
             log.warning("the image %s cannot be checked and synced: %s", image_id, error)
@@ -104,6 +107,44 @@ class LayerKeeper:
             return []
         return layers
 
+    async def _mend(self, layer: Layer, origins: Origins, outcome: Outcome) -> bool:
+        """Whether a layer is complete now."""
+        if layer.is_intact is not None and await self._in_turn(layer.is_intact):
+            return True
+        if layer.archive is not None and await self._restore(layer, layer.archive, outcome):
+            return True
+        async with aclosing(origins(layer.diff_id)) as archives:
+            async for archive in archives:
+                if await self._restore(layer, archive, outcome):
+                    return True
+        outcome.is_damaged |= layer.is_intact is not None
+        return False
+
+    async def _restore(self, layer: Layer, archive: Archive, outcome: Outcome) -> bool:
+        from node.runtime.layers import restoring  # noqa: PLC0415 - loaded at the first use
+
+        try:
+            await asyncio.to_thread(make_folder, layer.folder)
+            with await asyncio.to_thread(lambda: tempfile.TemporaryFile(dir=layer.folder.parent)) as copy:
+                async with aclosing(archive()) as chunks:
+                    async for chunk in chunks:
+                        await asyncio.to_thread(_append, copy, chunk, layer.folder)
+                restored = await self._in_turn(lambda: restoring.restore(layer.folder, copy, layer.diff_id))
+        except (ContainerRuntimeError, OSError) as failure:
+            if isinstance(failure, ContainerRuntimeError) and failure.unavailable:
+                raise
+            log.warning("the layer in %s cannot be compared with its archive: %s", layer.folder, failure)
+            return False
+        if restored:
+            log.warning("restored %d damaged files of the layer in %s", restored, layer.folder)
+        outcome.restored += restored
+        return True
+
+    async def _in_turn(self, check: Callable[[], T]) -> T:
+        """One check at a time. After a reboot, they would otherwise take all of the agent's threads."""
+        async with self._turn:
+            return await asyncio.to_thread(check)
+
 
 async def of_pause(_: str) -> AsyncGenerator[Archive, None]:
     """The `Origins` of the sandboxes' image, which the agent has made."""
@@ -112,41 +153,6 @@ async def of_pause(_: str) -> AsyncGenerator[Archive, None]:
         yield pause.image_tar()
 
     yield archive
-
-
-async def _mend(layer: Layer, origins: Origins, outcome: Outcome) -> bool:
-    """Whether a layer is complete now."""
-    if layer.is_intact is not None and await asyncio.to_thread(layer.is_intact):
-        return True
-    if layer.archive is not None and await _restore(layer, layer.archive, outcome):
-        return True
-    async with aclosing(origins(layer.diff_id)) as archives:
-        async for archive in archives:
-            if await _restore(layer, archive, outcome):
-                return True
-    outcome.is_damaged |= layer.is_intact is not None
-    return False
-
-
-async def _restore(layer: Layer, archive: Archive, outcome: Outcome) -> bool:
-    from node.runtime.layers import restoring  # noqa: PLC0415 - loaded at the first use
-
-    try:
-        await asyncio.to_thread(make_folder, layer.folder)
-        with await asyncio.to_thread(lambda: tempfile.TemporaryFile(dir=layer.folder.parent)) as copy:
-            async with aclosing(archive()) as chunks:
-                async for chunk in chunks:
-                    await asyncio.to_thread(_append, copy, chunk, layer.folder)
-            restored = await asyncio.to_thread(restoring.restore, layer.folder, copy, layer.diff_id)
-    except (ContainerRuntimeError, OSError) as failure:
-        if isinstance(failure, ContainerRuntimeError) and failure.unavailable:
-            raise
-        log.warning("the layer in %s cannot be compared with its archive: %s", layer.folder, failure)
-        return False
-    if restored:
-        log.warning("restored %d damaged files of the layer in %s", restored, layer.folder)
-    outcome.restored += restored
-    return True
 
 
 def _append(file: IO[bytes], chunk: bytes, folder: Path) -> None:

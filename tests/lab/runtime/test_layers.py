@@ -96,7 +96,8 @@ def damage(layers, how):
             if not path.is_symlink() and path.is_file():
                 path.write_bytes(bytes(path.stat().st_size if how == "zeros" else 0))
         if how == "lost":
-            shutil.rmtree(layer.folder)
+            # Docker's records force a layer's entry onto the disk, but containerd's do not.
+            shutil.rmtree(layer.folder.parent if layer.archive else layer.folder)
 
 
 @pytest.mark.parametrize("how", ["empty", "zeros", "lost"])

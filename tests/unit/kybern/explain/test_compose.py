@@ -34,6 +34,14 @@ def test_a_change_goes_into_the_compose_file(step, project, command):
     assert (finding.next.command, "mem_limit" in finding.next.text) == (command, command == APPLY)
 
 
+@pytest.mark.parametrize(("secret", "is_ours"), [(None, True), ("kybern-registry-logins", True), ("own", False)])
+def test_a_refused_login_is_sent_again_unless_it_was_set_up_by_hand(secret, is_ours):
+    subject = msgspec.convert({"metadata": {"namespace": "shop", "labels": {LABEL_COMPOSE_PROJECT: "shop"}}}, Object)
+    refused = Finding(reasons.REGISTRY_LOGIN_REFUSED, "", read_log(APP, "", "app-1"), secret and Ref("Secret", secret))
+    (finding,) = in_terms_of_the_file(subject, broken(APP, "", refused)).findings
+    assert (finding.next.command == f"{APPLY} --with-registry-auth") is is_ours
+
+
 def with_service_pod(status, **metadata):
     cluster = with_pod(READY)
     mounts = [{"name": "files-app-conf-1", "mountPath": "/data/app.conf"}]

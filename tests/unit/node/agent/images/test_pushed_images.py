@@ -16,6 +16,7 @@ from node.agent.images.pull_records import PullIntent, PullRecords
 from node.agent.state.failures import ActionError
 from node.images import names, relay
 from node.runtime.fake.runtime import FakeRuntime
+from node.runtime.layers.model import Layer
 from node.runtime.references import parse
 from node.volumes.interface import run_inline
 
@@ -33,8 +34,8 @@ class Pushed:
 class Node:
     """An image manager, and the masters that it asks."""
 
-    def __init__(self, folder):
-        self.runtime = FakeRuntime(SystemClock(), pull_seconds=0)
+    def __init__(self, folder, kind=FakeRuntime):
+        self.runtime = kind(SystemClock(), pull_seconds=0)
         self.pull = self.runtime.pull_image
         self.records = PullRecords(folder / "pulls.json", run_inline)
         self.pushed: Pushed | None = None
@@ -114,3 +115,16 @@ async def test_a_private_image_is_not_open_under_the_nodes_own_names_after_a_cra
     for reference in (name, image.id, PRIVATE):
         with pytest.raises(ActionError):
             await node.image_id(reference, "Never")
+
+
+async def test_a_damaged_image_without_an_origin_stays_and_serves_only_restarts(tmp_path, monkeypatch):
+    class Damaged(FakeRuntime):
+        async def image_layers(self, image_id):
+            return [Layer("sha256:0", tmp_path, is_intact=lambda: False)]
+
+    monkeypatch.setattr("node.runtime.layers.keeper.sync_file_system", lambda _: None)
+    node = Node(tmp_path, Damaged)
+    image = node.runtime.add_image("app:1")
+    with pytest.raises(ActionError, match="damaged"):
+        await node.image_id(image.id)
+    assert await node.image_id(image.id, in_use=[image.id]) == image.id

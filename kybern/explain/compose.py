@@ -15,7 +15,7 @@ from kybern.api.wellknown import COMPOSE_COPY_PREFIX, COMPOSE_PULL_SECRET, LABEL
 from kybern.explain.cluster_state import AnyObject
 from kybern.explain.model import Diagnosis, State
 from kybern.explain.owners import workload_changed_by
-from kybern.findings import Finding, Next
+from kybern.findings import REGISTRY, Finding, Next
 from kybern.formatting import argument, command_line
 from kybern.struct import replace
 
@@ -80,7 +80,11 @@ def in_terms_of_the_file(subject: Object, verdict: Diagnosis) -> Diagnosis:
 
 def _reworded(finding: Finding, project: str, namespace: str) -> Finding:
     # A finding about a registry, or about another Secret, is about a login that somebody has set up by hand.
-    is_ours = finding.object is None or finding.object.name == COMPOSE_PULL_SECRET
+    is_ours = (
+        finding.object is None
+        or finding.object.kind not in ("Secret", REGISTRY)
+        or finding.object.name == COMPOSE_PULL_SECRET
+    )
     if finding.reason in (reasons.IMAGE_DENIED, reasons.REGISTRY_LOGIN_REFUSED) and is_ours:
         text = "If `image` is right, log in to its registry with Docker, and send that login"
         return replace(finding, next=Next(text, f"{apply_command(project, namespace)} --with-registry-auth"))

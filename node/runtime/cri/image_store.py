@@ -153,11 +153,12 @@ class ImageStore:
         await self._call(self._client.content.Update, request)
 
     async def _is_unpacked(self, chain_id: str) -> bool:
+        exists = False
         with ignore_not_found():
             request = snapshots_pb.StatSnapshotRequest(snapshotter=_SNAPSHOTTER, key=chain_id)
             await self._call(self._client.snapshots.Stat, request)
-            return True
-        return False
+            exists = True
+        return exists
 
     async def _unpack(self, image: contents.Contents, lease: str) -> None:
         chain = chain_ids(image.diff_ids)

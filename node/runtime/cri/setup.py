@@ -31,10 +31,10 @@ PLUGIN = "kybern"
 CONFIGURATION = "01-kybern.conflist"
 # Legacy (0.2.0): its name for our CNI configuration, which hid those plugins.
 OLD_CONFIGURATION = "00-kybern.conflist"
+_VERSION = "0.4.0"
 _PAUSE_CONFIG = {"Entrypoint": [pause.PAUSE_COMMAND]}
 # Where runtimes note what CNI plugins have answered. They have no setting for it.
 _CNI_RESULTS = Path("/var/lib/cni/results")
-_VERSION = "0.4.0"
 _CONFIGURATIONS = (".conf", ".conflist", ".json")
 # Podman and nerdctl keep the networks of their own containers in the same folder.
 _OF_OTHER_TOOLS = (b'"cni-podman', b'"nerdctlID"')

@@ -93,7 +93,8 @@ class LayerKeeper:
         return outcome
 
     async def _layers(self, image_id: str) -> Sequence[Layer]:
-        if (known := self._known.get(image_id)) and await asyncio.to_thread(known[-1].folder.exists):
+        known = self._known.get(image_id, ())
+        if len(known) > 0 and await asyncio.to_thread(known[-1].folder.exists):
             return known
         if len(self._known) >= _MAX_REMEMBERED:
             self._known.clear()

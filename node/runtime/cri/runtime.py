@@ -1,7 +1,7 @@
 """Containers run by any runtime that speaks version 1 of the CRI on a Unix socket: containerd from 1.6 on, CRI-O.
 
 The runtime's labels and metadata are the only memory; the cache here holds what cannot change any more and is rebuilt
-after a restart. Logs are files that the runtime writes and this module rotates.
+after a restart. Logs are files that the runtime writes and `LogRotator` rotates.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -24,10 +24,12 @@ from kybern.pb.cri import runtime_pb2 as pb
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
-from node.runtime.cri import containerd_api, convert, crio_store, ctr, image_mounts, log_rotation, setup, streams
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, unavailable_error
+from node.runtime.cri import containerd_api, convert, crio_store, image_mounts, log_rotation, setup, streams
+from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found, unavailable_error
 from node.runtime.cri.events import EventSource
 from node.runtime.cri.exec_pipes import ExecPipes
+from node.runtime.cri.image_store import ImageStore
+from node.runtime.cri.log_rotator import LogRotator
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
@@ -52,6 +54,8 @@ from node.runtime.interface import (
     Sandbox,
     SandboxConfig,
 )
+from node.runtime.layers.keeper import LayerKeeper, of_pause
+from node.runtime.layers.model import Layer
 from node.runtime.logs import reader
 from node.runtime.logs.paths import pod_logs
 from node.runtime.oom import OomKills
@@ -68,8 +72,6 @@ _RENAME_INTERVAL = 0.05
 _START_TIMEOUT = 120.0
 # A runtime whose network plugin has just been written looks at the folder within moments.
 _NETWORK_TIMEOUT = 20.0
-# Between two looks at the sizes of logs.
-_LOG_ROTATION_INTERVAL = 30.0
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
 _KILLED = 137
@@ -88,6 +90,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._config = config
         self._clock = clock or SystemClock()
         self._client = CriClient(config.endpoint)
+        self._store = ImageStore(self._client, self._clock)
         self._settings: setup.CriSettings | None = None
         self._name = ""
         self._preparing = asyncio.Lock()
@@ -102,6 +105,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._pids: dict[str, int] = {}
         self._events = EventSource(self._client, self._states)
         self._exec_pipes = ExecPipes(self._client)
+        self._log_rotator = LogRotator(self._client, self.containers, self._clock)
         self._rotating: asyncio.Task[None] | None = None
 
     @override
@@ -133,9 +137,11 @@ class CriRuntime(Runtime, ImageExporter):
             if cni_config := await asyncio.to_thread(setup.prepare_network, self._settings):
                 log.info("pods get their network by %s", cni_config)
             await self._wait_for_network()
+            if self._name == "containerd":
+                await self._recover_images()
             await self._ensure_pause()
             if self._rotating is None:
-                self._rotating = spawn_supervised(self._rotate, name="log-rotation")
+                self._rotating = spawn_supervised(self._log_rotator.run, name="log-rotation")
 
     @override
     async def sandboxes(self, uid: str = "") -> Sequence[Sandbox]:
@@ -191,12 +197,17 @@ class CriRuntime(Runtime, ImageExporter):
                 if container.pod_sandbox_id == sandbox_id:
                     await self._kill_for_crio(container)
         request = pb.StopPodSandboxRequest(pod_sandbox_id=sandbox_id)
-        with self._events.stopping(sandbox_id), _ignore_not_found():
-            await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
+        with self._events.stopping(sandbox_id), ignore_not_found():
+            try:
+                await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
+            except ContainerRuntimeError:
+                if not await asyncio.to_thread(setup.remove_emptied_results, sandbox_id):
+                    raise
+                await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
 
     @override
     async def remove_sandbox(self, sandbox_id: str) -> None:
-        with _ignore_not_found():
+        with ignore_not_found():
             status_request = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
             inspected = (
                 await self._client.call(self._client.runtime.PodSandboxStatus, status_request, seconds=REQUEST_TIMEOUT)
@@ -259,6 +270,7 @@ class CriRuntime(Runtime, ImageExporter):
                 await self._client.call(self._client.runtime.StartContainer, request, seconds=_START_TIMEOUT)
             except ContainerRuntimeError as failure:
                 raise convert.explained(failure) from failure
+        self._log_rotator.container_started()
         await self._adjust_cgroups(container_id)
 
     async def _adjust_cgroups(self, container_id: str) -> None:
@@ -269,7 +281,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def stop_container(self, container_id: str, grace_seconds: float) -> None:
-        with self._events.stopping(container_id), _ignore_not_found():
+        with self._events.stopping(container_id), ignore_not_found():
             if grace_seconds > 0 and await self._stop_with_custom_signal(container_id, grace_seconds):
                 grace_seconds = 0
             seconds = cri_config.whole_seconds(grace_seconds)
@@ -291,7 +303,7 @@ class CriRuntime(Runtime, ImageExporter):
 
     @override
     async def remove_container(self, container_id: str) -> None:
-        with _ignore_not_found():
+        with ignore_not_found():
             status = await self._last_status(container_id)
             await self._kill_for_crio(status)
             path = Path(status.log_path)
@@ -324,12 +336,19 @@ class CriRuntime(Runtime, ImageExporter):
         with _with_reason("ResizeContainerError"):
             await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=REQUEST_TIMEOUT)
         # systemd resets it whenever it writes a group's limits.
+        self._log_rotator.container_started()
         await self._adjust_cgroups(container_id)
 
     @override
     async def image(self, reference: str) -> Image | None:
         response = await self._image_status(normalize(reference), verbose=True)
-        return convert.image(response.image, response.info) if response.HasField("image") else None
+        if not response.HasField("image"):
+            return None
+        image = convert.image(response.image, response.info)
+        if self._name == "containerd" and normalize(reference) in image.tags:
+            with ignore_not_found():
+                return replace(image, tag_digest=(await self._store.target(normalize(reference))).digest)
+        return image
 
     @override
     async def image_directory(self) -> Path:
@@ -381,7 +400,7 @@ class CriRuntime(Runtime, ImageExporter):
             text = f"the container {user.name} of {user.pod.namespace}/{user.pod.name} uses {image_id}"
             raise ContainerRuntimeError(text, reason="ImageInUse")
         request = pb.RemoveImageRequest(image=pb.ImageSpec(image=image_id))
-        with _ignore_not_found():
+        with ignore_not_found():
             await self._client.call(self._client.images.RemoveImage, request, seconds=_START_TIMEOUT)
 
     async def receive_image(self, source: str, name: str) -> Image:
@@ -393,13 +412,23 @@ class CriRuntime(Runtime, ImageExporter):
             raise ContainerRuntimeError(f"this needs Docker, containerd or CRI-O; this node runs {self._name}")
         image = await self.pull_image(source)
         digests = [digest for digest in image.digests if digest.startswith(f"{source.rpartition(':')[0]}@")]
-        await ctr.rename_image(self._client.socket, source, name, digests)
-        # The CRI plugin learns of the new name a moment later.
+        await self._store.rename(source, name, digests)
+        await self._wait_for_name(name, image.id)
+        return image
+
+    async def _wait_for_name(self, name: str, image_id: str) -> None:
+        """The CRI plugin learns of a new name a moment after containerd."""
         for _ in range(int(REQUEST_TIMEOUT / _RENAME_INTERVAL)):
-            if (renamed := await self.image(name)) is not None and renamed.id == image.id:
-                return image
+            if (named := await self._image(name)) is not None and named.id == image_id:
+                return
             await asyncio.sleep(_RENAME_INTERVAL)
         raise ContainerRuntimeError(f"containerd does not show the new name {name}", reason="ErrImagePull")
+
+    async def image_layers(self, image_id: str) -> Sequence[Layer]:
+        """See `LayerStore`."""
+        if self._name != "containerd":
+            return []
+        return await self._store.layers((await self._store.target(image_id)).digest, image_id)
 
     async def image_config(self, image_id: str) -> bytes:
         """See `ImageReader`."""
@@ -408,7 +437,7 @@ class CriRuntime(Runtime, ImageExporter):
     @contextlib.asynccontextmanager
     async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:
         """See `ImageReader`."""
-        async with image_mounts.mounted_image(self._client, image_id, scratch / "view", self._clock.now()):
+        async with image_mounts.mounted_image(self._store, image_id, scratch / "view"):
             yield MountedImage(scratch / "view")
 
     @override
@@ -418,7 +447,7 @@ class CriRuntime(Runtime, ImageExporter):
         image = await self.image(reference)
         if image is None:
             raise ContainerRuntimeError(f"the image {reference} is not on this node", reason="ErrImagePull")
-        await image_mounts.export_image(self._client, image.id, directory, self._clock.now())
+        await image_mounts.export_image(self._store, image.id, directory)
 
     @override
     async def exec_sync(self, container_id: str, command: Sequence[str], timeout: float) -> ExecResult:
@@ -483,7 +512,7 @@ class CriRuntime(Runtime, ImageExporter):
         path = Path((await self._status(container_id)).log_path)
 
         async def ended() -> None:
-            with _ignore_not_found():
+            with ignore_not_found():
                 await self._exit_code(container_id)
 
         async for data in reader.read(path, reader.cri, options, ended):
@@ -512,7 +541,7 @@ class CriRuntime(Runtime, ImageExporter):
             return self._pids[container_id]
         request = pb.ContainerStatusRequest(container_id=container_id, verbose=True)
         inspected = pb.ContainerStatusResponse()
-        with _ignore_not_found():
+        with ignore_not_found():
             inspected = await self._client.call(self._client.runtime.ContainerStatus, request, seconds=REQUEST_TIMEOUT)
         return int(convert.document(inspected.info, "info").get("pid") or 0)
 
@@ -580,7 +609,21 @@ class CriRuntime(Runtime, ImageExporter):
         if settings.crio is not None:
             await crio_store.import_pause(settings.crio)
         elif self._name == "containerd":
-            await setup.import_pause(self._client.socket, name)
+            image_id = await setup.import_pause(self._store, name)
+            await self._wait_for_name(name, image_id)
+            await LayerKeeper(self).settle(image_id, of_pause)
+
+    async def _recover_images(self) -> None:
+        """Undo what a power cut has done to pulls and to the sandboxes' image. containerd 2 only pins that image."""
+        try:
+            await self._store.drop_interrupted_pulls()
+        except (ContainerRuntimeError, OSError) as failure:
+            log.warning("what interrupted pulls have left cannot be removed: %s", failure)
+        listed = await self._client.call(
+            self._client.images.ListImages, pb.ListImagesRequest(), seconds=REQUEST_TIMEOUT
+        )
+        for image_id in {image.id for image in listed.images} - {image.id for image in await self.images()}:
+            await LayerKeeper(self).settle(image_id, of_pause)
 
     # Sandboxes and containers.
 
@@ -682,7 +725,7 @@ class CriRuntime(Runtime, ImageExporter):
     async def _image_status(self, reference: str, *, verbose: bool) -> pb.ImageStatusResponse:
         request = pb.ImageStatusRequest(image=pb.ImageSpec(image=reference), verbose=verbose)
         response = pb.ImageStatusResponse()
-        with _ignore_not_found():
+        with ignore_not_found():
             response = await self._client.call(self._client.images.ImageStatus, request, seconds=REQUEST_TIMEOUT)
         return response
 
@@ -711,23 +754,6 @@ class CriRuntime(Runtime, ImageExporter):
         events = (*map(convert.sandbox_event, sandboxes), *map(convert.container_event, containers))
         return {event.id: event for event in events}
 
-    async def _rotate(self) -> None:
-        """Rotate the logs; the runtime never does."""
-        while True:
-            await asyncio.sleep(_LOG_ROTATION_INTERVAL)
-            try:
-                for container in await asyncio.to_thread(_rotated, await self.containers(), self._clock.now()):
-                    request = pb.ReopenContainerLogRequest(container_id=container.id)
-                    await self._client.call(self._client.runtime.ReopenContainerLog, request, seconds=REQUEST_TIMEOUT)
-            except (ContainerRuntimeError, OSError) as error:
-                log.info("logs could not be rotated: %s", error)
-
-
-def _rotated(containers: Sequence[Container], now: datetime) -> list[Container]:
-    """Rotate the logs that have grown; returns the containers that need a new file, also after a failed attempt."""
-    running = (c for c in containers if c.state is ContainerState.RUNNING)
-    return [c for c in running if c.log_path and (log_rotation.rotate(c.log_path, now) or not c.log_path.exists())]
-
 
 def _pod_traffic(sandboxes: Sequence[Sandbox]) -> dict[PodIdentity, network.Counters]:
     """What went over each pod's interface. A pod may have had a sandbox before, whose network is gone."""
@@ -746,12 +772,3 @@ def _with_reason(reason: str, *, gone: bool | None = None) -> Iterator[None]:
         raise ContainerRuntimeError(
             str(failure), reason=reason, gone=failure.gone if gone is None else gone
         ) from failure
-
-
-@contextlib.contextmanager
-def _ignore_not_found() -> Iterator[None]:
-    try:
-        yield
-    except ContainerRuntimeError as failure:
-        if not failure.gone:
-            raise

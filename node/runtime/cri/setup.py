@@ -9,15 +9,17 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from kybern import atomic_file
-from kybern.formats.image_archive import image_archive
+from kybern.formats.image_archive import image_archive, image_config
 from kybern.host.crio import CrioConfig
+from kybern.images.manifests import digest_of
 from node.runtime import pause
-from node.runtime.cri import ctr
+from node.runtime.cri.image_store import ImageStore
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.references import normalize
 from node.runtime.stats.cgroups import CGROUPS
@@ -30,6 +32,9 @@ CONFIGURATION = "01-kybern.conflist"
 # Legacy (0.2.0): its name for our CNI configuration, which hid those plugins.
 OLD_CONFIGURATION = "00-kybern.conflist"
 _VERSION = "0.4.0"
+_PAUSE_CONFIG = {"Entrypoint": [pause.PAUSE_COMMAND]}
+# Where runtimes note what CNI plugins have answered. They have no setting for it.
+_CNI_RESULTS = Path("/var/lib/cni/results")
 _CONFIGURATIONS = (".conf", ".conflist", ".json")
 # Podman and nerdctl keep the networks of their own containers in the same folder.
 _OF_OTHER_TOOLS = (b'"cni-podman', b'"nerdctlID"')
@@ -148,16 +153,33 @@ def _write(path: Path, text: str, mode: int) -> None:
     atomic_file.write(path, text.encode(), mode=mode)
 
 
+def remove_emptied_results(sandbox_id: str) -> bool:
+    """Remove a sandbox's CNI results that a power cut has emptied, and return whether it had any.
+
+    containerd 1.6 cannot stop a sandbox with such a file, so its pod would never end.
+    """
+    has_removed = False
+    with suppress(OSError):
+        for path in _CNI_RESULTS.glob(f"*-{sandbox_id}-*"):
+            if not path.read_bytes().strip(b"\0"):
+                path.unlink()
+                has_removed = True
+    return has_removed
+
+
 def pause_archive(reference: str) -> bytes:
     """Our pause image under a name, as runtimes import it."""
-    return image_archive([normalize(reference)], pause.image_tar(), {"Entrypoint": [pause.PAUSE_COMMAND]})
+    return image_archive([normalize(reference)], pause.image_tar(), _PAUSE_CONFIG)
 
 
-async def import_pause(socket: Path, reference: str) -> None:
-    """Give containerd our pause image, under the name by which its configuration asks for one.
+async def import_pause(store: ImageStore, reference: str) -> str:
+    """Give containerd our pause image, under the name by which its configuration asks for one. Returns its id.
 
     Raises:
-        ContainerRuntimeError: when its tool `ctr` is missing or fails.
+        ContainerRuntimeError: when containerd refuses.
     """
-    await ctr.import_image(socket, pause_archive(reference))
+    layer = pause.image_tar()
+    config = image_config(layer, _PAUSE_CONFIG)
+    await store.add(normalize(reference), config, layer)
     log.info("made the sandboxes' image %s", reference)
+    return digest_of(config)

@@ -48,6 +48,7 @@ PROGRAMS = {
 # The environment variables that name outside inputs, and what each names.
 INPUTS = {
     "COMPOSE_PROJECTS": "a folder of Compose files",
+    "CONTAINERD_VERSIONS": "a folder with a folder of programs for each version of containerd",
     "FABRIC8_JARS": "a folder with the jars of fabric8's kubernetes-client and its dependencies",
     "JAVASCRIPT_CLIENT": "a folder in which npm has installed @kubernetes/client-node",
     "MANIFESTS": "a folder of Kubernetes manifests",
@@ -76,6 +77,12 @@ SUITES = (
         "the tests with the marker `long`, such as upgrades from the releases between the first and the latest",
         full="pytest -q -m long tests/conformance tests/fault tests/integration tests/lab tests/property tests/unit",
         smallest="pytest -q -m long tests/conformance",
+        purposes=(*_LAB_WITH_TOOLS, "two-debians"),
+    ),
+    Suite(
+        "containerd",
+        "the runtime tests on other versions of containerd",
+        full='python -m tests.long.containerd_versions "$CONTAINERD_VERSIONS"/*',
         purposes=_LAB_WITH_TOOLS,
     ),
     Suite(

@@ -200,7 +200,10 @@ class CriRuntime(Runtime, ImageExporter):
         with self._events.stopping(sandbox_id), ignore_not_found():
             try:
                 await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
-            except ContainerRuntimeError:
+            except ContainerRuntimeError as failure:
+                # Stopping runs the CNI plugins too, and their folder may have moved.
+                if not failure.unavailable:
+                    await self._follow_changed_settings()
                 if not await asyncio.to_thread(setup.remove_emptied_results, sandbox_id):
                     raise
                 await self._client.end(self._client.runtime.StopPodSandbox, request, seconds=_START_TIMEOUT)
@@ -336,7 +339,6 @@ class CriRuntime(Runtime, ImageExporter):
         with _with_reason("ResizeContainerError"):
             await self._client.call(self._client.runtime.UpdateContainerResources, request, seconds=REQUEST_TIMEOUT)
         # systemd resets it whenever it writes a group's limits.
-        self._log_rotator.container_started()
         await self._adjust_cgroups(container_id)
 
     @override

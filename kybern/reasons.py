@@ -292,6 +292,8 @@ INGRESS_STALE = _reason("IngressStale")
 # The proxy serves an old table, or runs although it is off.
 PROXY_TABLE_UNREADABLE = _reason("ProxyTableUnreadable")
 PROXY_NOT_STOPPED = _reason("ProxyNotStopped")
+# Sites do not answer on [IPv6](ingress.md#ipv6), because another program has the port there.
+PROXY_IPV6_TAKEN = _reason("ProxyIPv6Taken")
 # The kernel has no memory cgroup.
 MEMORY_LIMITS_IGNORED = _reason("MemoryLimitsIgnored")
 # Pods are not kept out of the reserved memory.
@@ -573,9 +575,9 @@ VOLUME_CAN_HANG = _reason("VolumeCanHang")
 # newest.
 VOLUME_DATA_SET_ASIDE = _reason("VolumeDataSetAside", LISTS_DIRECTORIES)
 # Within the last day, a node has purged deleted files before their time, because [its disk was short of
-# room](storage.md#when-a-disk-is-short-of-room).
+# room](storage.md#when-a-disk-is-low-on-space).
 TRASH_PURGED_EARLY = _reason("TrashPurgedEarly")
-# A disk is short of room, and its trash cannot give way: a restore or import holds the entries, or the node cannot
+# A disk is low on space, and its trash cannot give way: a restore or import holds the entries, or the node cannot
 # compare them with the cluster's records.
 TRASH_HELD = _reason("TrashHeld")
 # A claim [exceeds its size](storage.md#a-claim-that-exceeds-its-size) on a disk that is low on space, and that has

@@ -10,6 +10,8 @@ from typing import Final
 LABEL_COMPOSE_PROJECT: Final = "compose.kybern.io/project"
 # The names of the objects and volumes with a copy of a Compose project's files begin with this.
 COMPOSE_COPY_PREFIX: Final = "files-"
+# The Secret in which `kybern compose up --with-registry-auth` stores logins.
+COMPOSE_PULL_SECRET = "kybern-registry-logins"  # noqa: S105 - a name
 # The size of a Compose volume whose file names none.
 COMPOSE_VOLUME_SIZE: Final = "10Gi"
 LABEL_HOSTNAME: Final = "kubernetes.io/hostname"
@@ -84,3 +86,6 @@ NODE_SHUTDOWN = "kybern.io/shutdown"
 EVENT_DELETION_BLOCKED = "DeletionBlocked"
 # The API server sets it on an event that a user has written whose right to do so is limited to namespaces.
 ANNOTATION_TENANT_EVENT: Final = "kybern.io/written-by-tenant"
+
+# The message of a pod that its node has not admitted begins with this.
+POD_REJECTED = "Pod was rejected: "

@@ -78,7 +78,7 @@ class TrashKeeper(Holder):
         self.trash = trash.Trash(data_dir, clock)
         self.disk = disk
         self.overfull = OverfullClaims(disk, records, self.measure, clock)
-        # This is told the claim whose files go before their time, because their disk is short of room.
+        # This is told the claim whose files go before their time, because their disk is low on space.
         self.on_shortage: Callable[[str], None] = lambda _: None
         # Why the last comparison with the records has failed; empty if it has not.
         self.closed = ""
@@ -140,6 +140,17 @@ class TrashKeeper(Holder):
             except (OSError, VolumeError) as error:
                 failures.append(f"{folder} cannot be read: {error}")
         return entries, failures
+
+    async def undeleting(self) -> list[Entry]:
+        """The entries whose undelete has not taken effect. No claim has their data, so it still counts as deleted."""
+        entries, _ = await self.entries(trash.unconfirmed_in)
+        # In doubt an entry stays, so that no command takes its claim for one that never had data.
+        with suppress(OSError, VolumeError, StatusError):
+            volumes = await self._records(()) if entries else []
+            for entry in list(entries):
+                if trash_gate.is_in_use(await self._prober.run(entry.folder, partial(trash.target_of, entry)), volumes):
+                    entries.remove(entry)
+        return entries
 
     async def usage(self, entry: Entry) -> Amount:
         """The room that an entry takes; zeros if it cannot be measured, so that it can still be purged."""
@@ -260,7 +271,7 @@ class TrashKeeper(Holder):
         folder = Path(item.key)
         with as_os_error():
             entry = next((entry for entry in await self._deleted(folder.parent) if entry.folder == folder), None)
-            if entry is None or not await self._purge_if_free(entry, "its disk is short of room", item.hold):
+            if entry is None or not await self._purge_if_free(entry, "its disk is low on space", item.hold):
                 return False
         claim = entry.record.claim.key if entry.record and entry.record.claim else entry.data.name
         if item.age < self.retention:

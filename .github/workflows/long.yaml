@@ -72,6 +72,7 @@ jobs:
           - newest
           - stock
           - fresh-machine
+          - floods
           - cgroup2
           - arm64
           - vagrant

@@ -27,7 +27,7 @@ class GroupMemory:
 
     used: int
     limit: int | None
-    # What the kernel holds for the group beyond that, such as page tables and sockets.
+    # What the kernel holds for the group beyond that, such as page tables, sockets and locked files.
     kernel: int = 0
 
 
@@ -85,7 +85,10 @@ class ParentGroup:
         fields = ("anon", "shmem") if self._unified else ("total_rss", "total_shmem")
         kernel = sum(int(split.get(field, 0)) for field in ("kernel_stack", "pagetables", "slab_unreclaimable", "sock"))
         used = sum(int(split.get(field, 0)) for field in fields)
-        return GroupMemory(used, None if limit == "max" else int(limit), kernel)
+        # Beyond `used`, these lists hold the files that a program has locked into memory.
+        prefix = "" if self._unified else "total_"
+        listed = sum(int(split.get(prefix + field, 0)) for field in ("active_anon", "inactive_anon", "unevictable"))
+        return GroupMemory(used, None if limit == "max" else int(limit), kernel + max(0, listed - used))
 
     def has_drifted(self, cpu_weight: int) -> bool:
         """Whether the CPU weight or the limit of swap is no longer what `limit` has set."""

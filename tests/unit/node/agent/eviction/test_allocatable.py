@@ -268,3 +268,16 @@ def test_groups_without_a_limit_of_processes_get_one(tmp_path: Path, systemd: Sy
         assert together == "9000" if group == "/kybern" else systemd.changes[-1].endswith("kybern.slice TasksMax=9000")
 
     scenario(tmp_path, steps)
+
+
+def test_files_that_pods_lock_into_memory_do_not_count_as_the_hosts(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(machine_info, "meminfo", lambda: {"MemAvailable": 300 * MIB})
+
+    async def steps(_: Bench) -> None:
+        host = Host(tmp_path)
+        split = {"anon": 1200, "inactive_anon": 1000, "unevictable": 2200}
+        (tmp_path / "kybern/memory.stat").write_text("".join(f"{key} {size * MIB}\n" for key, size in split.items()))
+        await host.agent(None)
+        assert host.limit == 3420
+
+    scenario(tmp_path, steps)

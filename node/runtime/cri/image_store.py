@@ -12,14 +12,13 @@ import re
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 import grpc.aio
 
 from kybern.clock import Clock
-from kybern.images.manifests import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, digest_of
+from kybern.images.manifests import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, digest_of, is_digest
 from kybern.pb.cri import containerd_content_pb2 as content_pb
 from kybern.pb.cri import containerd_images_pb2 as images_pb
 from kybern.pb.cri import containerd_leases_pb2 as leases_pb
@@ -99,7 +98,7 @@ class ImageStore:
             mount = await self._view(_top(image), lease)
         lower = next((o.removeprefix("lowerdir=") for o in mount.options if o.startswith("lowerdir=")), mount.source)
         return [
-            Layer(diff_id, Path(folder), partial(self.blob, blob.digest))
+            Layer(diff_id, Path(folder), _blob_file(Path(folder), blob.digest))
             for diff_id, blob, folder in zip(image.diff_ids, image.layers, reversed(lower.split(":")), strict=True)
         ]
 
@@ -220,6 +219,12 @@ class ImageStore:
 
     def _metadata(self, lease: str = "") -> tuple[tuple[str, str], ...]:
         return (("containerd-namespace", self._namespace), *([("containerd-lease", lease)] if lease else []))
+
+
+def _blob_file(snapshot: Path, digest: str) -> Path | None:
+    """The API gives only a stream, and a copy of a large layer could fill the disk. No start depends on this path."""
+    root = snapshot.parent.parent.parent.parent
+    return root / "io.containerd.content.v1.content/blobs" / digest.replace(":", "/") if is_digest(digest) else None
 
 
 def _top(image: contents.Contents) -> str:

@@ -6,21 +6,26 @@ The engine's API has no call that checks a layer.
 from __future__ import annotations
 
 import base64
+import errno
 import gzip
 import hashlib
 import json
 import os
 import zlib
+from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from kybern import atomic_file
 from kybern.linux import open_regular
-from node.runtime.layers.model import Layer, chain_ids, names_of
+from node.runtime.layers.model import WHITEOUT, Layer, chain_ids, names_of
 
 _CHUNK_BYTES = 256 << 10
 # In the engine's record of an archive, a line of this type holds headers. The other lines stand for files.
 _RAW_BYTES = 2
+_UNREADABLE = (EOFError, ValueError, zlib.error)
 
 
 def layers(root: Path, image_id: str) -> list[Layer]:
@@ -67,16 +72,38 @@ def _is_empty(path: Path) -> bool:
 def _is_intact(folder: Path, record: Path, diff_id: str) -> bool:
     """Put the layer's archive together again, as `docker save` does, and compare its digest."""
     digest = hashlib.sha256()
-    with (record / "tar-split.json.gz").open("rb") as packed, gzip.open(packed) as lines:
-        try:
-            for entry in map(json.loads, lines):
-                if entry["type"] == _RAW_BYTES:
-                    digest.update(base64.b64decode(entry["payload"] or ""))
-                elif entry.get("size"):
-                    name = entry.get("name") or os.fsdecode(base64.b64decode(entry["name_raw"]))
-                    with open_regular(folder, "/".join(names_of(name))) as file:
-                        while chunk := file.read(_CHUNK_BYTES):
-                            digest.update(chunk)
-        except (FileNotFoundError, EOFError, ValueError, zlib.error):
-            return False
-    return f"sha256:{digest.hexdigest()}" == diff_id
+    with suppress(FileNotFoundError, *_UNREADABLE):
+        for entry in _entries(record):
+            if entry["type"] == _RAW_BYTES:
+                digest.update(base64.b64decode(entry["payload"] or ""))
+            elif entry.get("size"):
+                with open_regular(folder, _path_of(entry)) as file:
+                    while chunk := file.read(_CHUNK_BYTES):
+                        digest.update(chunk)
+        if f"sha256:{digest.hexdigest()}" == diff_id:
+            return True
+    with suppress(*_UNREADABLE):
+        if _drops_data(record):
+            raise OSError(errno.ENODATA, "The layer's files do not hold all the data of its archive")
+    return False
+
+
+def _drops_data(record: Path) -> bool:
+    """Whether even a healthy folder lacks some data: that of a whiteout, or of a file that a later entry replaces."""
+    with_data: set[str] = set()
+    for entry in _entries(record):
+        if entry["type"] != _RAW_BYTES:
+            if (path := _path_of(entry)) in with_data:
+                return True
+            if entry.get("size"):
+                with_data.add(path)
+    return any(f"/{WHITEOUT}" in f"/{path}" for path in with_data)
+
+
+def _entries(record: Path) -> Iterator[dict[str, Any]]:
+    with gzip.open(record / "tar-split.json.gz") as lines:
+        yield from map(json.loads, lines)
+
+
+def _path_of(entry: dict[str, Any]) -> str:
+    return "/".join(names_of(entry.get("name") or os.fsdecode(base64.b64decode(entry.get("name_raw", "")))))

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO, TypeVar
 from weakref import WeakValueDictionary
 
-from kybern.linux import sync_file_system
+from kybern.linux import open_regular, sync_file_system
 from node.runtime import pause
 from node.runtime.interface import ContainerRuntimeError, Image
 from node.runtime.layers.model import Archive, Layer, LayerStore, make_folder
@@ -31,8 +31,12 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 MARK = "kybern-synced"
-# The copy of an archive must not fill the disk under the node's pods.
+# The copy of a fetched archive must not fill the disk under the node's pods.
 _MIN_FREE_BYTES = 256 << 20
+# For a layer that may well be healthy, it must not make the node purge its trash or evict pods either.
+_MIN_FREE_SHARE = 0.2
+# Seconds until a layer that could not be checked may delay a start again.
+_RETRY_INTERVAL = 600.0
 _MAX_REMEMBERED = 256
 
 # The places from which a layer, given by its uncompressed digest, can be fetched again.
@@ -50,7 +54,8 @@ class Outcome:
 class LayerKeeper:
     """Looks after the images of one runtime."""
 
-    def __init__(self, store: LayerStore) -> None:
+    def __init__(self, store: LayerStore, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._monotonic = monotonic
         self._store = store
         self._turn = asyncio.Lock()
         self._locks: WeakValueDictionary[Path, asyncio.Lock] = WeakValueDictionary()
@@ -58,6 +63,10 @@ class LayerKeeper:
         self._known: dict[str, Sequence[Layer]] = {}
         # The images whose layers the runtime does not show, and that have been synced since their last pull.
         self._synced: set[str] = set()
+        # The folders that have been found complete, and have no mark yet.
+        self._complete: set[Path] = set()
+        # When the folders that could only be synced are checked again.
+        self._postponed: dict[Path, float] = {}
 
     async def pulling(self, pull: Callable[[], Awaitable[Image]]) -> Image:
         """Run a pull, and sync and mark the layers that it has unpacked. Raises ContainerRuntimeError."""
@@ -71,7 +80,7 @@ class LayerKeeper:
         return image
 
     async def settle(self, image_id: str, origins: Origins) -> Outcome:
-        """Make an image fit for use. A layer that cannot be checked is only synced, and is tried again next time.
+        """Make an image fit for use. A layer that cannot be checked is only synced, and is tried again later.
 
         Raises:
             ContainerRuntimeError: when the runtime does not answer.
@@ -83,11 +92,9 @@ class LayerKeeper:
             if not (layers := await self._layers(image_id)):
                 await asyncio.to_thread(_sync, await self._store.image_directory(), [])
                 self._synced.add(image_id)
-            for layer in await asyncio.to_thread(_unmarked, layers):
-                async with self._locks.setdefault(layer.folder, asyncio.Lock()):
-                    if await asyncio.to_thread(_unmarked, [layer]):
-                        is_complete = await self._mend(layer, origins, outcome)
-                        await asyncio.to_thread(_sync, layer.folder, [layer] if is_complete else [])
+            self._postponed = {folder: due for folder, due in self._postponed.items() if due > self._monotonic()}
+            if unmarked := await asyncio.to_thread(_unmarked, [x for x in layers if x.folder not in self._postponed]):
+                await self._settle(unmarked, origins, outcome)
         except OSError as error:
             log.warning("the image %s cannot be checked and synced: %s", image_id, error)
         return outcome
@@ -108,38 +115,65 @@ class LayerKeeper:
             return []
         return layers
 
-    async def _mend(self, layer: Layer, origins: Origins, outcome: Outcome) -> bool:
-        """Whether a layer is complete now."""
-        if layer.is_intact is not None and await self._in_turn(layer.is_intact):
-            return True
-        if layer.archive is not None and await self._restore(layer, layer.archive, outcome):
-            return True
-        async with aclosing(origins(layer.diff_id)) as archives:
-            async for archive in archives:
-                if await self._restore(layer, archive, outcome):
-                    return True
-        outcome.is_damaged |= layer.is_intact is not None
-        return False
+    async def _settle(self, layers: Sequence[Layer], origins: Origins, outcome: Outcome) -> None:
+        unknown: list[Path] = []
+        for layer in layers:
+            async with self._locks.setdefault(layer.folder, asyncio.Lock()):
+                if layer.folder in self._complete or not await asyncio.to_thread(_unmarked, [layer]):
+                    continue
+                is_complete = await self._check(layer, outcome)
+                is_damaged = is_complete is False
+                # A registry that does not answer would otherwise cost its timeout for each layer.
+                if not is_complete and not outcome.is_damaged and (is_damaged or not unknown):
+                    is_complete = await self._fetch(layer, origins, outcome, is_damaged=is_damaged)
+                if is_complete:
+                    self._complete.add(layer.folder)
+                elif is_damaged:
+                    outcome.is_damaged = True
+                else:
+                    unknown.append(layer.folder)
+        # Only once, because each sync also waits for all that the pods have written.
+        complete = [layer for layer in layers if layer.folder in self._complete]
+        await asyncio.to_thread(_sync, layers[0].folder, complete)
+        self._complete -= {layer.folder for layer in complete}
+        self._postponed |= dict.fromkeys(unknown, self._monotonic() + _RETRY_INTERVAL)
 
-    async def _restore(self, layer: Layer, archive: Archive, outcome: Outcome) -> bool:
-        from node.runtime.layers import restoring  # noqa: PLC0415 - loaded at the first use
-
+    async def _check(self, layer: Layer, outcome: Outcome) -> bool | None:
+        """Whether a layer is complete, after a repair with what the node has. None if the node cannot tell."""
         try:
             await asyncio.to_thread(make_folder, layer.folder)
-            with await asyncio.to_thread(lambda: tempfile.TemporaryFile(dir=layer.folder.parent)) as copy:
-                async with aclosing(archive()) as chunks:
-                    async for chunk in chunks:
-                        await asyncio.to_thread(_append, copy, chunk, layer.folder)
-                restored = await self._in_turn(lambda: restoring.restore(layer.folder, copy, layer.diff_id))
-        except (ContainerRuntimeError, OSError) as failure:
-            if isinstance(failure, ContainerRuntimeError) and failure.unavailable:
-                raise
-            log.warning("the layer in %s cannot be compared with its archive: %s", layer.folder, failure)
-            return False
-        if restored:
+            if (path := layer.archive) is None:
+                return await self._in_turn(layer.is_intact) if layer.is_intact is not None else None
+            with await asyncio.to_thread(open_regular, path.parent, path.name) as archive:
+                await self._restore(layer, archive, outcome)
+        except OSError as error:
+            log.warning("the layer in %s cannot be checked on this node: %s", layer.folder, error)
+            return None
+        return True
+
+    async def _fetch(self, layer: Layer, origins: Origins, outcome: Outcome, *, is_damaged: bool) -> bool:
+        """Restore a layer from the first origin that has it, and return whether one has."""
+        free_share = 0.0 if is_damaged else _MIN_FREE_SHARE
+        async with aclosing(origins(layer.diff_id)) as archives:
+            async for archive in archives:
+                try:
+                    with await asyncio.to_thread(lambda: tempfile.TemporaryFile(dir=layer.folder.parent)) as copy:
+                        async with aclosing(archive()) as chunks:
+                            async for chunk in chunks:
+                                await asyncio.to_thread(_append, copy, chunk, layer.folder, free_share)
+                        await self._restore(layer, copy, outcome)
+                except (ContainerRuntimeError, OSError) as failure:
+                    log.warning("the layer in %s cannot be compared with its archive: %s", layer.folder, failure)
+                else:
+                    return True
+        return False
+
+    async def _restore(self, layer: Layer, archive: IO[bytes], outcome: Outcome) -> None:
+        from node.runtime.layers import restoring  # noqa: PLC0415 - loaded at the first use
+
+        if restored := await self._in_turn(lambda: restoring.restore(layer.folder, archive, layer.diff_id)):
             log.warning("restored %d damaged files of the layer in %s", restored, layer.folder)
         outcome.restored += restored
-        return True
 
     async def _in_turn(self, check: Callable[[], T]) -> T:
         """One check at a time. After a reboot, they would otherwise take all of the agent's threads."""
@@ -156,8 +190,9 @@ async def of_pause(_: str) -> AsyncGenerator[Archive, None]:
     yield archive
 
 
-def _append(file: IO[bytes], chunk: bytes, folder: Path) -> None:
-    if shutil.disk_usage(folder).free < _MIN_FREE_BYTES:
+def _append(file: IO[bytes], chunk: bytes, folder: Path, free_share: float) -> None:
+    disk = shutil.disk_usage(folder)
+    if disk.free < max(_MIN_FREE_BYTES, disk.total * free_share):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     file.write(chunk)
 

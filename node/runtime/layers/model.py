@@ -11,6 +11,9 @@ from typing import Protocol, runtime_checkable
 
 from kybern.images.manifests import digest_of
 
+# In an archive, a name with this prefix stands for a deletion.
+WHITEOUT = ".wh."
+
 # Reads a layer's tar archive, which may be compressed. Raises ContainerRuntimeError.
 Archive = Callable[[], AsyncGenerator[bytes, None]]
 
@@ -22,9 +25,9 @@ class Layer:
     # The digest of its uncompressed archive.
     diff_id: str
     folder: Path
-    # containerd keeps the archive.
-    archive: Archive | None = None
-    # Docker keeps enough to tell whether the files are right. This blocks, and raises OSError.
+    # Where containerd keeps the archive, unless it has discarded it.
+    archive: Path | None = None
+    # Docker keeps enough to tell whether the files are right. This blocks, and raises OSError if it cannot tell.
     is_intact: Callable[[], bool] | None = None
 
 

@@ -10,11 +10,12 @@ import errno
 import gzip
 import hashlib
 import os
+import posixpath
 import shutil
 import stat
 import tarfile
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO, cast
@@ -22,12 +23,11 @@ from typing import IO, cast
 import zstandard
 
 from kybern.linux import open_regular, pinned
-from node.runtime.layers.model import make_folder, names_of
+from node.runtime.layers.model import WHITEOUT, make_folder, names_of
 
 _CHUNK_BYTES = 256 << 10
 _GZIP = b"\x1f\x8b"
 _ZSTD = b"\x28\xb5\x2f\xfd"
-_WHITEOUT = ".wh."
 _OPAQUE = ".wh..wh..opq"
 _XATTR = "SCHILY.xattr."
 _NODE_TYPES = {tarfile.CHRTYPE: stat.S_IFCHR, tarfile.BLKTYPE: stat.S_IFBLK, tarfile.FIFOTYPE: stat.S_IFIFO}
@@ -45,9 +45,13 @@ def restore(folder: Path, archive: IO[bytes], diff_id: str) -> int:
             raise OSError(errno.EBADMSG, f"the archive is not that of the layer {diff_id}")
         make_folder(folder)
         lost: dict[tuple[str, ...], int] = {}
+        links: dict[tuple[str, ...], tuple[str, ...]] = {}
         for entry, data in _entries(archive):
             # Of several entries with one name, the last counts.
-            lost.pop(names_of(entry.name), None)
+            lost.pop(names := _through(links, names_of(entry.name)), None)
+            links.pop(names, None)
+            if entry.issym():
+                links[names] = names_of(posixpath.join("/", *names[:-1], entry.linkname))
             if _is_lost(folder, entry, data):
                 lost[names_of(entry.name)] = entry.offset
         for entry, data in _entries(archive) if lost else ():
@@ -56,6 +60,14 @@ def restore(folder: Path, archive: IO[bytes], diff_id: str) -> int:
     except (tarfile.TarError, zlib.error, zstandard.ZstdError, EOFError, ValueError, OverflowError) as error:
         raise OSError(errno.EBADMSG, f"the archive of the layer {diff_id} cannot be read: {error}") from error
     return len(lost)
+
+
+def _through(links: Mapping[tuple[str, ...], tuple[str, ...]], names: Sequence[str]) -> tuple[str, ...]:
+    """Where an entry lands, given the targets of the archive's earlier links. Pure."""
+    path: tuple[str, ...] = ()
+    for name in names:
+        path = (*links.get(path, path), name)
+    return path
 
 
 @contextmanager
@@ -96,8 +108,8 @@ def _is_lost(folder: Path, entry: tarfile.TarInfo, data: IO[bytes] | None) -> bo
         with pinned(folder, parents) as parent:
             if name == _OPAQUE:
                 return not any(key.endswith(".overlay.opaque") for key in os.listxattr(parent))
-            found = (parent / name.removeprefix(_WHITEOUT)).lstat()
-            if data is None or name.startswith(_WHITEOUT) or not stat.S_ISREG(found.st_mode):
+            found = (parent / name.removeprefix(WHITEOUT)).lstat()
+            if data is None or name.startswith(WHITEOUT) or not stat.S_ISREG(found.st_mode):
                 return False
             return found.st_size != entry.size or _differs(parent / name, data)
     except FileNotFoundError:
@@ -133,8 +145,8 @@ def _write(folder: Path, entry: tarfile.TarInfo, data: IO[bytes] | None) -> None
         path = parent / name
         if name == _OPAQUE:
             os.setxattr(parent, "trusted.overlay.opaque", b"y")
-        elif name.startswith(_WHITEOUT):
-            os.mknod(parent / name.removeprefix(_WHITEOUT), stat.S_IFCHR, 0)
+        elif name.startswith(WHITEOUT):
+            os.mknod(parent / name.removeprefix(WHITEOUT), stat.S_IFCHR, 0)
         elif entry.islnk():
             *others, target = names_of(entry.linkname)
             with pinned(folder, others) as other:

@@ -34,7 +34,7 @@ def entry(name, data=b"", **fields):
 class Layered:
     """A source of an image with every kind of entry, whose layers no other test has."""
 
-    def __init__(self, salt):
+    def __init__(self, salt, more=()):
         top = [
             entry("app", type=tarfile.DIRTYPE, mode=0o750, uid=7),
             entry("app/ping", b"pong", mode=0o4755, uid=7),
@@ -46,7 +46,8 @@ class Layered:
             entry("old", type=tarfile.DIRTYPE, mode=0o755),
             entry("old/.wh..wh..opq"),
         ]
-        self.layers = [tar({"salt": salt, "old/file": b"old"}), layer_of(busybox_files()), layer_of(top)]
+        lowest = tar({"salt": salt, "old/file": b"old", "below": "old"})
+        self.layers = [lowest, layer_of(more or busybox_files()), layer_of(top)]
         self.blobs = {}
         self.document = {
             "schemaVersion": 2,
@@ -140,3 +141,30 @@ async def test_the_sandboxes_image_is_repaired(pods, runtime):
     damage(await runtime.image_layers((await runtime.image(PAUSE_IMAGE)).id), "empty")
     await runtime.prepare()
     assert await pods.says("echo runs") == "runs\n"
+
+
+LINKED = [entry("real", type=tarfile.DIRTYPE), entry("link", type=tarfile.SYMTYPE, linkname="real")]
+UNUSUAL = {
+    "through-link": [*LINKED, entry("link/file", b"new")],
+    "replaced-through-link": [*LINKED, entry("real/file", b"old"), entry("link/file", b"newer")],
+    "through-lower-link": [entry("below/file", b"new")],
+    "twice": [entry("file", b"old"), entry("/file", b"newer")],
+    "whiteout-with-data": [entry(".wh.salt", b"x")],
+    "whiteout-and-folder": [entry(".wh.old"), entry("old", type=tarfile.DIRTYPE), entry("old/new", b"x")],
+    "opaque-root": [entry(".wh..wh..opq")],
+    "aufs": [entry(".wh..wh.plnk", type=tarfile.DIRTYPE), entry(".wh..wh.aufs")],
+    "global-header": [entry("pax_global_header", b"13 comment=x\n", type=tarfile.XGLTYPE), entry("file", b"x")],
+    "odd-names": [entry("caf\udce9", b"x"), entry("a\\b" * 60, b"x"), entry("null", type=tarfile.CHRTYPE, devmajor=1)],
+}
+
+
+@pytest.mark.parametrize("kind", UNUSUAL)
+async def test_an_unusual_but_healthy_layer_is_left_alone(runtime, tmp_path, kind):
+    source = Layered(bytes(tmp_path), UNUSUAL[kind])
+    image = await relay.pull(runtime, source, NAME)
+    source.blobs.clear()
+    layers = await runtime.image_layers(image.id)
+    before = described(layers)
+    assert await LayerKeeper(runtime).settle(image.id, source.origins) == Outcome()
+    assert described(layers) == before
+    assert layers[-1].folder.with_name(MARK).exists()

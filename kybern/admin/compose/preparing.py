@@ -129,7 +129,9 @@ class Preparer:
             self._session.line(f"{image.service} keeps the {image.tag} that Docker has, until `kybern compose pull`")
 
     async def send_logins(self, draft: Draft) -> None:
-        """Carry out --with-registry-auth. Built and pushed images need no login."""
+        """Pass a parent's logins on, and carry out --with-registry-auth. Built and pushed images need no login."""
+        if draft.inheritance is not None and (secret := draft.inheritance.by_hand.get(("Secret", pull_secret.NAME))):
+            self.inspector.pull_secrets = await pull_secret.inherit(self._client, secret, self._session.line)
         if self._options.with_registry_auth:
             workloads = [each.document for each in pinning.pinned(draft.converted, draft.digests).workloads]
             images = set(images_of(workloads).values()) - pinning.annotated_digests(workloads).keys()

@@ -41,20 +41,35 @@ async def send(client: ProjectClient, images: Iterable[str], tell: Callable[[str
     if not logins:
         tell(f"warning: Docker on this computer has no login for {several(registries) or 'these images'}")
         return []
-    stored = _Logins()
+    secrets = await _store(client, _logins_in(await client.find(("Secret", NAME)) or {}) | logins)
+    tell(f"secret/{NAME} has your login for {several(list(logins))}")
+    return secrets
+
+
+async def inherit(client: ProjectClient, secret: Document, tell: Callable[[str], object]) -> list[Document]:
+    """As `send`, with the Secret of the project that is renamed or copied. Raises StatusError."""
+    secrets = await _store(client, _logins_in(secret))
+    tell(f"secret/{NAME} copied")
+    return secrets
+
+
+def _logins_in(secret: Document) -> dict[str, object]:
     with suppress(KeyError, ValueError, msgspec.MsgspecError):
-        present = await client.find(("Secret", NAME)) or {}
-        stored = msgspec.json.decode(base64.b64decode(present["data"][_KEY]), type=_Logins)
+        return msgspec.json.decode(base64.b64decode(secret["data"][_KEY]), type=_Logins).auths
+    return {}
+
+
+async def _store(client: ProjectClient, logins: dict[str, object]) -> list[Document]:
+    # The account comes first: a rename that was cut off does not copy a Secret that is there already.
+    secrets = await _add_to_account(client)
     secret = {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": NAME},
         "type": wellknown.SECRET_TYPE_DOCKER_CONFIG_JSON,
-        "data": {_KEY: base64.b64encode(msgspec.json.encode(_Logins({**stored.auths, **logins}))).decode()},
+        "data": {_KEY: base64.b64encode(msgspec.json.encode(_Logins(logins))).decode()},
     }
     await client.apply(secret, force=True, manager=NAME)
-    secrets = await _add_to_account(client)
-    tell(f"secret/{NAME} has your login for {several(list(logins))}")
     return secrets
 
 

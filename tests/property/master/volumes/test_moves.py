@@ -11,6 +11,7 @@ import pytest
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.lock import read_journal
 from kybern.admin.compose.cluster.objects import CLAIM, RESOURCES, ProjectClient
+from kybern.admin.compose.images import pull_secret
 from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.inheriting import Inherit
@@ -428,3 +429,17 @@ def test_a_namespace_that_only_warns_gets_the_enforced_pod_security_level(tmp_pa
         assert (enforce | warn).items() <= rig.client.read(resources.NAMESPACES, "store")["metadata"]["labels"].items()
 
     play(script)
+
+
+@pytest.mark.parametrize("option", ["--rename-from", "--copy-from"])
+def test_a_new_name_and_a_copy_get_the_registry_logins(tmp_path, option):
+    async def story(rig, _):
+        shop, new = await running_shop(rig, tmp_path), Owner(rig, tmp_path, "store")
+        name, data = ("Secret", pull_secret.NAME), {".dockerconfigjson": "eyJhdXRocyI6eyJyIjp7fX19"}
+        rig.client.put(resources.SECRETS, {"metadata": {"name": name[1], "namespace": "shop"}, "data": data})
+        assert not await refusal(new, f"up -d {option} {shop.client.project}")
+        assert (await new.client.find(name))["data"] == data
+        account = json.loads(await rig.client.get(resources.SERVICE_ACCOUNTS, "default", "store"))
+        assert account["imagePullSecrets"] == [{"name": pull_secret.NAME}]
+
+    scenario.play(0, story, COMPOSE)

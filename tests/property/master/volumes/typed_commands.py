@@ -13,6 +13,7 @@ from kybern.admin.compose.notes import BlockedError, Note
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.session import Session
 from kybern.api import errors
+from kybern.api.wellknown import COMPOSE_PULL_SECRET
 from kybern.cli.main import run
 from kybern.cli.util.compose_selection import Selection
 from kybern.errors import UserError
@@ -42,6 +43,8 @@ class Connection(Rest):
         is_preparation = b".deploys" in path.encode() + (body or b"") or path.split("/")[-2] == "namespaces"
         # The empty claim of a copy that was cut off is discarded before the project is observed.
         is_preparation |= method == "DELETE" and b"preconditions" in (body or b"")
+        # Inspections need the registries' logins.
+        is_preparation |= path.endswith(("/serviceaccounts/default", f"/secrets/{COMPOSE_PULL_SECRET}"))
         assert self.is_executing or is_preparation or not is_write, f"{method} {path} is no part of an operation"
         if self.fault == "lost request" and self.counts["requests"] == self.at:
             self.has_struck = True

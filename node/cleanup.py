@@ -22,8 +22,8 @@ from node.network.pods.cni import cni_wiring
 from node.proxy.ingress.haproxy.process import FOLDER, Haproxy
 from node.runtime import drop_ins, pod_cgroups
 from node.runtime.cri import convert, setup
-from node.runtime.cri.client import CriClient
 from node.runtime.interface import ContainerRuntimeError, Runtime
+from node.runtime.rpc.client import CriClient
 from node.standby import handover
 from node.volumes import csi_drivers
 from node.volumes.fs.mounts import LinuxMounter, mount_points

@@ -8,8 +8,8 @@ from typing import Any
 from kybern.pb.cri import containerd_containers_pb2 as containers_pb
 from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
 from kybern.pb.cri.containerd_tasks_pb2 import DeleteProcessRequest, GetRequest, Process
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient
 
 NAMESPACE = (("containerd-namespace", "k8s.io"),)
 _RLIM_INFINITY = 2**64 - 1

@@ -11,8 +11,8 @@ from dataclasses import replace
 from kybern.pb.cri import runtime_pb2 as pb
 from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from kybern.tasks import spawn_supervised
-from node.runtime.cri.client import CriClient, UnimplementedError
 from node.runtime.interface import ContainerRuntimeError, RuntimeEvent
+from node.runtime.rpc.client import CriClient, UnimplementedError
 
 # Seconds between two lists: where the runtime sends no events, where it does, and right after one.
 _POLL_INTERVAL = 1.0

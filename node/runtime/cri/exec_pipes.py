@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Callable
 from kybern.pb.cri.containerd_events_pb2 import SubscribeRequest
 from kybern.tasks import spawn
 from node.runtime.cri import containerd_api
-from node.runtime.cri.client import CriClient
 from node.runtime.interface import ContainerRuntimeError
+from node.runtime.rpc.client import CriClient
 
 _EXITS = SubscribeRequest(filters=['namespace==k8s.io,topic=="/tasks/exit"'])
 _CHECK_INTERVAL = 0.25

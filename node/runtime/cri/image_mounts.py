@@ -12,8 +12,8 @@ from pathlib import Path
 from kybern.command import CommandError, run_async
 from kybern.linux import mount_points
 from kybern.pb.cri import containerd_snapshots_pb2 as snapshots_pb
-from node.runtime.cri.image_store import ImageStore
 from node.runtime.interface import ContainerRuntimeError
+from node.runtime.rpc.image_store import ImageStore
 
 # An image volume may hold many gigabytes.
 _COPY_TIMEOUT = 3600.0

@@ -13,8 +13,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from node.runtime.cri import containerd_api
-from node.runtime.cri.client import CriClient
 from node.runtime.interface import ContainerRuntimeError, Output
+from node.runtime.rpc.client import CriClient
 
 _CHUNK_SIZE = 64 * 1024
 _POLL_INTERVAL = 0.02

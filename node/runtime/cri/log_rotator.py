@@ -11,8 +11,8 @@ from pathlib import Path
 from kybern.clock import Clock, until_tick
 from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.cri import log_rotation
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient
 from node.runtime.interface import Container, ContainerRuntimeError, ContainerState
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient
 
 log = logging.getLogger(__name__)
 

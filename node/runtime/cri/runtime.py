@@ -25,10 +25,8 @@ from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import containerd_api, convert, crio_store, image_mounts, log_rotation, setup, streams
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found, unavailable_error
 from node.runtime.cri.events import EventSource
 from node.runtime.cri.exec_pipes import ExecPipes
-from node.runtime.cri.image_store import ImageStore
 from node.runtime.cri.log_rotator import LogRotator
 from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
@@ -61,6 +59,8 @@ from node.runtime.logs.paths import pod_logs
 from node.runtime.oom import OomKills
 from node.runtime.processes import kill_member, signal_of
 from node.runtime.references import normalize
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found, unavailable_error
+from node.runtime.rpc.image_store import ImageStore
 from node.runtime.stats import cgroups, containers, network
 
 log = logging.getLogger(__name__)

@@ -19,9 +19,9 @@ from kybern.formats.image_archive import image_archive, image_config
 from kybern.host.crio import CrioConfig
 from kybern.images.manifests import digest_of
 from node.runtime import pause
-from node.runtime.cri.image_store import ImageStore
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.references import normalize
+from node.runtime.rpc.image_store import ImageStore
 from node.runtime.stats.cgroups import CGROUPS
 
 log = logging.getLogger(__name__)

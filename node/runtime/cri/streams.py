@@ -20,11 +20,11 @@ from typing_extensions import override
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
 from kybern.tasks import spawn
-from node.runtime.cri.client import unavailable_error
 from node.runtime.cri.leftovers import Leftovers
 from node.runtime.docker.http import EngineHttp, EngineResponse
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
 from node.runtime.last_output import saving_the_end
+from node.runtime.rpc.client import unavailable_error
 
 # The fourth version tells exit codes; all runtimes that speak version 1 of the CRI have it.
 _PROTOCOL = "v4.channel.k8s.io"

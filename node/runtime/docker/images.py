@@ -30,7 +30,7 @@ from node.runtime.references import normalize, parse
 from node.runtime.tar import unpack
 
 if TYPE_CHECKING:
-    from node.runtime.cri.client import CriClient
+    from node.runtime.rpc.client import CriClient
 
 log = logging.getLogger(__name__)
 
@@ -94,8 +94,8 @@ class Images:
         # Without a version in the path, because only API 1.46 and later name containerd's socket.
         info = await self._client.http.call("GET", "/info", seconds=timeouts.REQUEST)
         if uses_containerd_store(info) and (containerd := info.get("Containerd")):
-            from node.runtime.cri.client import CriClient  # noqa: PLC0415 - loaded at the first use
-            from node.runtime.cri.image_store import ImageStore  # noqa: PLC0415
+            from node.runtime.rpc.client import CriClient  # noqa: PLC0415 - loaded at the first use
+            from node.runtime.rpc.image_store import ImageStore  # noqa: PLC0415
 
             self._containerd = self._containerd or CriClient(f"unix://{containerd['Address']}")
             store = ImageStore(self._containerd, self._clock, containerd["Namespaces"]["Containers"])

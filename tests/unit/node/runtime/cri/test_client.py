@@ -12,9 +12,9 @@ from grpc.aio import AioRpcError, Metadata
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.cri import client as cri_client
-from node.runtime.cri.client import CriClient
 from node.runtime.cri.runtime import CriRuntime
 from node.runtime.interface import ContainerRuntimeError, ExecResult
+from node.runtime.rpc.client import CriClient
 
 
 def failure(code: StatusCode, text: str = "other words") -> AioRpcError:

@@ -12,7 +12,6 @@ import pytest
 from kybern.pb.cri import runtime_pb2 as pb
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import convert, setup
-from node.runtime.cri.client import CriClient
 from node.runtime.cri.streams import exit_code
 from node.runtime.interface import (
     ContainerConfig,
@@ -24,6 +23,7 @@ from node.runtime.interface import (
     PodIdentity,
     SandboxConfig,
 )
+from node.runtime.rpc.client import CriClient
 
 POD = PodIdentity("shop", "web", "uid-1")
 LOGS = Path("/var/log/pods")

@@ -24,10 +24,10 @@ from kybern.pb.cri import containerd_images_pb2 as images_pb
 from kybern.pb.cri import containerd_leases_pb2 as leases_pb
 from kybern.pb.cri import containerd_snapshots_pb2 as snapshots_pb
 from kybern.pb.cri.containerd_diff_pb2 import ApplyRequest
-from node.runtime.cri.client import REQUEST_TIMEOUT, CriClient, ExistsError, ignore_not_found
 from node.runtime.interface import ContainerRuntimeError
 from node.runtime.layers import contents
 from node.runtime.layers.model import Layer, chain_ids, make_folder
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, ExistsError, ignore_not_found
 
 Q = TypeVar("Q")
 A = TypeVar("A")

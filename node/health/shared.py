@@ -11,7 +11,7 @@ from pathlib import Path
 from kybern import reasons
 from kybern.api.types import Pod
 from kybern.findings import Finding, Next, Ref
-from kybern.formatting import command_line, size
+from kybern.formatting import argument, command_line, size
 from node.agent.agent import Agent
 from node.agent.containers.qos import effective_resources
 from node.agent.state.model import EVICTED, is_live
@@ -194,7 +194,10 @@ def _rotated_bytes(path: Path, now: float) -> int:
 
 def _see_log(text: str, container: Container) -> Next:
     pod = container.pod
-    return Next(text, command_line("kubectl", "logs", pod.name, "-n", pod.namespace, "-c", container.name, "--tail=20"))
+    return Next(
+        text,
+        command_line("kubectl", "logs", pod.name, "-n", pod.namespace, "-c", argument(container.name), "--tail=20"),
+    )
 
 
 def _ref(pod: Pod | PodIdentity) -> Ref:

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Note, Weight
+from kybern.admin.compose.ownership import Document
 from kybern.claims.users import users_in
-from kybern.document import Document
 from kybern.formatting import argument
 
 

@@ -51,7 +51,10 @@ def plane(
 
 
 def expiring_user(expires: str) -> list[Finding]:
-    user = msgspec.convert({"metadata": {"name": "ci", "annotations": {"kybern.io/token-expires": expires}}}, Object)
+    user = msgspec.convert(
+        {"metadata": {"name": "ci", "annotations": {"kybern.io/token-expires": expires, "kybern.io/token-key": "a"}}},
+        Object,
+    )
     return [deadline.warning(NOW) for deadline in calendar.of_users([user], {}, NOW)]
 
 

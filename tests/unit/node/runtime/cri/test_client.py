@@ -11,9 +11,9 @@ from grpc.aio import AioRpcError, Metadata
 
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
-from node.runtime.cri import client as cri_client
 from node.runtime.cri.runtime import CriRuntime
 from node.runtime.interface import ContainerRuntimeError, ExecResult
+from node.runtime.rpc import client as cri_client
 from node.runtime.rpc.client import CriClient
 
 

@@ -9,7 +9,9 @@ import pytest
 
 from kybern.api import resources
 from node.agent.nodestatus import machine_info
+from node.health.shared import SharedResourceCheck
 from node.runtime.cri.setup import cgroup_version
+from node.runtime.logs import reader
 from node.runtime.parent_cgroup import DEFAULT_WEIGHT, GroupMemory, ParentGroup
 from node.runtime.stats import cadvisor
 from tests.lab.agent.conftest import WAIT, Node, shell
@@ -87,3 +89,39 @@ async def test_reserved_memory_bounds_all_pods_and_lowering_it_evicts_only_the_l
         # Other tests share the runtime.
         group.limit(1 << 40, DEFAULT_WEIGHT)
         node.start()
+
+
+async def test_a_container_has_a_bound_on_processes_and_is_named_at_it(node: Node) -> None:
+    runtime = node.start()
+    node.pod("neighbour", shell(WAIT))
+    await node.running("neighbour")
+    node.pod(
+        "leaky", shell("(for i in $(seq 90); do until [ -e /go ]; do sleep 1; done; (true &); done) & exec sleep 900")
+    )
+    await node.running("leaky")
+    ids = {container.pod.name: container.id for container in await runtime.containers()}
+    folders = node.agent.pods_group.containers("pids")
+    limit = Path(folders[ids["leaky"]]) / "pids.max"
+    assert int(limit.read_text()) < machine_info.process_ids()[1] / 2
+    # The bound itself would take much from the machine that runs the tests.
+    limit.write_text("50")
+    (Path("/proc") / limit.with_name("cgroup.procs").read_text().split()[0] / "root/go").touch()
+    await node.until(lambda: limit.with_name("pids.events").read_text().split()[1] != "0")
+    findings = await SharedResourceCheck(node.agent).look()
+    assert [f.object.name for f in findings if f.reason == "ProcessLimitReached"] == ["leaky"]
+    # As after an upgrade.
+    limit.write_text("max")
+    await node.until(lambda: limit.read_text().strip() != "max")
+
+
+async def test_a_log_flood_is_rotated_and_named(node: Node) -> None:
+    runtime = node.start()
+    node.pod(
+        "noisy", shell(f"for i in $(seq 60); do yes $(seq 500) | head -c 1000000; sleep 0.2; done; echo END; {WAIT}")
+    )
+    await node.running("noisy")
+    (container,) = await runtime.containers()
+    await node.until(lambda: b"END" in reader.last_bytes(container.log_path, 10_000)[0])
+    assert len(reader.parts(container.log_path)) > 1
+    findings = await SharedResourceCheck(node.agent).look()
+    assert [f.object.name for f in findings if f.reason == "LogFlood"] == ["noisy"]

@@ -438,7 +438,7 @@ def test_a_new_name_and_a_copy_get_the_registry_logins(tmp_path, option):
         name, data = ("Secret", pull_secret.NAME), {".dockerconfigjson": "eyJhdXRocyI6eyJyIjp7fX19"}
         rig.client.put(resources.SECRETS, {"metadata": {"name": name[1], "namespace": "shop"}, "data": data})
         assert not await refusal(new, f"up -d {option} {shop.client.project}")
-        assert (await new.client.find(name))["data"] == data
+        assert (await new.client.find(name) or {})["data"] == data
         account = json.loads(await rig.client.get(resources.SERVICE_ACCOUNTS, "default", "store"))
         assert account["imagePullSecrets"] == [{"name": pull_secret.NAME}]
 

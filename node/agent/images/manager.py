@@ -123,7 +123,7 @@ class ImageManager:
         if outcome.restored:
             report("ImageRepaired", f'Restored {outcome.restored} damaged files of image "{spec.image}"', True)
         if outcome.is_damaged:
-            text = f'Image "{spec.image}" is damaged on this node, and its layers cannot be fetched again now'
+            text = f'Image "{spec.image}" is damaged on this node, until its registry serves it again or you push it'
             report("ImageDamaged", text, True)
             # A pod that has run the image may not need the damaged files. A new one would copy them into its volumes.
             if image.id not in in_use:

@@ -47,7 +47,7 @@ class Issuer:
         self.asked += 1
         return web.json_response({"keys": [{**_public(key), "kid": name} for name, key in self.keys.items()]})
 
-    def sign(self, kid: str, /, *, key: Any = None, algorithm: str = "", **claims: Any) -> str:
+    def sign(self, kid: str, /, *, key: Any = None, algorithm: Any = "", **claims: Any) -> str:
         key = key or self.keys[kid]
         algorithm = algorithm or ("RS256" if isinstance(key, rsa.RSAPrivateKey) else "ES256")
         all_claims = {"iss": self.url, "aud": "kubernetes", "exp": NOW + timedelta(hours=1), "sub": "7", **claims}

@@ -25,7 +25,7 @@ def test_a_new_small_worker_is_killed_before_a_quiet_large_database(tmp_path):
     for name, content in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(str(content))
-    group, before = ParentGroup("/pods", tmp_path, tmp_path), {}
+    group, before = ParentGroup("/pods", tmp_path, tmp_path), dict[str, int]()
     for sizes, victim in (((80, 1), "1"), ((80, 20), "2"), ((80, 20), "1")):
         held = dict(zip(containers, sizes, strict=True))
         for pid, size in held.items():
@@ -34,4 +34,4 @@ def test_a_new_small_worker_is_killed_before_a_quiet_large_database(tmp_path):
         badness = {
             pid: size / 400 + int((tmp_path / pid / "oom_score_adj").read_text()) / 1000 for pid, size in held.items()
         }
-        assert max(badness, key=badness.get) == victim
+        assert max(badness, key=badness.__getitem__) == victim

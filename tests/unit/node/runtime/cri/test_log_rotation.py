@@ -54,7 +54,7 @@ def test_an_oversized_log_takes_the_room_of_older_files(tmp_path: Path, monkeypa
 
 def test_a_fast_log_is_rotated_near_its_size_and_a_quiet_one_costs_few_calls(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(log_rotation, "MAX_BYTES", 1000)
-    log, sizes, listings = tmp_path / "0.log", [], []
+    log, sizes, listings = tmp_path / "0.log", list[int](), list[object]()
     log.touch()
 
     async def inline(function, *arguments):

@@ -4,8 +4,9 @@ import msgspec
 import pytest
 
 from kybern.api.types import Pod
+from kybern.api.types.pods import ResourceFieldSelector
 from node.volumes.interface import HostFacts
-from node.volumes.projected.downward_api import ResourceFieldSelector, resource_field
+from node.volumes.projected.downward_api import resource_field
 
 
 @pytest.mark.parametrize(

@@ -124,6 +124,12 @@ class Facts:
         return "python_changed" in self.flags
 
     @property
+    def awaits_agent(self) -> bool:
+        """Whether all daemons run, but the agent has not got ready, as while its container runtime is down."""
+        stopped = self.membership.stopped if self.membership else ()
+        return stopped == ("kybern-node",) and "node-starting" in self.flags
+
+    @property
     def has_invalid_certificate(self) -> bool:
         """Whether a daemon's certificate has expired or is not valid yet, by the machine's clock."""
         now = pki.utc_now() + timedelta(seconds=self.clock_offset)

@@ -66,5 +66,6 @@ for daemon in store master node; do
   flag "$daemon-enabled" systemctl is-enabled "kybern-$daemon"
   flag "$daemon-active" systemctl is-active "kybern-$daemon"
 done
+flag node-starting test "$(systemctl show --property=SubState --value kybern-node)" = start
 echo "stamp $(stamp)"
 echo "time $(date +%s.%N)"

@@ -163,6 +163,8 @@ def machine_rows(wanted: Inventory, fleet: Fleet, failures: Mapping[str, HostErr
             problem = "none of its interfaces has that address: kybern cluster up"
         elif "upgrading" in machine.facts.flags:
             problem = "its upgrade has not finished: kybern cluster upgrade"
+        elif machine.facts.awaits_agent:
+            problem = f"kybern-node is not ready yet: kybern cluster logs {machine.name} --of node"
         else:
             problem = f"{', '.join(member.stopped)} stopped: kybern cluster up" if member.stopped else ""
         own = (member.role, member.address) if member else (role, "")

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 import yaml
 
+from kybern import reasons
 from kybern.admin.fleet import calling, record
 from kybern.admin.fleet.inventory import Inventory
 from kybern.admin.fleet.kubeconfig import Credentials
@@ -66,17 +67,32 @@ def not_serving(state: ClusterStatus, daemons: Mapping[str, tuple[str, ...]]) ->
     ]
 
 
-async def until_serving(master: Shell, daemons: Mapping[str, tuple[str, ...]]) -> ClusterStatus:
+def _runtime_faults(state: ClusterStatus) -> dict[str, str]:
+    """What is wrong with container runtimes, by node. Pure."""
+    faults = (f for f in state.findings if f.reason in (reasons.RUNTIME_DOWN, reasons.SANDBOXES_FAIL))
+    return {fault.object.name: fault.cause for fault in faults if fault.object}
+
+
+async def until_serving(
+    master: Shell, daemons: Mapping[str, tuple[str, ...]], report: Report | None = None
+) -> ClusterStatus:
     """Poll the cluster's status until these daemons are serving, and return the status.
+
+    A broken container runtime is reported meanwhile, because waiting rarely mends it.
 
     Raises:
         HostError: when the daemons are not serving within `SERVING_TIMEOUT` seconds.
     """
     state = ClusterStatus("", [])
+    untold = set(daemons)
 
     async def all_serve() -> bool:
         nonlocal state
         state = await status(master)
+        for name, cause in _runtime_faults(state).items():
+            if report and name in untold and not_serving(state, {name: daemons[name]}):
+                untold.remove(name)
+                report(f"{name}: waiting. {cause}")
         return not not_serving(state, daemons)
 
     if not await until(all_serve, timeout=SERVING_TIMEOUT, every=_POLL_INTERVAL):

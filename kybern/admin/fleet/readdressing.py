@@ -87,4 +87,5 @@ async def carry_out(move: Move, machines: Sequence[Machine], shells: Mapping[str
     report(f"{move.master}: {move}")
     await shells[move.master].change(shlex.join(["kybern", "master", "set-address", move.new]), report)
     report(f"Replace {move.old} with {move.new} in your DNS records, and in the kubeconfigs of colleagues and CI.")
+    report("If the machine has rebooted, its pods start within a few minutes, once the old address has stayed silent.")
     await masters.until_serving(shells[move.master], {move.master: ("store", "master")})

@@ -207,7 +207,7 @@ async def _attempt(request: Request, by_key: Mapping[str, Shell], report: Report
         with contextlib.suppress(HostError):
             await masters.apply_settings(shells[guide.name], (), wishes, report)
     await act(planned.steps, complete, shells, shells[guide.name], report)
-    state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines})
+    state = await masters.until_serving(shells[guide.name], {m.name: _daemons(m) for m in machines}, report)
     of_masters = [shells[machine.name] for machine in machines if machine.is_master]
     changed = await masters.apply_settings(shells[guide.name], of_masters, wishes, report) or bool(planned.steps)
     members = await _with_fresh_facts(machines, shells) if planned.steps else machines
@@ -351,7 +351,9 @@ def script(step: Step, wanted: Inventory, wheel: str = "", invitation: Invitatio
     """Return the shell script for a step. The script expects the wheel or `token` in its working directory. Pure."""
     machine = step.machine
     if step.action is Action.START:
-        return shlex.join(["systemctl", "enable", "--now", *(machine.member.stopped if machine.member else ())])
+        # systemctl would wait for minutes without saying why.
+        options = ["--now", "--no-block"] if machine.facts.awaits_agent else ["--now"]
+        return shlex.join(["systemctl", "enable", *options, *(machine.member.stopped if machine.member else ())])
     if step.action is Action.MOVE_API:
         old = re.escape(machine.member.lost_api_address if machine.member else "")
         edit = ["sed", "-i", "--follow-symlinks", rf"s/\b{old}\b/{step.api_address}/", "/etc/kybern/master.yaml"]

@@ -121,6 +121,11 @@ def _change(workload: Object, *words: str) -> str:
     return kubectl(namespace, *words)
 
 
+def _compose_hint(workload: Object, key: str) -> str:
+    """What to edit before the command of `_change`, which does not show it for a Compose project."""
+    return f" Set `{key}` in the Compose file." if LABEL_COMPOSE_PROJECT in workload.metadata.labels else ""
+
+
 def _deployment_or_itself(facts: Facts, pod: Pod) -> Object:
     deployments = () if isinstance(facts.deployments, Unknown) else facts.deployments
     owner = pod.namespace, _workload(pod)
@@ -158,10 +163,12 @@ def _replicas(facts: Facts) -> _Verdict:
     stateless = [d for d in running if not any("persistentVolumeClaim" in v for v in _template(d, "volumes"))]
     if single := [deployment for deployment in stateless if deployment.spec.replicas == 1]:
         command = _change(single[0], "scale", f"deployment/{single[0].name}", "--replicas=2")
-        return _Verdict("open", f"These Deployments have one replica: {_names(single)}.", command)
+        hint = _compose_hint(single[0], "deploy.replicas")
+        return _Verdict("open", f"These Deployments have one replica: {_names(single)}.{hint}", command)
     if unprobed := [d for d in stateless if not any("readinessProbe" in c for c in _template(d, "containers"))]:
         command = _change(unprobed[0], "edit", f"deployment/{unprobed[0].name}")
-        return _Verdict("open", f"These Deployments have no readiness probe: {_names(unprobed)}.", command)
+        hint = _compose_hint(unprobed[0], "healthcheck")
+        return _Verdict("open", f"These Deployments have no readiness probe: {_names(unprobed)}.{hint}", command)
     return _Verdict("done", "No stateless Deployment lacks a second replica or a readiness probe.")
 
 
@@ -185,8 +192,9 @@ def _advised_reserve(node: Node) -> int:
 def _memory(facts: Facts) -> _Verdict:
     if pods := [pod for pod in _live_pods(facts) if not _requests_memory(pod)]:
         words = "set", "resources", argument(_workload(pods[0])), "--requests=memory=AMOUNT"
-        command = _change(_deployment_or_itself(facts, pods[0]), *words)
-        return _Verdict("open", f"These pods have a container without a memory request: {_names(pods)}.", command)
+        workload = _deployment_or_itself(facts, pods[0])
+        detail = f"These pods have a container without a memory request: {_names(pods)}."
+        return _Verdict("open", detail + _compose_hint(workload, "mem_reservation"), _change(workload, *words))
     if nodes := [node for node in _known(facts.nodes) if not _reserves_memory(node)]:
         detail = f"These nodes offer the scheduler the memory that the host itself needs: {_names(nodes)}."
         amounts = (f"{argument(node.name)}:memory={_advised_reserve(node)}Mi" for node in nodes[:_MAX_RESERVES])

@@ -61,6 +61,7 @@ def _run(text: str, command: tuple[str, ...], package: str) -> str:
                 raise RoutingError(f"{command[0]} did not end within {_TIMEOUT:.0f} s") from error
     except OSError as error:
         raise RoutingError(f"cannot run {command[0]}: {error.strerror}; is {package} installed?") from error
-    if process.returncode != 0:
-        raise RoutingError(f"{command[0]}: {' '.join(complaints[:4000].split())[:1000]}")
+    if code := process.returncode:
+        ending = f"ended by signal {-code}" if code < 0 else f"exit code {code}, without a message"
+        raise RoutingError(f"{command[0]}: {' '.join(complaints[:4000].split())[:1000] or ending}")
     return output

@@ -197,6 +197,9 @@ def test_a_workload_of_compose_or_helm_is_not_changed_with_kubectl(metadata, com
     facts = replace(PREPARED, deployments=[managed], pods=[pod(memory="0", pause="false")])
     commands = {point.id: point.command for point in evaluate(facts).points}
     assert [commands[name] for name in ("replicas", "memory", "databases")] == [command] * 3
+    details = " ".join(point.detail for point in evaluate(facts).points)
+    for key in ("`mem_reservation`", "`deploy.replicas`" if replicas == 1 else "`healthcheck`"):
+        assert (key in details) == ("compose" in command)
 
 
 @pytest.mark.parametrize(("memory", "reserve"), [("470Mi", 256), ("960Mi", 512), ("1970Mi", 640), ("64Gi", 2048)])

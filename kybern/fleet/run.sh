@@ -4,6 +4,8 @@ folder=$(dirname "$0")
 trap 'cd /; rm -rf -- "$folder"' EXIT
 # Work that has begun goes on when the connection breaks.
 trap '' HUP
+# Two writes to a closed connection would kill bash before it has removed the folder.
+trap exit PIPE
 cd "$folder" && . ./options || exit
 umask 022
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:$PATH LC_ALL=C.UTF-8

@@ -165,7 +165,9 @@ def sources() -> dict[str, ast.Module]:
 def test_no_python_is_sent_and_no_help_is_read():
     forbidden = re.compile(r"python|\.py\b|--help|__file__", re.IGNORECASE)
     # These tell whether a machine's Python has changed, and run no code there.
-    harmless = re.compile(r'/lib/python|/python" --version|python_changed|has_changed_python|its Python has changed')
+    harmless = re.compile(
+        r'/lib/python|/python" --version|(?i:python_changed)|has_changed_python|its Python has changed'
+    )
     scripts = (ROOT / "kybern/admin/fleet").glob("*.sh")
     found = {path.name for path in scripts if "python" in harmless.sub("", path.read_text())}
     for name, module in sources().items():

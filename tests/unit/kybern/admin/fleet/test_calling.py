@@ -163,7 +163,7 @@ def sources() -> dict[str, ast.Module]:
 
 
 def test_no_python_is_sent_and_no_help_is_read():
-    forbidden = re.compile(r"python|\.py\b|--help|__file__", re.IGNORECASE)
+    forbidden = re.compile(r"python|\.py\b|--help|__file__|WITH_PREFIX", re.IGNORECASE)
     # These tell whether a machine's Python has changed, and run no code there.
     harmless = re.compile(
         r'/lib/python|/python" --version|(?i:python_changed)|has_changed_python|its Python has changed'
@@ -175,8 +175,8 @@ def test_no_python_is_sent_and_no_help_is_read():
         for node in (node for node in ast.walk(module) if node not in docstrings):
             if isinstance(node, ast.Constant | ast.Name | ast.Attribute):
                 found |= {name} if forbidden.search(harmless.sub("", ast.unparse(node))) else set()
-    # An upgrade runs the installer of the wheel that it installs, and a repair that of this client.
-    assert found == {"upgrading.py", "repairing.py"}
+    # An upgrade runs the installer of the wheel that it installs, and the others the scripts of this client.
+    assert found == {"upgrading.py", "repairing.py", "resetting.py"}
 
 
 def test_nothing_is_picked_out_of_what_a_command_prints_for_people():

@@ -100,6 +100,7 @@ async def test_a_container_has_a_bound_on_processes_and_is_named_at_it(node: Nod
     )
     await node.running("leaky")
     ids = {container.pod.name: container.id for container in await runtime.containers()}
+    assert node.agent.pods_group is not None
     folders = node.agent.pods_group.containers("pids")
     limit = Path(folders[ids["leaky"]]) / "pids.max"
     assert int(limit.read_text()) < machine_info.process_ids()[1] / 2
@@ -108,7 +109,7 @@ async def test_a_container_has_a_bound_on_processes_and_is_named_at_it(node: Nod
     (Path("/proc") / limit.with_name("cgroup.procs").read_text().split()[0] / "root/go").touch()
     await node.until(lambda: limit.with_name("pids.events").read_text().split()[1] != "0")
     findings = await SharedResourceCheck(node.agent).look()
-    assert [f.object.name for f in findings if f.reason == "ProcessLimitReached"] == ["leaky"]
+    assert [f.object.name for f in findings if f.object and f.reason == "ProcessLimitReached"] == ["leaky"]
     # As after an upgrade.
     limit.write_text("max")
     await node.until(lambda: limit.read_text().strip() != "max")
@@ -121,7 +122,8 @@ async def test_a_log_flood_is_rotated_and_named(node: Node) -> None:
     )
     await node.running("noisy")
     (container,) = await runtime.containers()
-    await node.until(lambda: b"END" in reader.last_bytes(container.log_path, 10_000)[0])
-    assert len(reader.parts(container.log_path)) > 1
+    log = Path(str(container.log_path))
+    await node.until(lambda: b"END" in reader.last_bytes(log, 10_000)[0])
+    assert len(reader.parts(log)) > 1
     findings = await SharedResourceCheck(node.agent).look()
-    assert [f.object.name for f in findings if f.reason == "LogFlood"] == ["noisy"]
+    assert [f.object.name for f in findings if f.object and f.reason == "LogFlood"] == ["noisy"]

@@ -193,9 +193,12 @@ def _notes(claims: Sequence[StorageObject], backups: Sequence[Backup]) -> Iterat
         yield f"note: only administrators see the backups of the earlier namespace with the UID {uid}: {ids}"
     for claim in claims:
         last = volume_backups.last_backup(claim.metadata.annotations)
+        listed = [backup for backup in backups if backup.claim == claim.name]
         if last is not None and last.error:
             yield f"warning: the last backup of {claim.name} failed: {last.error}"
-        elif all(backup.claim != claim.name or backup.earlier for backup in backups):
+        elif not listed:
             yield f"warning: {claim.name} has no backup"
+        elif all(backup.earlier for backup in listed):
+            yield f"warning: {claim.name} has not been backed up since this namespace was created"
         elif last is not None:
             yield from (f"warning: {claim.name}: {warning}" for warning in last.warnings)

@@ -64,3 +64,17 @@ def test_only_those_who_may_read_the_password_are_told_to_keep_it(monkeypatch, c
     monkeypatch.setattr(backup_volume, "run_requests", lambda run, *_: asyncio.run(run(requests)))
     backup_volume.list_backups()
     assert ("kybern backup password" in capsys.readouterr().err) == allowed
+
+
+@pytest.mark.parametrize(
+    ("earlier", "warnings"),
+    [
+        ([], ["warning: rows has no backup"]),
+        ([True], ["warning: rows has not been backed up since this namespace was created"]),
+        ([True, False], []),
+    ],
+)
+def test_the_list_does_not_deny_a_backup_that_it_shows(earlier, warnings):
+    claim: Any = SimpleNamespace(name="rows", metadata=SimpleNamespace(annotations={}))
+    backups = [*BACKUPS, *(Backup("c1", "rows", NOW, earlier=each) for each in earlier)]
+    assert [line for line in backup_volume._notes([claim], backups) if line.startswith("warning")] == warnings

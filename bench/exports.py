@@ -33,13 +33,13 @@ def _export(lab: Lab, scratch: Path, name: str = "data.tar", memory_as: str = ""
     """Export the claim and remove the result. With `memory_as`, print the peaks of memory under that name."""
     os.sync()
     for daemon in DAEMONS:
-        wire.peak_mebibytes(lab, *daemon, reset=True)
+        wire.peak_megabytes(lab, *daemon, reset=True)
     (out := scratch / "out").mkdir()
     cost = wire.cost_of([KYBERN, "volume", "export", "data", name], out, environment(lab))
     if memory_as:
-        report(f"memory/{memory_as}/command", cost.peak_mebibytes, "MiB")
+        report(f"memory/{memory_as}/command", cost.peak_megabytes, "MB")
         for host, daemon_name in DAEMONS:
-            report(f"memory/{memory_as}/{daemon_name}", wire.peak_mebibytes(lab, host, daemon_name), "MiB")
+            report(f"memory/{memory_as}/{daemon_name}", wire.peak_megabytes(lab, host, daemon_name), "MB")
     shutil.rmtree(out)
     return cost
 

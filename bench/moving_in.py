@@ -59,7 +59,7 @@ def measure_move(lab: Lab, scratch: Path, megabytes: int) -> None:
     content = random.Random(0).randbytes(FILE_MEGABYTES * 1_000_000)
     for number in range(megabytes // FILE_MEGABYTES):
         (data / str(number)).write_bytes(content)
-    peaks = [wire.peak_mebibytes(lab, *daemon) for daemon in DAEMONS]
+    peaks = [wire.peak_megabytes(lab, *daemon) for daemon in DAEMONS]
     tars, costs, spent = zip(*(_move_once(lab, data, f"move-{number}") for number in range(_MOVE_ROUNDS)), strict=True)
     for number, (tar, cost) in enumerate(zip(tars, costs, strict=True), start=1):
         report(f"move/round-{number}/kybern", cost.seconds, "s", cost.seconds / tar)
@@ -67,10 +67,10 @@ def measure_move(lab: Lab, scratch: Path, megabytes: int) -> None:
     report("move/tar", alone, "s")
     report("move/kybern", ours, "s", ours / alone)
     report("move/command/cpu", statistics.median(cost.cpu_seconds for cost in costs), "s")
-    report("move/command/peak-memory", max(cost.peak_mebibytes for cost in costs), "MiB")
+    report("move/command/peak-memory", max(cost.peak_megabytes for cost in costs), "MB")
     for (host, daemon), peak, cpu in zip(DAEMONS, peaks, zip(*spent, strict=True), strict=True):
         report(f"move/{daemon}/cpu", statistics.median(cpu), "s")
-        report(f"move/{daemon}/peak-memory-growth", wire.peak_mebibytes(lab, host, daemon) - peak, "MiB")
+        report(f"move/{daemon}/peak-memory-growth", wire.peak_megabytes(lab, host, daemon) - peak, "MB")
 
 
 def main() -> None:

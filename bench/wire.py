@@ -31,7 +31,7 @@ class Cost:
 
     seconds: float
     cpu_seconds: float
-    peak_mebibytes: float
+    peak_megabytes: float
 
 
 def prepare() -> None:
@@ -66,16 +66,16 @@ def cost_of(command: Sequence[str | Path], folder: Path, variables: Mapping[str,
     # The peak memory of a direct child would include that of this process.
     with tempfile.NamedTemporaryFile() as kibibytes:
         times = timed(["time", "--format=%M", f"--output={kibibytes.name}", *command], folder, variables)
-        return Cost(*times, int(kibibytes.read()) / 1024)
+        return Cost(*times, int(kibibytes.read()) * 1024 / 1e6)
 
 
-def peak_mebibytes(lab: Lab, host: str, daemon: str, *, reset: bool = False) -> float:
+def peak_megabytes(lab: Lab, host: str, daemon: str, *, reset: bool = False) -> float:
     """The most memory that a daemon has had. With `reset`, that counts from this call."""
     if (process := lab.process(host, daemon)) is None:
         sys.exit(f"the {daemon} of {host} has ended")
     if reset:
         Path(f"/proc/{process.pid}/clear_refs").write_text("5")
-    return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
+    return int(Path(f"/proc/{process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) * 1024 / 1e6
 
 
 def _send(source: Path, address: tuple[str, int], certificate: Path) -> None:

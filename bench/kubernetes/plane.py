@@ -64,7 +64,7 @@ class Plane:
     def megabytes(self) -> float:
         """Their proportional set size."""
         texts = [Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in self._pids()]
-        return sum(int(text.split("Pss:")[1].split()[0]) for text in texts) / 1024
+        return sum(int(text.split("Pss:")[1].split()[0]) for text in texts) * 1024 / 1e6
 
     def say(self, row: str, value: float) -> None:
         """Record and print a figure."""

@@ -22,6 +22,7 @@ SHORT_TEXTS = ("../../outside", "--namespace=kube-system", "a\n\x03'; b", f"{OTH
 # The API server refuses a long text in these keys.
 VALIDATED = {
     "kybern.io/like-docker",
+    "kybern.io/docker-extras",
     "container.apparmor.security.beta.kubernetes.io/main",
     "controller.kubernetes.io/pod-deletion-cost",
     "kubernetes.io/config.mirror",

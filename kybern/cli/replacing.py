@@ -50,14 +50,17 @@ def replace(wheel: Path, prefix: Path) -> None:
         # A rollback replaces the whole prefix.
         raise UpgradeError(f"{prefix} is not a virtual environment of Kybern's own; install with deploy/install.sh")
     print("installing the new version", flush=True)
-    discard_outdated(prefix)
-    previous = save_previous(prefix)
+    try:
+        discard_outdated(prefix)
+        previous = save_previous(prefix)
+    except OSError as error:
+        raise UpgradeError(f"cannot save a copy of {prefix}, so it is unchanged: {_describe_error(error)}") from error
     try:
         _install(wheel, prefix)
         for line in older_libraries(previous, prefix):
             print(line, flush=True)
         restart(prefix)
-    except (UpgradeError, subprocess.CalledProcessError) as error:
+    except (UpgradeError, OSError, subprocess.CalledProcessError) as error:
         print(f"restoring the old version: {_describe_error(error)}", file=sys.stderr, flush=True)
         _roll_back(previous, prefix)
         restart(prefix)
@@ -260,7 +263,12 @@ def _run(*command: str) -> None:
 
 def _describe_error(error: Exception) -> str:
     if isinstance(error, subprocess.CalledProcessError):
-        return " ".join((error.stderr or "").split()[-40:]) or str(error)
+        # Kybern prints its progress before its error. What pip fails to restore, our own rollback restores.
+        printed = re.split(r"(?m)^(?=kybern: )", error.stderr or "")[-1]
+        return " ".join(re.sub(r"ERROR: Failed to restore .*", "", printed).split()[-40:]) or str(error)
+    if isinstance(error, shutil.Error) and isinstance(failures := error.args[0], list):
+        # `copytree` lists the source, the target and the reason for each of thousands of files.
+        return str(failures[0][2])
     return str(error)
 
 
@@ -270,7 +278,7 @@ def main(arguments: Sequence[str]) -> int:
     os.environ.pop("PYTHONPATH", None)
     try:
         replace(Path(arguments[0]).absolute(), Path(sys.prefix))
-    except UpgradeError as error:
+    except (UpgradeError, OSError) as error:
         print(f"kybern upgrade: {error}", file=sys.stderr)
         return 1
     return 0

@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import errno
 import itertools
 import json
 import os
@@ -149,3 +150,36 @@ def test_a_rollback_returns_to_what_has_served_last(tmp_path, monkeypatch, insta
         replacing.replace(tmp_path / "wheel", prefix)
     assert (version_in(prefix), (prefix / "whole").exists()) == (restored, restored == "old")
     assert "edited since" in (tmp_path / "etc/node.yaml").read_text()
+
+
+@pytest.mark.parametrize("failing", ["save_previous", "_install", "older_libraries", "_discard"])
+def test_a_full_disk_is_a_message_and_leaves_a_whole_version(tmp_path, monkeypatch, capsys, failing):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    prefix = tmp_path / "kybern"
+    install("old", prefix)
+    monkeypatch.setattr(replacing, "ETC", tmp_path / "etc")
+    monkeypatch.setattr(replacing, "UNITS", tmp_path / "units")
+    monkeypatch.setattr(replacing, "restart", lambda _: None)
+    monkeypatch.setattr(replacing, "_install", lambda *_: install("new", prefix))
+    monkeypatch.setattr(replacing, "_sync", lambda _: None)
+    monkeypatch.setattr(subprocess, "run", lambda words, **_: subprocess.CompletedProcess(words, 0))
+    monkeypatch.setattr("sys.prefix", str(prefix))
+    monkeypatch.setenv("PYTHONPATH", "wheel")
+    monkeypatch.setattr(replacing, failing, fail)
+    assert replacing.main(["wheel"]) == 1
+    assert capsys.readouterr().err.endswith("No space left on device\n")
+    assert version_in(prefix) == ("new" if failing == "_discard" else "old")
+
+
+@pytest.mark.parametrize(
+    ("printed", "reason"),
+    [
+        ("note: cgroups\n==> put the units\nkybern: not valid\n  correct it\n", "kybern: not valid correct it"),
+        ("  ERROR: Failed to restore /opt/kybern/bin/kybern\nERROR: No space left\n", "ERROR: No space left"),
+        ("ERROR: a needs b\nERROR: ResolutionImpossible\n", "ERROR: a needs b ERROR: ResolutionImpossible"),
+    ],
+)
+def test_the_reason_for_a_rollback_is_the_error_without_the_lines_of_progress(printed, reason):
+    assert replacing._describe_error(subprocess.CalledProcessError(1, "program", stderr=printed)) == reason

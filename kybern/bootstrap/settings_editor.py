@@ -79,7 +79,9 @@ async def write(
     body = msgspec.json.encode({**document, "metadata": metadata, "data": {settings.KEY: text}})
     method, path = ("POST", _CONFIG_MAPS) if before.config_map is None else ("PUT", f"{_CONFIG_MAPS}/{settings.NAME}")
     await api.ask(method, path, {"dryRun": "All"} if dry_run else {}, body)
-    return settings.differences(before.effective(), before.effective(text))
+    old, new = before.effective(), before.effective(text)
+    # After a downgrade, the master's file has no value for a stored setting of the later version.
+    return [*settings.differences(old, new), *(name for name in old if name not in new)]
 
 
 async def update(

@@ -149,7 +149,10 @@ def _call(request: Coroutine[Any, Any, T]) -> T:
             # A name that this client does not know either is a typing mistake.
             with contextlib.suppress(ValueError):
                 paths.resolve(unknown[1])
-                problem = f"this master is too old for {unknown[1]}; run `kybern cluster upgrade` first"
+                problem = (
+                    f"this master is too old for {unknown[1]}; run `kybern cluster upgrade` first, "
+                    f"or after a downgrade `kybern config unset {unknown[1]}`"
+                )
         raise UserError(problem) from error
 
 

@@ -63,3 +63,17 @@ def test_a_setting_that_only_this_client_knows_needs_an_upgrade(api, monkeypatch
     assert main.run(["config", "edit"]) == 1
     said = capsys.readouterr().err
     assert (field in said, "kybern cluster upgrade" in said) == (True, is_newer)
+    assert (f"kybern config unset {field}" in said) == is_newer
+
+
+def test_unset_reports_a_stored_setting_that_a_downgraded_master_lacks(api, monkeypatch, capsys):
+    async def get(path, _):
+        if path != "/configz":
+            return {"metadata": {"name": settings.NAME}, "data": {settings.KEY: "ingress_ipv6: true\n"}}
+        answer = json.loads(settings.configz(Cluster(), Cluster()))
+        del answer["file"]["ingress_ipv6"]
+        return answer
+
+    monkeypatch.setattr(api, "get", get)
+    assert main.run(["config", "unset", "ingress_ipv6"]) == 0
+    assert (api.written, capsys.readouterr().out.splitlines()[0]) == ([""], "changed: ingress_ipv6")

@@ -19,7 +19,7 @@ from kybern.errors import UserError
 from kybern.formatting import count, printable, several
 
 _ANSWER_TIMEOUT = 120.0
-_GOING_ON = "The reboots go on. `kybern cluster reboot --cancel` ends them."
+_GOING_ON = "The reboots continue. `kybern cluster reboot --cancel` stops them."
 _PHASES = {
     Phase.WAITING: "waiting until it is safe",
     Phase.DRAINING: "draining",

@@ -74,7 +74,7 @@ class Requests:
         except StatusError as error:
             if not is_transient(error):
                 raise
-            raise ApiUnavailableError(error.message, "the work may go on; see `kybern requests`") from error
+            raise ApiUnavailableError(error.message, "the work may continue; see `kybern requests`") from error
 
 
 async def read_record(api: ObjectsClient, name: str) -> Mapping[str, str]:

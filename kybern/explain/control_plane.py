@@ -147,7 +147,7 @@ def no_quorum(members: Mapping[str, StoreStatus | None]) -> Finding:
     reasons = [f"no answer from {several(silent)}"] if silent else []
     reasons += [f"the disk takes no writes on {several(troubled)}"] if troubled else []
     cause = (
-        f"The store has no leader, so nothing can be changed or checked; running pods go on. It needs "
+        f"The store has no leader, so nothing can be changed or checked; pods keep running. It needs "
         f"{len(members) // 2 + 1} of its {count(len(members), 'member')}: "
         f"{'; '.join(reasons) or 'they run, but do not reach each other'}."
     )
@@ -233,7 +233,7 @@ def _disk_fault(status: StoreStatus) -> bool:
 def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
     about, folder = Ref(STORE_MEMBER, name), status.data_dir or "its data_dir"
     usage = command_line("df", "-h", status.data_dir) if status.data_dir else "df -h"
-    room = Next(f"Make room on {name}; the member goes on by itself", usage, name)
+    room = Next(f"Make room on {name}; the member continues by itself", usage, name)
     if status.disk_errno in (errno.ENOSPC, errno.EDQUOT):
         yield Finding(STORE_DISK_FULL, f"The disk of the store's member {name} is full ({folder}).", room, about)
     elif status.disk_errno == errno.ENOENT:

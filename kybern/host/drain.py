@@ -147,7 +147,7 @@ def require_other_copies(node: str, claims: Sequence[str]) -> None:
     if claims:
         raise UserError(
             f"{node} has the only current copy of {', '.join(claims)}, so it stays in the cluster",
-            "wait for a second copy (`kybern status`), or delete the claim; --no-drain goes on without the data",
+            "wait for a second copy (`kybern status`), or delete the claim; --no-drain continues without the data",
         )
 
 

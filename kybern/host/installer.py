@@ -382,7 +382,7 @@ def _install_or_note(packages: Sequence[str]) -> None:
     try:
         _install(packages)
     except OSError as error:
-        print(f"note: this node goes on without {', '.join(packages)}: {error}", file=sys.stderr)
+        print(f"note: this node continues without {', '.join(packages)}: {error}", file=sys.stderr)
 
 
 def _add_crun(host: HostFacts) -> None:

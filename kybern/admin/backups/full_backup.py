@@ -110,7 +110,7 @@ async def _back_up_cluster(api: ObjectsClient, report: Report, warn: Report) -> 
     async def leave() -> None:
         # Other commands may be waiting for this request.
         if (await read_record(api, BACKUPS)).get(recovery.REQUEST) in asked:
-            warn("cluster: its backup goes on; see `kybern requests`")
+            warn("cluster: its backup continues; see `kybern requests`")
 
     submit = write_record(api, BACKUPS, {recovery.REQUEST: request})
     status = await Requests(api, warn).carry_out(submit, look, leave, watched_record(api, BACKUPS))

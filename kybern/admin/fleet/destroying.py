@@ -56,7 +56,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
     doomed = [m for m in fleet.machines if m.facts.membership and m.facts.membership.id == cluster_id != ""]
     if not doomed:
         problem = f"no machine that answers is in the cluster of {request.file}; nothing was changed"
-        raise UserError(problem, "see `kybern cluster status`; if the cluster has ended, delete that file")
+        raise UserError(problem, "see `kybern cluster status`; if the cluster was destroyed, delete that file")
     repairing.require_none(doomed)
     for machine in doomed if ending.keep_volumes else ():
         if not await calling.abilities(shells[machine.name], "keep-volumes"):
@@ -89,7 +89,7 @@ async def destroy(ending: Ending, request: up.Request, connections: Connections,
         raise UserError(f"these machines were not reset: {', '.join(connections.failures)}", remedy)
     request.file.unlink()
     fate = "was uninstalled" if ending.uninstall else "stays installed"
-    report(f"The cluster {wanted.name} has ended, and {request.file} was deleted. Kybern {fate}.")
+    report(f"The cluster {wanted.name} was destroyed, and {request.file} was deleted. Kybern {fate}.")
 
 
 async def _volume_warnings(

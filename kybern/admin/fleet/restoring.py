@@ -61,20 +61,20 @@ async def restore(choice: Restore, login: Login, request: up.Request, connection
     key, first = next(iter(shells.items()))
     member = found[key].membership if found[key].is_member else None
     if member is not None and (not member.restore_id or member.role == NODE):
-        remedy = "name bare machines. If only some masters are lost, `kybern cluster recover` goes on without them"
+        remedy = "name bare machines. If only some masters are lost, `kybern cluster recover` continues without them"
         raise UserError(f"{key} is {member.name} of the cluster {member.cluster}; nothing was changed", remedy)
     # A restore writes its cluster file before the masters' record, so this cluster has another file.
     if member is not None and member.record.revision and (original is None or original.id != member.id):
         raise UserError(
             f"{key} is in a cluster that was restored earlier, and {request.file} is not its file; nothing was changed",
-            "name bare machines. To go on with that cluster and the data that it has, name its file with --file",
+            "name bare machines. To continue with that cluster and the data that it has, name its file with --file",
         )
     if original is not None and (member is None or original.id != member.id):
         await _require_lost(choice, original, request, login)
     if member is None:
         await _restore_first(choice, request, found, shells, report)
     else:
-        report(f"{member.name} has a restored cluster already, so the restore of that cluster goes on.")
+        report(f"{member.name} has a restored cluster already, so the restore of that cluster continues.")
     if request.dry_run:
         report("Nothing was changed.")
         return

@@ -198,7 +198,7 @@ class _Run:
             why = self._connections.failures.get(running) or f"The cluster file does not lead to {running}"
             raise UserError(
                 f"the node {running} is ready, and would be cut off from the cluster. {why}",
-                "make it reachable (`kybern cluster add` lists it), or go on without it with --leave-behind",
+                "make it reachable (`kybern cluster add` lists it), or continue without it with --leave-behind",
             )
         return absent
 

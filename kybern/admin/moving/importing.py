@@ -288,7 +288,7 @@ class Importer:
         except StatusError as error:
             if error.code != 403:
                 raise
-            raise UserError(f"nothing was changed: {error.message}", "--no-images goes on without pushing") from error
+            raise UserError(f"nothing was changed: {error.message}", "--no-images continues without pushing") from error
         for name in saved_images.retagged(images, own, present):
             notes.append(f"warning: the target has another image {name}, which is used as it is")
         return {name: files[image.digest] for name, image in saved_images.wanted(images, own, present).items()}

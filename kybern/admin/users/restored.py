@@ -35,7 +35,7 @@ def notes_on_credentials(cluster: NewCluster) -> list[str]:
     copies = f"copies of admin.kubeconfig from after {revoked}" if revoked else "all copies of admin.kubeconfig"
     notes = [
         f"{copies} work in this cluster; `kybern user remove {ADMIN_USER}` revokes them",
-        "service accounts, machines' certificates and CAs that were ended after the backup are valid again",
+        "service accounts, machines' certificates and CAs that were revoked after the backup are valid again",
     ]
     if users:
         notes.insert(0, f"these users have access, even if they were removed after the backup: {', '.join(users)}")

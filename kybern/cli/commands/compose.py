@@ -212,7 +212,7 @@ def move_out(
 ) -> None:
     """Stop the project, and copy its data back into its folders and Docker's volumes.
 
-    `docker compose up` then runs it with that data. The cluster keeps its own copy until `down --volumes`.
+    `docker compose up` then runs it with that data. The cluster keeps its copy until `down --volumes --all-data`.
     """
     selection = replace(selection_of(ctx, changes=True), profiles=["*"])
     project = selection.project()

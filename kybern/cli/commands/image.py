@@ -112,7 +112,7 @@ def remove(
     ] = False,
     yes: YesOption = False,
 ) -> None:
-    """Remove pushed images. Pods that run them go on; new pods look for the name in a registry."""
+    """Remove pushed images. Pods that use them keep running; new pods look for the name in a registry."""
     if bool(names) == unused:
         raise typer.BadParameter("name the images, or give --unused", param_hint="IMAGE")
     access = load_access(kubeconfig, context, Path(folder))

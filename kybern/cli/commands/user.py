@@ -230,7 +230,7 @@ def _remove_user(access: Access, name: str, keep: Sequence[str], *, yes: bool) -
     at_stake = f"All kubeconfigs of {name} ({_roles(plan.rights)}) will stop working."
     _ask(at_stake + _listing(f"So will what {name} has made:", plan.ends), name, yes=yes)
     done = call_api(removal.carry_out(lambda: rest_client(access), plan))
-    typer.echo(f"Removed {name}.{_listing(f'This has also ended what {name} has made:', done.ends)}")
+    typer.echo(f"Removed {name}.{_listing(f'This has also revoked what {name} has made:', done.ends)}")
     return done.leaves
 
 

@@ -128,9 +128,10 @@ def promote(
     context: ContextOption = "",
     folder: ReadOnlyFolderOption = CONFIG_DIR,
 ) -> None:
-    """Continue with one copy of a replicated volume, which may lack writes. The other is overwritten if it returns.
+    """Continue with one copy of a replicated volume, which may lack writes.
 
-    Make sure that the other machine is off: if it is only cut off, it may still acknowledge writes.
+    Make sure that the other machine is off: if it is only cut off, it may still acknowledge writes. If it returns, its
+    copy is replaced. One with writes of its own is set aside first.
     """
 
     async def run(requests: VolumeRequests) -> None:

@@ -28,7 +28,7 @@ ForceOption = Annotated[
     bool,
     typer.Option(
         "--force-conflicts",
-        help="Overwrite fields that others have changed, and go on although a port or host is taken. It can also "
+        help="Overwrite fields that others have changed, and continue although a port or host is taken. It can also "
         "lose data: a mounted folder may leave its claim or node, and a container may be replaced although "
         "only it has the files. All other checks of volumes still apply.",
     ),

@@ -28,7 +28,7 @@ def confirm(answer: str, *, yes: bool, only_on_terminal: bool = False) -> None:
     """
     if yes or (only_on_terminal and not _was_typed_by_hand()):
         return
-    typer.echo(f"Type {answer} to go on: ", nl=False, err=True)
+    typer.echo(f"Type {answer} to continue: ", nl=False, err=True)
     if interruptibly(sys.stdin.readline).strip() != answer:
         raise UserError("not confirmed; nothing was changed", "--yes skips the question")
 

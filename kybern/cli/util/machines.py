@@ -88,7 +88,7 @@ def run(
     except UserError as error:
         hint = error.hint
         if not hint and isinstance(error, HostError) and not isinstance(error, BusyError):
-            hint = "run the command again when that is fixed: it goes on from there"
+            hint = "run the command again when that is fixed: it continues from there"
         # What machines print must not control the terminal.
         raise UserError("\n".join(map(printable, str(error).splitlines())), hint) from error
 

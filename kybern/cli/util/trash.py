@@ -112,7 +112,7 @@ def _require_room(item: Item, room: Room) -> None:
         raise UserError(
             f"a copy of the files takes {format_size(room.used)}, and node {item.node} has {format_size(room.spare)} "
             "left before it purges deleted claims",
-            f"free some room there, or choose a node with --to; --to {item.node} goes on regardless",
+            f"free some room there, or choose a node with --to; --to {item.node} continues regardless",
         )
 
 

@@ -181,7 +181,7 @@ def _choice(record: Replication, claim: Ref, ready: Container[str]) -> tuple[str
     # One that has its own files comes first.
     choices = sorted(record.nodes, key=record.is_broken)
     if left := next((node for node in choices if node in ready and can_be_promoted(record, node)), ""):
-        return why, Next(f"{text}, go on with the copy on node {left}", _promote(claim, left))
+        return why, Next(f"{text}, continue with the copy on node {left}", _promote(claim, left))
     if any(node not in ready for node in record.nodes if node != needed[0]):
         return why, Next(f"{text}, an older copy can be chosen once its node is ready", "kubectl get nodes")
     return why, Next(f"{text}, delete the claim and restore a backup")

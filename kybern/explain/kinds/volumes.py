@@ -118,7 +118,7 @@ def finding_of(fault: VolumeFault) -> Finding:
     if fault.reason == reasons.VOLUME_MOVED_OUT:
         cause = f"The project has moved out of the claim {claim}, which lacks whatever was written since."
         line = kubectl(namespace, "annotate", "pvc", argument(claim), f"{MOVED_OUT}-")
-        return Finding(reasons.VOLUME_MOVED_OUT, cause, Next("Only to go on with this older copy", line))
+        return Finding(reasons.VOLUME_MOVED_OUT, cause, Next("Only to continue with this older copy", line))
     if fault.reason == reasons.CLAIM_OVERFULL:
         step = "Delete files from a bare pod, or enlarge the claim, whose class needs allowVolumeExpansion"
         line = kubectl(namespace, "edit", "pvc", argument(claim))
@@ -141,7 +141,7 @@ def nodes_with_driver(world: ClusterState, name: str) -> int | None:
 def driver_missing(name: str, place: str, namespace: str) -> Finding:
     """A CSI driver that something in `namespace` waits for."""
     cause = f"The CSI driver {name} is not registered on {place}."
-    text = "Install the driver, or see why its pods do not run; what waits for it then goes on by itself"
+    text = "Install the driver, or see why its pods do not run; what waits for it then continues by itself"
     step = Next(text, "kubectl get daemonsets --all-namespaces")
     return Finding(reasons.DRIVER_MISSING, cause, step, Ref("CSIDriver", name, namespace))
 

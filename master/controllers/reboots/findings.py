@@ -30,15 +30,15 @@ def findings(state: State, settings: Reboots, now: datetime, *, blocked: bool) -
     if run is None:
         yield from _overdue(state, now)
     elif run.stopped and run.turn.phase in (Phase.REBOOTING, Phase.RETURNING):
-        text = f"Look at the console of {run.left[0].name}. Once it is back, or to skip it, go on"
+        text = f"Look at the console of {run.left[0].name}. Once it is back, or to skip it, continue"
         cause = f"Reboots have stopped, because {run.stopped}."
         yield Finding(reasons.REBOOT_FAILED, cause, Next(text, f"{_COMMAND} --continue"), CLUSTER)
     elif run.stopped:
         cause = f"Reboots have stopped, because {run.stopped}. It has come back since."
-        step = Next("If the others will not have the same trouble, go on", f"{_COMMAND} --continue")
+        step = Next("If the others will not have the same trouble, continue", f"{_COMMAND} --continue")
         yield Finding(reasons.REBOOT_FAILED, cause, step, CLUSTER, severity=Severity.WARNING)
     elif blocked and run.turn.note:
-        cause = f"The reboot of {run.left[0].name} cannot go on: {run.turn.note}."
+        cause = f"The reboot of {run.left[0].name} cannot continue: {run.turn.note}."
         step = Next("It resumes by itself once that is repaired. To cancel instead", f"{_COMMAND} --cancel")
         yield Finding(reasons.REBOOT_BLOCKED, cause, step, CLUSTER, severity=Severity.WARNING)
 

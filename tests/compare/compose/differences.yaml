@@ -72,7 +72,7 @@
 
 - subject: A service that has completed
   compose: Each `up` runs it again.
-  kybern: It runs again only when it has changed.
+  kybern: It runs again only when it has changed, or you name it.
   line: '^(edit|again)\.\w+\.starts: 0 != 1'
   unchanged: true
   diverges: true

@@ -97,7 +97,7 @@ def test_reboots_outlast_the_timeout_of_their_command_and_are_listed(machines: S
 
     assert "cluster: backup" in run_on_laptop(machines, ROOT, tmp_path, "backup run --timeout 500").stdout
     done = run_on_laptop(machines, ROOT, tmp_path, "cluster reboot n1 --timeout 4")
-    assert (done.returncode, "The reboots go on" in done.stdout, "--timeout" in done.stderr) == (1, True, True), done
+    assert (done.returncode, "reboots continue" in done.stdout, "--timeout" in done.stderr) == (1, True, True), done
     assert listed() == [("machine/n1", "reboot")]
     wait_for(lambda: not listed())
     assert "nothing is running" in machines["m1"](typed("kybern requests"))

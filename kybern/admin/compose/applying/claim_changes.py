@@ -387,7 +387,7 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
             text = f"the claim {claim} would be filled from {copy.source}, "
             text += f"although {kept}" if kept else "which was copied before and lacks all that was written since"
             way_out = f"--no-data starts new claims empty; --copy-again {claim} copies it all the same"
-            way_out += f". To go on with the newest data, first: {way_back}" if way_back else ""
+            way_out += f". To continue with the newest data, first: {way_back}" if way_back else ""
             # `docker compose down --volumes` empties volumes, and leaves folders as they are.
             allowed = claim in consent.copy_again or (is_deleted and not isinstance(copy.origin, DockerVolume))
             yield _note("", text, way_out, allowed=allowed)
@@ -398,7 +398,9 @@ def _stale_sources(change: _Change, copies: Sequence[Copy]) -> Iterator[Note]:
             text = f"the volume {claim} is missing, and this computer does not have its data"
             way_out = "Apply where the data is, or restore it; --no-data starts without it"
             if way_back:
-                way_out = f"--no-data starts without it. To go on with its newest data in {newest}, first: {way_back}"
+                way_out = (
+                    f"--no-data starts without it. To continue with its newest data in {newest}, first: {way_back}"
+                )
             yield _note("", text, way_out, allowed=False)
         elif newest is not None and way_back:
             command = newest.way_back(claim, facts.namespace, overwrite=True)

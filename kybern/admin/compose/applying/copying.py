@@ -41,7 +41,7 @@ from kybern.errors import UserError
 from kybern.formatting import several
 
 _NO_DATA = "--no-data starts without it"
-_CONTINUE = "no service was changed; the next apply goes on with the volumes that are still missing"
+_CONTINUE = "no service was changed; the next apply continues with the volumes that are still missing"
 
 
 @dataclass(frozen=True)

@@ -232,7 +232,7 @@ async def carry_out(client: ProjectClient, update: Update, report: Callable[[str
                 await _send(client, update, path, {"digest": version.digest, "replaces": replaces})
             except (OSError, StatusError) as error:
                 problem = f"{update.folder / path} cannot be copied into the volume {update.claim}: {error}"
-                hint = "the next apply goes on with the files that are still missing, unless you add --no-data"
+                hint = "the next apply continues with the files that are still missing, unless you add --no-data"
                 raise UserError(problem, hint) from error
             files[path] = version
             report(f"{update.claim}/{path} copied")

@@ -36,7 +36,7 @@ def notes(converted: ConvertedProject, state: State, taken: Inheritance | None, 
     if taken is not None and taken.parent.phase == "filling":
         yield from _left_behind(converted, state, taken, consent.leave_behind)
     if taken is not None and taken.parent.phase and not taken.state.owned:
-        text = f"{taken.parent} is gone, so this goes on with the files that have come from it"
+        text = f"{taken.parent} is gone, so this continues with the files that have come from it"
         yield Note("", "volumes", f"{text}, and may lack what was added by hand, such as passwords", Weight.DATA)
     if taken is not None and taken.is_repeated and (old := sorted({*taken.due}.difference(consent.copy_again))):
         text = (
@@ -96,14 +96,14 @@ def _left_behind(
         if name in allowed:
             yield Note("", "volumes", text, Weight.DATA)
         else:
-            yield Note("", "volumes", f"{text}. --leave-behind {shlex.quote(name)} goes on without it", Weight.BLOCKS)
+            yield Note("", "volumes", f"{text}. --leave-behind {shlex.quote(name)} continues without it", Weight.BLOCKS)
     used = {user.claim for user in users_in([each.document for each in converted.workloads], state.claims)}
     empty = {claim for claim in used.difference(state.claims, taken.state.claims) if not claim.startswith(COPY_PREFIX)}
     for claim in sorted({user.claim for user in users_in(taken.workloads, taken.due)} & {*taken.due} - used):
         # Anonymous volumes are unknown until the images are inspected, so they are compared only with each other.
         if new := sorted(c for c in empty if c.startswith(anonymous.PREFIX) == claim.startswith(anonymous.PREFIX)):
             text = f"{several(new)} would start empty, and no service would get the data in {claim}"
-            way_out = f"If this is a rename, add --rename OLD=NEW; --leave-behind {claim} goes on without it"
+            way_out = f"If this is a rename, add --rename OLD=NEW; --leave-behind {claim} continues without it"
             yield Note("", "volumes", f"{text}. {way_out}", Weight.BLOCKS)
 
 

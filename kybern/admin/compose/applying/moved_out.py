@@ -49,12 +49,12 @@ def notes(state: State, claims: Sequence[str], namespace: str, *, with_data: boo
     if not with_data:
         return [Note("", "volumes", warning(state, claims), Weight.DATA)]
     if _new_name(state, claims):
-        text = f"{warning(state, claims)}. Use the new name, or go on with this copy by adding --no-data"
+        text = f"{warning(state, claims)}. Use the new name, or continue with this copy by adding --no-data"
         return [Note("", "volumes", text, Weight.BLOCKS)]
     again = " ".join(f"--copy-again {claim}" for claim in claims)
     delete = kubectl(namespace, "delete", "pvc", *claims)
     text = (
-        f"{warning(state, claims)}. To go on with that copy, run `kybern compose up --no-data`. To move in again "
+        f"{warning(state, claims)}. To continue with that copy, run `kybern compose up --no-data`. To move in again "
         f"with Docker's data: `kybern compose down; {delete}; kybern compose up {again}`"
     )
     return [Note("", "volumes", text, Weight.BLOCKS)]

@@ -28,7 +28,7 @@ def way_on(parent: Parent) -> str:
     """What the user can do after a failure."""
     text = f"{parent} has all of its data. The same command tries again"
     start = f"{parents.command_for(parent.project, parent.namespace)} up -d --no-data"
-    return text if parent.is_copy else f"{text}, and `{start}` goes on under the old name"
+    return text if parent.is_copy else f"{text}, and `{start}` continues under the old name"
 
 
 @dataclass(frozen=True)

@@ -104,7 +104,9 @@ def make_room(cause: str, name: ObjectName) -> Iterator[Operation]:
 def forget_move_out(claims: Iterable[str]) -> Iterator[Operation]:
     """Remove the mark of `move-out` from claims."""
     for claim in claims:
-        yield Mark("services go on with this copy", (CLAIM, claim), "annotations", {MOVED_OUT: None, RENAMED_TO: None})
+        yield Mark(
+            "services continue with this copy", (CLAIM, claim), "annotations", {MOVED_OUT: None, RENAMED_TO: None}
+        )
 
 
 def _before_new_pods(state: State, names: Collection[ObjectName], moved: Collection[str]) -> Iterator[Operation]:

@@ -207,7 +207,7 @@ def _put(home: PathHome, staged: Path, suffix: str, output: Output) -> None:
 @contextlib.contextmanager
 def _unfinished() -> Iterator[None]:
     """Say in an error of the block how to go on."""
-    hint = "Docker cannot start it yet: repeat this with --set-aside, or go back with `kybern compose start`"
+    hint = "Docker cannot start it yet: repeat this with --set-aside, or cancel with `kybern compose start`"
     try:
         yield
     except (UserError, StatusError, OSError) as error:

@@ -116,7 +116,7 @@ async def _stand_in(
         )
     if stale := moved_out.stale_claims(state := await read_state(client), [pod]):
         if asked.to_service:
-            hint = "`kybern compose up --no-data` goes on with that copy"
+            hint = "`kybern compose up --no-data` continues with that copy"
             raise UserError(f"nothing was copied, because {moved_out.warning(state, stale)}", hint)
         output.line(warning(moved_out.warning(state, stale)))
         # The node would not let it write.

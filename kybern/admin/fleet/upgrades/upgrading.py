@@ -68,7 +68,9 @@ async def take_snapshot(master: Shell, report: Report) -> None:
     try:
         await master.change(script, report)
     except HostError as error:
-        raise UserError(f"nothing was upgraded. {error}", "fix that, or go on without it with --no-snapshot") from error
+        raise UserError(
+            f"nothing was upgraded. {error}", "fix that, or continue without it with --no-snapshot"
+        ) from error
 
 
 async def upgrade(

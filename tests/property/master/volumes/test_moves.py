@@ -335,7 +335,7 @@ def test_a_rename_does_not_leave_per_node_volumes_behind_unasked(tmp_path):
         edit(shop, {"volumes": ["cache:/cache"], "deploy": {"mode": "global"}}, volumes={"cache": {}})
         await finish(shop, "up -d --leave-behind uploads")
         store = Owner(rig, tmp_path, "store")
-        assert "/shop/shop-cache goes on without it" in await refusal(store, "up -d --rename-from shop")
+        assert "/shop/shop-cache continues without it" in await refusal(store, "up -d --rename-from shop")
         await finish(store, "up -d --copy-from shop")
         assert "/store/store-cache" in json.dumps(await store.client.all("DaemonSet"))
 

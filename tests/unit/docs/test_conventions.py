@@ -12,6 +12,8 @@ import pytest
 ROOT = Path(__file__).parents[3]
 SOURCE_PACKAGES = ("kybern", "master", "node", "store", "lab")
 _PREDICATE = re.compile(r"bool|any|all|isinstance|exists|startswith|endswith|_?(is|has)_\w+")
+# Matching every node of the source against the patterns below would take seconds.
+_CHECKED = {ast.arg, ast.AnnAssign, ast.Assign, ast.BinOp, ast.AugAssign}
 
 
 def _is_boolean(node: ast.expr, flags: set[str]) -> bool:
@@ -40,7 +42,7 @@ def _flags(nodes: list[ast.AST]) -> set[str]:
 
 
 def violations(source: str) -> Iterator[tuple[int, str]]:
-    nodes = list(ast.walk(ast.parse(source)))
+    nodes = [node for node in ast.walk(ast.parse(source)) if type(node) in _CHECKED]
     flags = _flags(nodes)
     for node in nodes:
         match node:

@@ -119,7 +119,8 @@ def test_the_others_go_on_without_a_claim_in_trouble_and_are_marked(trouble, rea
             assert [(consistency.word(backup), backup.apart) for backup in backups] == [("alone", (C,))] * 2
             assert f"not of one moment with {C}" in next(consistency.restore_warnings(backups, backups))
             assert all(end - start < consistency.MAX_AUTOMATIC_PAUSE for start, end in rig.pauses[A])
-            await asyncio.sleep(3000)
+            if trouble in ("slow", "silent"):
+                await asyncio.sleep(3000)
             result = await rig.result()
             assert (result.phase, reason in result.warnings[0]) == ("Succeeded", True)
             is_saved = trouble in ("old", "late", "slow")

@@ -60,7 +60,9 @@ async def test_pods_that_exceed_their_ephemeral_storage_are_evicted(
     fill = "head -c 2000000 /dev/zero >"
     limit = {"limits": {"ephemeral-storage": "1Mi"}}
     node.pod("modest", shell(WAIT, resources=limit))
-    node.pod("layer", shell(f"{fill} /file; {WAIT}", resources=limit))
+    # A pod's total also has /etc/hosts. Without this room, a half-written file could exceed only the pod's limit.
+    idle = shell(WAIT, name="idle", resources=limit)
+    node.pod("layer", shell(f"{fill} /file; {WAIT}", resources=limit), idle)
     volumes = [{"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}]
     node.pod("volume", shell(f"{fill} /scratch/file; {WAIT}", volumeMounts=SCRATCH), volumes=volumes)
     await node.until(lambda: {node.status(name).get("phase") for name in ("layer", "volume")} == {"Failed"})

@@ -29,6 +29,8 @@ from node.runtime.interface import (
 # The kernel's report that memory ran out may come after the exit that it caused.
 _SETTLE_TIME = timedelta(seconds=5)
 _KILLED = 137
+# Seconds between signals to a container whose exit was missed. The engine waits 10 s after each.
+_SIGNAL_INTERVAL = 30.0
 _STATE_AFTER = {"start": ContainerState.RUNNING, "die": ContainerState.EXITED, "destroy": None}
 
 
@@ -44,6 +46,8 @@ class Containers:
         self._clock = clock
         # Containers during whose start the engine died. It calls them created, although they may have run.
         self.interrupted: set[str] = set()
+        # When each container was signalled. See `_report_missed_exit`.
+        self._signalled: dict[str, float] = {}
         # By kind: what was inspected, under the state that it was in. See `_is_settled`.
         self._inspect_cache: dict[str, dict[str, dict[str, Any]]] = {
             docker_config.KIND_SANDBOX: {},
@@ -226,12 +230,26 @@ class Containers:
             return stand_in
 
     async def _report_missed_exit(self, inspected: Mapping[str, Any]) -> None:
-        """The engine misses an exit while its containerd is down, until a signal finds no process."""
-        pid = convert.pid_of(inspected)
-        if pid > 0 and not Path(f"/proc/{pid}").exists():  # noqa: ASYNC240 - procfs does not block
-            with contextlib.suppress(ContainerRuntimeError):
-                path = await self._client.versioned(f"/containers/{inspected['Id']}/kill")
+        """The engine misses an exit while its containerd is down, until a signal finds no process.
+
+        It waits after each such signal, and then collects the exit code. If two of these waits end together, the second
+        finds nothing to collect and overwrites the code, with 255 or with 0. So only one may be under way.
+        """
+        container_id, pid = inspected["Id"], convert.pid_of(inspected)
+        if pid <= 0 or Path(f"/proc/{pid}").exists():  # noqa: ASYNC240 - procfs does not block
+            return
+        now = self._clock.monotonic()
+        self._signalled = {key: time for key, time in self._signalled.items() if now - time < _SIGNAL_INTERVAL}
+        if container_id in self._signalled:
+            return
+        self._signalled[container_id] = now
+        # Without an answer, the engine may still have taken the signal.
+        with contextlib.suppress(ContainerRuntimeError):
+            try:
+                path = await self._client.versioned(f"/containers/{container_id}/kill")
                 await self._client.http.call("POST", path, {"signal": "CONT"}, seconds=timeouts.HEALTH)
+            except EngineError:
+                self._signalled.pop(container_id, None)
 
     def _is_settled(self, state: Mapping[str, Any]) -> bool:
         """Whether nothing changes any more while the container stays in this state."""

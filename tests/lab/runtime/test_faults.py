@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 
 import pytest
 
 from node.runtime.interface import ContainerRuntimeError, ContainerState, PodIdentity, Runtime, SandboxConfig
 from tests.lab.containerd import Containerd
 from tests.lab.engine import Engine
+from tests.lab.network.hosts import retry
 from tests.lab.runtime.backends import BACKENDS, Backend, runtime_on
 from tests.lab.runtime.pods import TIMEOUT, Pods
 
@@ -83,6 +86,39 @@ async def test_an_engine_that_is_killed_and_comes_back(fragile: Backend, survivo
         assert [sandbox.ready for sandbox in await survivor.sandboxes()] == [True]
     await pods.close()
     assert await pods.says("echo again") == "again\n"
+    await pods.close()
+
+
+def exit_unnoticed(docker: Engine, container: str) -> Path:
+    """End a container while its shim cannot tell containerd. Return the socket, which was moved aside for that."""
+    folder = docker.folder / "exec/containerd"
+    pid, events = (
+        docker.request("GET", f"/containers/{container}/json")["State"]["Pid"],
+        folder / "containerd.sock.ttrpc",
+    )
+    # The shim's connection ends with containerd, which the engine starts again.
+    os.kill(int((folder / "containerd.pid").read_text()), signal.SIGKILL)
+    events.unlink()
+    retry(events.exists, TIMEOUT)
+    aside = events.rename(folder / "aside")
+    retry(lambda: "containerd" in {part["Name"] for part in docker.request("GET", "/version")["Components"]}, TIMEOUT)
+    os.kill(pid, signal.SIGTERM)
+    retry(lambda: not Path(f"/proc/{pid}").exists(), TIMEOUT)
+    return aside
+
+
+@pytest.mark.parametrize("fragile", ["docker"], indirect=True)
+async def test_an_exit_that_docker_has_missed_keeps_its_code(fragile: Engine, survivor: Runtime) -> None:
+    pods = Pods(survivor)
+    container = await pods.start("trap 'exit 3' TERM; sleep 1000 & wait")
+    aside = await asyncio.to_thread(exit_unnoticed, fragile, container)
+    assert (await pods.show(container)).state is ContainerState.RUNNING
+    await asyncio.gather(*(survivor.containers() for _ in range(5)))
+    await pods.ended(container)
+    # A second collection of the exit would follow the first at once.
+    await asyncio.sleep(1)
+    assert fragile.exit_code(container) == 3
+    aside.rename(aside.with_name("containerd.sock.ttrpc"))
     await pods.close()
 
 

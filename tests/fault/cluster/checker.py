@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from tests.fault.cluster.history import BARE, JOB, WEB, History, Loss, Restore, Run, Twin
@@ -84,12 +84,20 @@ def _repeated_jobs(history: History, runs: list[Run]) -> Iterator[Violation]:
     for first, second in itertools.pairwise(runs):
         if not first.done or second.start < first.last or _lost_power(history, first):
             continue
+        if _lost_power(history, replace(first, last=_noticed(history, first))):
+            continue
         if any(host == first.host and abs(time - first.last) <= EXIT_WINDOW for host, time in history.runtime_kills):
             continue
         twins = [twin for twin in history.twins if first.host in twin.hosts or second.host in twin.hosts]
         between = [(t.start, t.end) for t in twins] + [(r.start, _known_until(history, r)) for r in history.restores]
         if not any(first.start <= end and start <= second.start for start, end in between):
             yield Violation(Kind.REPEATED_JOB, f"{first.identity} finished as {first} and ran again as {second}")
+
+
+def _noticed(history: History, run: Run) -> float:
+    """When the runtime could first learn of its exit. While containerd is down, only the shim's memory has the code."""
+    down = (o for o in history.outages if (o.host, o.fault.kind, o.fault.daemon) == (run.host, KILL, "containerd"))
+    return next((outage.end for outage in down if outage.start <= run.last <= outage.end), run.last)
 
 
 def _ended_as_twin(history: History, run: Run) -> bool:

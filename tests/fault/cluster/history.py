@@ -57,6 +57,8 @@ class Outage:
     fault: Fault
     start: float
     end: float
+    # The host of the lab that it hit. After a twin, that is not the name of the Node, which the fault has.
+    host: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,7 +59,7 @@ class Nemesis:
                 self._carry_out(fault)
                 rested = uptime() + RECOVERY
             self._wait_until_serving(names)
-            self.outages.append(Outage(fault, start, uptime()))
+            self.outages.append(Outage(fault, start, uptime(), self._hosts.of.get(name, "")))
 
     def restart_crashed(self, name: str) -> None:
         """Note the dead daemons of a master or node and start them, as systemd would."""

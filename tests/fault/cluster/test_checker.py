@@ -177,6 +177,26 @@ def test_a_runtime_loses_an_exit_code_only_if_it_is_killed_at_that_moment(
     assert kinds(replace(history, runtime_kills=[(host, WORK.last + after)])) == expected
 
 
+@pytest.mark.parametrize(
+    ("host", "daemon", "killed", "power_cut", "expected"),
+    [
+        (WORK.host, "containerd", -3, 58, set()),
+        (WORK.host, "containerd", -3, 80, {Kind.REPEATED_JOB}),
+        (WORK.host, "containerd", 3, 58, {Kind.REPEATED_JOB}),
+        (WORK.host, "node", -3, 58, {Kind.REPEATED_JOB}),
+        ("other", "containerd", -3, 58, {Kind.REPEATED_JOB}),
+    ],
+)
+def test_a_power_cut_right_after_containerd_is_back_loses_an_exit_that_it_had_missed(
+    host: str, daemon: str, killed: float, power_cut: float, expected: set[Kind]
+) -> None:
+    history = swapped(WORK, WORK, replace(WORK, pod_uid="new", start=200, last=210))
+    outage = Outage(Fault(0, 50, KILL, "node", daemon), WORK.last + killed, WORK.last + 50, host)
+    reboot = Reboot(WORK.host, WORK.last + power_cut, WORK.last + power_cut + 1)
+    found = check(replace(history, outages=[outage], reboots=[reboot]))
+    assert {violation.kind for violation in found} & {Kind.REPEATED_JOB} == expected
+
+
 TWIN = Twin("n1", ("n1", "n3"), 30, 60, frozenset({"n3"}), told=True)
 
 

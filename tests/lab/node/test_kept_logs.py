@@ -50,6 +50,9 @@ def test_logs_of_deleted_pods_outlive_the_agent_and_give_way_to_disk_pressure(no
     assert first[1:] == second[1:] == ["main", "|", line]
     assert past() == [line, line]
 
+    # The agent notes a new pod's namespace about a second after the pod arrives.
+    notes = [node.config.data_dir / f"logs/pods/{pod['metadata']['uid']}.json" for pod in node.pods("app=web")]
+    node.until(lambda: all(note.exists() for note in notes), "the agent has noted the new pod")
     # Its node hears of this deletion only when the pod is long gone.
     node.kill("node")
     node.kubectl("delete", "deploy/web")

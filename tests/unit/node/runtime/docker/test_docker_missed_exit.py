@@ -37,6 +37,7 @@ async def listed_once(pid: int, answer: str, clock: SetClock) -> AsyncIterator[t
             if answer == "refused":
                 return web.json_response({"message": "containerd is still down"}, status=500)
             if answer == "lost":
+                assert request.transport is not None
                 request.transport.close()
             return web.Response(status=204)
         if request.path.endswith("/containers/json"):

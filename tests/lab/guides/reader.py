@@ -65,7 +65,7 @@ class Reader:
 
     def follow(self, page: str, patience: float | None = None) -> dict[Command, str]:
         """What the first command prints that the page does not show; with `patience` in seconds, all such commands."""
-        different = {}
+        different, ended, namespaces = {}, False, self._namespaces()
         try:
             for step in steps(page):
                 match step:
@@ -81,10 +81,18 @@ class Reader:
                         print(f"$ {step.line}\n{printed}")
                         if patience is None:
                             break
+            else:
+                ended = True
         finally:
+            # A guide deletes its namespaces at its end. The pods of half a guide would fail every later one.
+            if not ended and (left := self._namespaces() - namespaces):
+                self._run_checked(f"kubectl delete --wait=false {' '.join(left)}")
             self._run_checked(_TIDY)
             self._wait_until(_IS_TIDY)
         return different
+
+    def _namespaces(self) -> set[str]:
+        return set(self._run_checked("kubectl get namespaces --output name").split())
 
     def _type(self, command: Command, seconds: float) -> str | None:
         deadline = time.monotonic() + seconds
@@ -97,9 +105,10 @@ class Reader:
                 return printed
             time.sleep(POLL_INTERVAL)
 
-    def _run_checked(self, line: str) -> None:
+    def _run_checked(self, line: str) -> str:
         code, printed = self._run(line)
         assert code == 0, f"$ {line}\n{printed}"
+        return printed
 
     def _wait_until(self, line: str) -> None:
         def succeeds() -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.guides.programs import load_image
-from tests.lab.guides.reader import check_guide
+from tests.lab.guides.reader import Reader, check_guide
 from tests.manual import GUIDES
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
@@ -24,3 +24,18 @@ def test_a_guide_shows_what_its_commands_print(lab, page, tmp_path):
     if page == "docs/sites.md":
         load_image(lab, page, "socat")
     check_guide(lab, page, tmp_path)
+
+
+_WRONG_GUIDE = """
+<!-- $ kubectl create namespace half && kubectl create -n half deployment web --image=kybern/hello:1 -->
+<!-- until: kubectl get pods -n half --output name | grep web -->
+```console
+$ echo printed
+shown
+```
+<!-- $ kubectl delete namespace half -->
+"""
+
+
+def test_a_wrong_guide_shows_its_difference_and_leaves_no_pod_to_the_next(lab, tmp_path):
+    assert list(Reader(lab, tmp_path).follow(_WRONG_GUIDE).values()) == ["printed\n"]

@@ -213,6 +213,8 @@ def up(
     for name in (*(attach or ()), *(no_attach or ()), *filter(None, [exit_code_from])):
         if name not in started:
             raise UserError(f"{name} is not among the services that this command starts")
+    if exit_code_from:
+        project, options = selecting.run_once(project, exit_code_from), replace(options, rerun=[exit_code_from])
     if output != "table":
         print_manifests(selection, project, options, choices, output)
         return

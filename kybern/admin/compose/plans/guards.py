@@ -91,7 +91,7 @@ def _with_recreated(goal: Goal, observed: Mapping[ObjectName, Step]) -> dict[Obj
         asked = set(goal.scope.recreated)
         # A task that has ended runs again if the user names it.
         if has_ended(present):
-            asked.update(map(naming.label, goal.options.services))
+            asked.update(map(naming.label, (*goal.options.services, *goal.options.rerun)))
         if asked & services_of(document):
             steps[name] = replace(step, action=Action.RUN_AGAIN if name[0] == "Job" else Action.RECREATE)
     return steps

@@ -92,6 +92,8 @@ class ConvertedProject:
     renamed: tuple[str, ...] = ()
     # As `Storage.on_every_node`.
     on_every_node: Mapping[str, str] = field(default_factory=dict)
+    # Kind and name of the shared objects that belong to services which the command does not name.
+    kept: frozenset[tuple[str, str]] = frozenset()
 
     @property
     def network_labels(self) -> list[str]:

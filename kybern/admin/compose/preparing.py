@@ -17,8 +17,9 @@ from kybern.admin.compose.cluster.objects import CLAIM, images_of, references
 from kybern.admin.compose.cluster.rollout import Rollout
 from kybern.admin.compose.cluster.state import State, being_deleted, read_namespace, read_state
 from kybern.admin.compose.converting import convert
-from kybern.admin.compose.drafting import keeping, renames
-from kybern.admin.compose.drafting.draft import Draft, Scope
+from kybern.admin.compose.drafting import partial_apply, renames
+from kybern.admin.compose.drafting.draft import Draft
+from kybern.admin.compose.drafting.partial_apply import Scope
 from kybern.admin.compose.images import docker_images, pinning, pull_secret, registry_images
 from kybern.admin.compose.images.docker_images import LocalImage
 from kybern.admin.compose.images.inspection import Inspector
@@ -56,13 +57,16 @@ class Preparer:
                 settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
         settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
         converted = convert(project, settings, namespace)
-        choose = partial(keeping.chosen_services, project, converted, options.services)
+        choose = partial(partial_apply.choose_services, project, converted, options.services)
         scope = Scope(
             choose(with_dependencies=options.with_dependencies),
             frozenset(map(naming.label, options.idle)),
             choose(with_dependencies=False) if options.recreate is Recreate.ALWAYS else frozenset(),
             options.recreate is Recreate.NEVER,
         )
+        is_whole = not options.services and not options.idle
+        orphans = images_of(state.workloads).keys() - converted.services if is_whole or options.prune else set()
+        scope = partial_apply.fit_scope(scope, state, {*orphans, *settings.mounted.renamed})
         digests, running, others = await asyncio.gather(
             pinning.last_digests(client, converted, state.workloads),
             registry_images.running_pins(client, state.workloads),

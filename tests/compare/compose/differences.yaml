@@ -15,6 +15,12 @@
   service: '^(?!.*"restart(": "|_policy))'
   diverges: true
 
+- subject: A changed dependency of `run`
+  compose: It is replaced.
+  kybern: If it runs, it stays as it is. The command says so.
+  line: '^run\.db\.(new: 0 != 1|editions\b.*: .*\d.* != .*\d)'
+  diverges: true
+
 - subject: '`oom_score_adj`'
   compose: As written, or the engine's own.
   kybern: It follows from the memory that the service reserves.

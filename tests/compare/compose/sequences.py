@@ -143,6 +143,9 @@ class Sequence:
                 if self.verdict.unexplained:
                     self.verdict.unexplained["said"] = f"Kybern said {said[0]!r}, and Compose {said[1]!r}"
                     return
+                # Only Compose has replaced the dependency of a `run`, so the sides stay apart too.
+                if words[0] == "run" and self.verdict.diverged:
+                    return
         finally:
             for side in self.sides:
                 for folder in (folder for name in projects if (folder := side.folder_of(name)).exists()):

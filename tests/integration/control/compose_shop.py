@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 
 import pytest
 
+from kybern.admin.compose import naming
 from kybern.admin.compose.apply import Applier, ApplyOptions
 from kybern.admin.compose.cluster.objects import ProjectClient
 from kybern.admin.compose.mounted import locations_of
@@ -21,7 +22,9 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.lifecycle import Lifecycle
 from kybern.api.errors import unavailable
 from kybern.api.kinds.apps import STATEFUL_SETS
-from kybern.api.resources import Resource
+from kybern.api.kinds.batch import JOBS
+from kybern.api.resources import PODS, Resource
+from kybern.claims.users import has_ended
 from kybern.cli.util.compose_project import MAX_PARALLEL_REQUESTS, format_notes, user_errors
 from kybern.client.kubeconfig import read_access
 from kybern.client.objects import ObjectsClient
@@ -80,6 +83,17 @@ class Shop:
         file = self.folder / "compose.yaml"
         project = load(LoadOptions([file], name="shop")) if like_down and file.exists() else None
         await Lifecycle(self.client, self).delete(project, volumes=volumes, policy=COMPOSE if like_down else OLDER)
+
+    async def complete(self, task: str) -> Document:
+        """Let the pods of a task exit with 0, and return its Job once that has ended."""
+        ended = {"name": task, "image": "b", "imageID": "", "ready": False, "restartCount": 0}
+        status = {"phase": "Succeeded", "containerStatuses": [{**ended, "state": {"terminated": {"exitCode": 0}}}]}
+        while not has_ended(job := self.read(JOBS, task)):
+            for pod in await self.client.all("Pod", f"{naming.SERVICE}={task}"):
+                await self.world.client.patch(
+                    PODS, pod["metadata"]["name"], {"status": status}, "shop", subresource="status"
+                )
+        return job
 
     def read(self, resource: Resource, name: str) -> Document:
         return self.world.client.read(resource, name, "shop" if resource.namespaced else "") or {}

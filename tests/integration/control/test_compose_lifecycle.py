@@ -22,7 +22,6 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.lifecycle import Lifecycle, Scope
 from kybern.api.errors import forbidden
-from kybern.claims.users import has_ended
 from kybern.cli.util.compose_logs import ServicePrinter, stay
 from tests.integration.control.compose_shop import Shop, open_shop, up_options
 
@@ -119,15 +118,7 @@ async def test_an_attached_up_of_a_task_runs_it_each_time_and_leaves_its_depende
     printer = ServicePrinter(timestamps=False, coloured=False, prefix=False)
     for named in (["init"], ["init"], []):
         await Applier(shop.client, up_options(services=named), shop).apply(project, ConvertOptions())
-        while not has_ended(job := shop.read(RESOURCES["Job"], "init")):
-            for pod in await shop.client.all("Pod", f"{naming.SERVICE}=init"):
-                ended = {"name": "init", "image": "b", "imageID": "", "ready": False, "restartCount": 0}
-                status = {
-                    "phase": "Succeeded",
-                    "containerStatuses": [{**ended, "state": {"terminated": {"exitCode": 0}}}],
-                }
-                name = pod["metadata"]["name"]
-                await shop.world.client.patch(RESOURCES["Pod"], name, {"status": status}, "shop", subresource="status")
+        job = await shop.complete("init")
         runs.add(job["metadata"]["uid"])
     assert len(runs) == 2
     assert await stay(shop.client, shop, project, (), Ending(["init", "db"], named=["init"]), printer, None) == 0

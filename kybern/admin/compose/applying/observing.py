@@ -23,7 +23,7 @@ from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.drafting import older_versions
-from kybern.admin.compose.drafting.draft import Scope
+from kybern.admin.compose.drafting.partial_apply import Scope
 from kybern.admin.compose.images.inspection import Inspector
 from kybern.admin.compose.mounted import COPY_PREFIX, Mounted
 from kybern.admin.compose.notes import Note, Weight
@@ -63,9 +63,10 @@ class Goal:
 
     @property
     def spared(self) -> list[ObjectName]:
-        """The workloads that stay as they are, and their tasks, which stay suspended if they are."""
+        """The workloads that stay as they are, with their other objects. Their tasks stay suspended if they are."""
         names = [name_of(each.document) for each in self.converted.workloads if not self.scope.starts(each.document)]
-        return names + stopping.tasks_of(self.state, [name for name in names if name in self.state.owned])
+        tasks = stopping.tasks_of(self.state, [name for name in names if name in self.state.owned])
+        return [*names, *tasks, *self.converted.kept]
 
 
 @dataclass(frozen=True)

@@ -138,6 +138,19 @@ def references(value: object) -> Iterator[ObjectName]:
                 yield from references(item)
 
 
+def with_references(value: Any, new_names: Mapping[ObjectName, str]) -> Any:
+    """Return a copy of a JSON value whose pods or pod templates use these objects under other names. Pure."""
+    if isinstance(value, list):
+        return [with_references(item, new_names) for item in value]
+    if not isinstance(value, dict):
+        return value
+    result = {key: item if key == "metadata" else with_references(item, new_names) for key, item in value.items()}
+    for key, (kind, field) in _REFERENCES.items():
+        if isinstance(source := result.get(key), dict) and (name := (kind, source.get(field, ""))) in new_names:
+            source[field] = new_names[name]
+    return result
+
+
 def service_of(document: Document) -> str | None:
     """The service that an object runs, or opens to others."""
     spec, labels = document.get("spec") or {}, {}

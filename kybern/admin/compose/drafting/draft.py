@@ -12,7 +12,8 @@ from kybern.admin.compose.cluster.parents import Inheritance
 from kybern.admin.compose.cluster.revisions import Stamp
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject, convert
-from kybern.admin.compose.drafting import container_data, keeping, older_versions, unchanged
+from kybern.admin.compose.drafting import container_data, keeping, older_versions, partial_apply, unchanged
+from kybern.admin.compose.drafting.partial_apply import Scope
 from kybern.admin.compose.images import pinning, registry_images
 from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.inspected import InspectedImage
@@ -23,30 +24,6 @@ from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.formatting import several
 
 _STAYS = "until the service changes or you add --force-recreate"
-
-
-@dataclass(frozen=True)
-class Scope:
-    """Which services an apply is about, by their DNS labels."""
-
-    # None stands for all.
-    chosen: frozenset[str] | None = None
-    # Those among them that are only prepared, and those that get new pods in any case.
-    idle: frozenset[str] = frozenset()
-    recreated: frozenset[str] = frozenset()
-    keeps_pods: bool = False
-
-    def covers(self, workload: Document) -> bool:
-        """Whether the apply prepares what a workload needs."""
-        return self.chosen is None or not self.chosen.isdisjoint(services_of(workload))
-
-    def covered(self, converted: ConvertedProject) -> list[Document]:
-        """The workloads that it covers."""
-        return [each.document for each in converted.workloads if self.covers(each.document)]
-
-    def starts(self, workload: Document) -> bool:
-        """Whether it also applies the workload."""
-        return self.covers(workload) and self.idle.isdisjoint(services_of(workload))
 
 
 @dataclass
@@ -94,10 +71,17 @@ class Draft:
         state, scope = self.state, self.scope
         pinned, _, same = self._pinned()
         result = keeping.existing(pinned, state) if scope.keeps_pods else pinned
-        result = keeping.limited(result, state, scope.chosen or result.services)
+        result = partial_apply.limit_to(result, state, scope.chosen or result.services)
         result = container_data.protect(
             result, state, force=force, uninspected=uninspected, recreated=scope.recreated, unchanged=_services(same)
         )
+        result = partial_apply.spare_untouched(self._keep_earlier_pods(result, pinned, same), state, scope)
+        return replace(result, notes=[*result.notes, *partial_apply.note_awaited(pinned, scope, same)])
+
+    def _keep_earlier_pods(
+        self, result: ConvertedProject, pinned: ConvertedProject, same: Mapping[ObjectName, Document]
+    ) -> ConvertedProject:
+        """Give the unchanged workloads their last manifests, where only the rules of conversion have changed."""
         fresh = [each.document for each in pinned.workloads]
         kept = {
             name: keeping.with_pods_of(same[name], new)
@@ -116,7 +100,7 @@ class Draft:
             if older_versions.extras_of(new).files and not older_versions.extras_of(kept[name_of(new)]).files:
                 text = f"its mounted files lack their modes and owners, {_STAYS}"
                 notes.append(Note(name_of(new)[1], "volumes", text, Weight.DATA))
-        return replace(keeping.keeping(result, state, kept), notes=[*result.notes, *notes])
+        return replace(keeping.keeping(result, self.state, kept), notes=[*result.notes, *notes])
 
     def asked(self) -> list[Document]:
         """The workloads of all active services with their exact images, whichever of them the apply covers."""

@@ -8,88 +8,19 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
-from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import (
     CLAIM,
     RESOURCES,
     ObjectName,
-    containers_of,
     name_of,
     references,
-    service_of,
-    services_of,
 )
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
-from kybern.admin.compose.notes import Weight
 from kybern.admin.compose.ownership import Document, field_manager
-from kybern.admin.compose.project import Project, did_you_mean
 from kybern.claims.users import template_claims
-from kybern.errors import UserError
 
 _OUTSIDE_OF_PODS = {"replicas", "minReadySeconds", "progressDeadlineSeconds", "backoffLimit"}
-
-
-def chosen_services(
-    project: Project, converted: ConvertedProject, named: Collection[str], *, with_dependencies: bool
-) -> frozenset[str]:
-    """The DNS labels of the services that an apply of the `named` ones covers. Without names, it covers all.
-
-    Raises:
-        UserError: when the project lacks one of them.
-    """
-    for name in named:
-        if name not in project.services:
-            raise UserError(f"nothing was changed: there is no service {name}{did_you_mean(name, project.services)}")
-    chosen = set(map(naming.label, named or project.services))
-    # Dependents come after their dependencies, so one pass from the end finds all.
-    for workload in reversed(converted.workloads):
-        if chosen & (services := services_of(workload.document)):
-            chosen |= {*services, *(workload.after if with_dependencies else ())}
-    return frozenset(chosen)
-
-
-def limited(converted: ConvertedProject, state: State, chosen: Collection[str]) -> ConvertedProject:
-    """The project in which all but the `chosen` services are as the cluster has them, or absent if it has none."""
-    others = [each.document for each in converted.workloads if services_of(each.document).isdisjoint(chosen)]
-    if not others:
-        return converted
-    running = {service: workload for workload in state.workloads for service in services_of(workload)}
-    kept: dict[ObjectName, Document | None] = {}
-    for document in others:
-        present = running.get(document["metadata"]["name"])
-        kept[name_of(document)] = last_applied(state, present) if present is not None else None
-    result = keeping(converted, state, kept)
-    left = {service for document in others for service in services_of(document)}
-    shared = [document for document in result.shared if service_of(document) not in left]
-    shared += [
-        last_applied(state, document)
-        for document in state.owned.values()
-        if service_of(document) in left and document not in state.workloads
-    ]
-    # The CronJobs of the others are among the shared objects, as the cluster has them.
-    workloads = [replace(each, tasks=()) if services_of(each.document) & left else each for each in result.workloads]
-    images = {
-        c["image"].partition("@")[0] for each in workloads for c in containers_of(each.document) if c["name"] in chosen
-    }
-    needed = {build.service for build in converted.builds if build.image in images}
-    for build in reversed(converted.builds):
-        needed.update(build.after if build.service in needed else ())
-    # One route that cannot be served leaves the project without any, so to pass over its note would close all sites.
-    ends_sites = any(kind == "Ingress" for kind, _ in state.owned) and all(each["kind"] != "Ingress" for each in shared)
-    return replace(
-        result,
-        shared=shared,
-        workloads=workloads,
-        builds=[build for build in converted.builds if build.service in needed],
-        notes=[
-            note
-            for note in converted.notes
-            if not note.service
-            or naming.label(note.service) not in left
-            or (ends_sites and note.weight is Weight.BLOCKS)
-        ],
-    )
 
 
 def existing(converted: ConvertedProject, state: State) -> ConvertedProject:

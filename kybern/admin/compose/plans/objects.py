@@ -106,8 +106,9 @@ def _remove(causes: Mapping[ObjectName, str]) -> Iterator[Operation]:
 
 
 def _workloads(goal: Goal, demands: Demands, previous: Entry) -> Iterator[Operation]:
-    covered = goal.scope.covered(goal.converted)
-    by_service = {service: name_of(document) for document in covered for service in services_of(document)}
+    documents = [each.document for each in goal.converted.workloads]
+    awaitable = [each for each in documents if goal.scope.covers(each) or services_of(each) & goal.scope.awaited]
+    by_service = {service: name_of(document) for document in awaitable for service in services_of(document)}
     previous_images = pinning.built_images(previous.workloads, goal.converted.namespace)
     # The pairs of service and condition that hold, as far as this plan knows.
     met = {

@@ -18,7 +18,7 @@ from kybern.admin.compose.cluster.slots import PREVIOUS, WAY_BACK
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.definitions import fields_of
-from kybern.admin.compose.drafting import keeping, older_versions
+from kybern.admin.compose.drafting import older_versions, partial_apply
 from kybern.admin.compose.drafting.draft import Draft
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Plan
@@ -36,7 +36,7 @@ def plan_up(draft: Draft, goal: Goal, seen: Observed, number: int, uploaded: Seq
     """The plan of the deploy with this number. The `uploaded` images wait for their names. Raises BlockedError."""
     converted, state, scope = goal.converted, goal.state, goal.scope
     demands = guards.check(goal, seen)
-    left = keeping.limited(converted, state, (scope.chosen or converted.services) - scope.idle)
+    left = partial_apply.limit_to(converted, state, (scope.chosen or converted.services) - scope.idle)
     pins = draft.pins.to_record(draft.converted, converted)
     revision = Revision.of(replace(left, record=structs.replace(left.record, images=pins)))
     repeats = state.history.current.has(revision)

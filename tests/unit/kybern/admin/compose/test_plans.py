@@ -17,7 +17,8 @@ from kybern.admin.compose.cluster.objects import CLAIM, images_of, name_of
 from kybern.admin.compose.cluster.slots import EARLIER
 from kybern.admin.compose.cluster.state import State, record_object
 from kybern.admin.compose.converting import convert
-from kybern.admin.compose.drafting.draft import Draft, Scope
+from kybern.admin.compose.drafting.draft import Draft
+from kybern.admin.compose.drafting.partial_apply import Scope
 from kybern.admin.compose.images.registry_images import Pins
 from kybern.admin.compose.notes import BlockedError
 from kybern.admin.compose.operations.base import Tell

@@ -1,0 +1,135 @@
+"""`run` changes nothing for a running service, and `up SERVICE` changes nothing for the others."""
+
+import base64
+import json
+
+import pytest
+
+from kybern.admin.compose.apply import Applier
+from kybern.admin.compose.cluster.objects import references
+from kybern.admin.compose.ownership import role_of
+from kybern.admin.compose.project import LoadOptions, load
+from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.admin.compose.verbs import running, selecting
+from kybern.api.kinds.batch import JOBS
+from kybern.api.resources import DEPLOYMENTS, SECRETS
+from tests.integration.control.compose_shop import open_shop, up_options
+
+RUN_WEB = {"services": ["web"], "idle": ["web"]}
+RUN_TOOL = {"services": ["tool"], "idle": ["tool"]}
+UP_DB = {"services": ["db"]}
+
+
+@pytest.fixture
+async def shop(tmp_path, monkeypatch):
+    async with open_shop(tmp_path, monkeypatch) as opened:
+        yield opened
+
+
+def project_of(shop, edition, active=(), **web_keys):
+    """All that `web` has differs between two editions: its secrets, its ports, its site and its task."""
+    (shop.folder / "users").write_text(f"ada:password-{edition}")
+    site = {"host": "shop.test", "port": 8000 + edition, "password": "users", "maintenance": edition == 1}
+    tasks = {f"task-{edition}": {"at": "0 3 * * *", "command": "true"}}
+    web = {
+        "image": "web",
+        "environment": {"DATABASE_PASSWORD": f"password-{edition}"},
+        "secrets": ["token"],
+        "ports": [f"{2200 + edition}:22"],
+        "x-kybern": {"https": site, "schedule": tasks},
+        **web_keys,
+    }
+    tool = {"image": "tool", "secrets": ["token"], "depends_on": ["web"], "profiles": ["tools"]}
+    secrets = {"token": {"file": "token"}, "users": {"file": "users"}}
+    (shop.folder / "token").write_text(f"token-{edition}")
+    file = shop.folder / "compose.yaml"
+    file.write_text(json.dumps({"services": {"db": {"image": "db"}, "web": web, "tool": tool}, "secrets": secrets}))
+    return load(LoadOptions([file], name="shop", profiles=active))
+
+
+async def apply(shop, project, **options):
+    shop.said = ""
+    return await Applier(shop.client, up_options(**options), shop).apply(project, ConvertOptions())
+
+
+async def contents(shop):
+    """By name, what the project's objects say, without the records and the objects of the tool."""
+    return {
+        name: (
+            each.get("spec"),
+            each.get("data"),
+            each["metadata"].get("annotations") if name[0] == "Ingress" else None,
+        )
+        for name, each in (await shop.client.owned()).items()
+        if not role_of(each) and not name[1].startswith("tool")
+    }
+
+
+@pytest.mark.parametrize("command", [RUN_WEB, RUN_TOOL, UP_DB, {**UP_DB, "prune": True}], ids=str)
+async def test_a_command_leaves_all_objects_of_another_running_service_alone(shop, command):
+    await apply(shop, project_of(shop, 1))
+    before = await contents(shop)
+
+    await apply(shop, project_of(shop, 2, ["tools"]), **command)
+
+    assert await contents(shop) == before
+    assert "its site stays as it is, although the file differs; `kybern compose up -d web`" in shop.said
+
+
+async def test_the_command_of_a_run_gets_its_own_secrets_until_the_next_up(shop):
+    await apply(shop, project_of(shop, 1))
+
+    converted = await apply(shop, project_of(shop, 2), **RUN_WEB)
+
+    names = {name for kind, name in references(running.workload_of(converted, "web")) if kind == "Secret"}
+    values = {base64.b64decode(value) for name in names for value in shop.read(SECRETS, name)["data"].values()}
+    assert values == {b"password-2", b"token-2"}
+
+    await apply(shop, project_of(shop, 1))
+
+    assert not any(shop.has(SECRETS, name) for name in names)
+
+
+async def test_a_run_says_that_it_leaves_a_changed_dependency_running(shop):
+    await apply(shop, project_of(shop, 1))
+
+    await apply(shop, project_of(shop, 2, ["tools"]), **RUN_TOOL)
+
+    assert "it keeps running as it is, although the file differs; `kybern compose up -d web`" in shop.said
+
+
+async def test_a_run_starts_a_stopped_dependency_as_the_file_has_it(shop):
+    await apply(shop, project_of(shop, 1))
+    await shop.client.api.patch(DEPLOYMENTS, "web", {"spec": {"replicas": 0}}, "shop")
+
+    await apply(shop, project_of(shop, 2, ["tools"]), **RUN_TOOL)
+
+    assert shop.read(DEPLOYMENTS, "web")["spec"]["replicas"] == 1
+    assert base64.b64decode(shop.read(SECRETS, "web-environment")["data"]["DATABASE_PASSWORD"]) == b"password-2"
+
+
+async def test_an_up_without_the_profile_leaves_the_site_of_its_running_service(shop):
+    await apply(shop, project_of(shop, 1, ["site"], profiles=["site"]))
+    before = await contents(shop)
+
+    await apply(shop, project_of(shop, 1, profiles=["site"]), prune=True)
+
+    assert await contents(shop) == before
+
+
+@pytest.mark.parametrize("keys", ["", "restart: always", "expose: [80], deploy: {restart_policy: {condition: any}}"])
+async def test_the_service_whose_exit_code_is_awaited_runs_once_for_each_command(shop, keys):
+    await shop.apply(keys, name="tests")
+    project = selecting.run_once(load(LoadOptions([shop.folder / "compose.yaml"], name="shop")), "tests")
+
+    await apply(shop, project, rerun=["tests"])
+
+    job = shop.read(JOBS, "tests")
+    assert job["spec"]["backoffLimit"] == 0
+    assert job["spec"]["template"]["spec"]["restartPolicy"] == "Never"
+    assert not shop.has(DEPLOYMENTS, "tests")
+
+    await shop.complete("tests")
+    await apply(shop, project, rerun=["tests"])
+
+    assert shop.read(JOBS, "tests")["metadata"]["uid"] != job["metadata"]["uid"]

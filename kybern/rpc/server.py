@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from google.protobuf import descriptor_pool
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 
@@ -33,6 +34,22 @@ class _Health(health.aio.HealthServicer):
     async def Check(self, request: health_pb2.HealthCheckRequest, context: Any) -> health_pb2.HealthCheckResponse:  # noqa: N802
         response = await super().Check(request, context)
         return response if self.ready() else health_pb2.HealthCheckResponse(status=response.NOT_SERVING)
+
+
+class _Descriptors:
+    """Protobuf's pool of descriptors, which by itself does not find the method in `grpcurl describe SERVICE.METHOD`."""
+
+    def __init__(self) -> None:
+        self._pool: Any = descriptor_pool.Default()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._pool, name)
+
+    def FindFileContainingSymbol(self, symbol: str) -> Any:  # noqa: N802
+        try:
+            return self._pool.FindFileContainingSymbol(symbol)
+        except KeyError:
+            return self._pool.FindMethodByName(symbol).containing_service.file
 
 
 class RpcServer:
@@ -78,7 +95,8 @@ class RpcServer:
         admitted: Any = GenericServices(self.grpc, admit)
         health_pb2_grpc.add_HealthServicer_to_server(self._health, admitted)
         add_reflection: Any = reflection_pb2_grpc.add_ServerReflectionServicer_to_server
-        add_reflection(reflection.aio.ReflectionServicer(names), admitted)
+        descriptors: Any = _Descriptors()
+        add_reflection(reflection.aio.ReflectionServicer(names, descriptors), admitted)
         # What generated code adds servicers to.
         self.services: Any = GenericServices(self.grpc, guard)
 

@@ -103,6 +103,15 @@ async def test_reflection_lists_the_services(ours: Endpoint) -> None:
             assert any(b"TxnRequest" in file for file in response.file_descriptor_response.file_descriptor_proto)
 
 
+@pytest.mark.parametrize(("symbol", "answer"), [("Txn", "file_descriptor_response"), ("Nothing", "error_response")])
+async def test_reflection_finds_a_method_as_grpcurl_describe_asks(ours: Endpoint, symbol: str, answer: str) -> None:
+    async with open_channel(ours.address, ours.tls) as channel:
+        stub: Any = reflection_pb2_grpc.ServerReflectionStub(cast(Any, channel))
+        request = reflection.ServerReflectionRequest(file_containing_symbol=f"etcdserverpb.KV.{symbol}")
+        responses = [response async for response in stub.ServerReflectionInfo(iter([request]))]
+        assert [response.WhichOneof("message_response") for response in responses] == [answer]
+
+
 async def test_health_is_that_of_the_group(ours: Endpoint) -> None:
     async with open_channel(ours.address, ours.tls) as channel:
         health: Any = health_pb2_grpc.HealthStub(cast(Any, channel))

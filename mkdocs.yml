@@ -28,6 +28,7 @@ nav:
       - Overview: index.md
       - Tutorial: tutorial.md
       - Try it on one machine: lab.md
+      - grpcurl, etcdctl and Python: grpc.md
       - concepts.md
       - Alternatives: choosing.md
       - From Docker Compose: compose.md

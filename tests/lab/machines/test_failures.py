@@ -20,7 +20,8 @@ from tests.lab.machines.asking import (
     until_serving,
 )
 from tests.lab.machines.hosts import CHECKOUT, Site, wait_for
-from tests.manual import session, typed
+from tests.manual import ROOT, session, typed
+from tests.transcripts import Command, File, shows, steps
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1200)]
 
@@ -47,8 +48,17 @@ def test_kubectl_has_a_context_for_each_master(site: Site) -> None:
     assert site["m3"](" && ".join(session("docs/reference/on-a-server.md", "kubectl"))).count("\nn1 ") == 2
 
 
-def test_every_service_answers_grpcurl(site: Site) -> None:
-    site["m1"](" && ".join(session("docs/reference/on-a-server.md", "Ask a daemon directly")))
+def test_the_guide_on_grpcurl_etcdctl_and_python_works_on_a_master(site: Site) -> None:
+    master, commands = site["m1"], session("docs/grpc.md", "On a master")
+    master(" && ".join(commands))
+
+    set_up = " && ".join(command for command in commands if not command.startswith("grpcurl "))
+    for step in steps((ROOT / "docs/grpc.md").read_text()):
+        if isinstance(step, File):
+            (master.root / "root" / step.name).write_text(step.text)
+        elif isinstance(step, Command):
+            printed = master(f"{set_up} && cd /root && {step.line}")
+            assert shows(step.output, printed), f"$ {step.line}\n{printed}"
 
 
 def test_daemons_that_are_killed_or_hang_are_started_again(site: Site) -> None:

@@ -35,7 +35,7 @@ async def forget(restic: Restic, request: pb.VolumeRequest) -> None:
     if request.backup:
         gone = [backup for backup in listing.backups if backup.id.startswith(request.backup)]
     elif uids and request.keep.get("last"):
-        gone = retention.expired(listing.backups, request.keep, dict.fromkeys(uids, ""))
+        gone = retention.expired(listing.backups, request.keep, dict.fromkeys(uids, ()))
     else:
         raise BackupError("retention needs tags, and must keep the last backup")
     if ids := [*listing.snapshots_of(gone), *listing.leftovers]:

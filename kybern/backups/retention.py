@@ -6,7 +6,7 @@ cannot make a newer backup expire.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC
 
 from kybern.api.helpers.backups.volume_backups import Backup
@@ -22,13 +22,14 @@ def policy_of(settings: VolumeBackup) -> dict[str, int]:
 
 
 def expired(
-    backups: Iterable[Backup], keep: Mapping[str, int], claims: Mapping[str, str] | None = None
+    backups: Iterable[Backup], keep: Mapping[str, int], claims: Mapping[str, Collection[str]] | None = None
 ) -> list[Backup]:
     """Return the backups that the retention policy `keep` does not retain.
 
     The policy applies to each claim UID separately, so that the backups of a new, empty claim do not displace the
     backups of an earlier claim with the same name. Another cluster's backups never expire, unless their claim's UID is
-    in `claims`. For each UID, `claims` has the id of the one backup that the claim keeps in any case, or nothing.
+    in `claims`. For each UID, `claims` has the ids that the claim keeps in any case. After a restore, those may be
+    backups of an earlier claim.
     """
     claims = claims or {}
     by_claim: dict[str, list[Backup]] = {}
@@ -36,7 +37,8 @@ def expired(
         if backup.claim_uid:
             by_claim.setdefault(backup.claim_uid, []).append(backup)
     ours = (group for uid, group in by_claim.items() if uid in claims or group[0].own)
-    return [b for group in ours for b in _not_retained(group, keep) if b.id != claims.get(b.claim_uid)]
+    held = {backup_id for ids in claims.values() for backup_id in ids}
+    return [backup for group in ours for backup in _not_retained(group, keep) if backup.id not in held]
 
 
 def retained(backups: Iterable[Backup], keep: Mapping[str, int]) -> set[str]:

@@ -158,8 +158,8 @@ class Backups:
         opened = await (opener.open_other(destination, secret or {}) if destination else opener.open())
         return VolumeRepository(opened, opened.repository(namespace), self.ask)
 
-    def uids_in(self, namespace: str) -> dict[str, str]:
-        """Return the UIDs of a namespace's claims, each with the id of its backup that does not expire."""
+    def uids_in(self, namespace: str) -> dict[str, Collection[str]]:
+        """Return the UIDs of a namespace's claims, each with the ids of the backups that it keeps from expiring."""
         return volume_backups.kept_backups(self.caches.claims_in(namespace))
 
     def directory(self, claim: Item) -> Directory:

@@ -327,6 +327,7 @@ class Maintenance:
             """By deleted claim, the backups that are no part of a living claim's history."""
             lineage = self._backups.caches.lineage(repository.name)
             kept = leftovers.history_of_living(listing.backups, claims(), lineage, retention.policy_of(self._settings))
+            kept.update(*self._backups.uids_in(repository.name).values())
             return leftovers.of_deleted_claims(listing.backups, claims(), kept)
 
         def due() -> list[Backup]:

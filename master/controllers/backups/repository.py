@@ -381,7 +381,11 @@ class OwnDestination(Destination):
         return new.backups[0], updated
 
     async def tidy(
-        self, repository: Repository, listing: Listing, settings: VolumeBackup, claims: Mapping[str, str] | None = None
+        self,
+        repository: Repository,
+        listing: Listing,
+        settings: VolumeBackup,
+        claims: Mapping[str, Collection[str]] | None = None,
     ) -> Listing:
         """Remove expired backups and leftover snapshots, and return the remaining listing.
 

@@ -28,8 +28,11 @@ KEEP_PASSWORD = (
 LAST_BACKUP = "backup.kybern.io/last-backup"
 SCHEDULE = "backup.kybern.io/schedule"
 UNFINISHED = "backup.kybern.io/unfinished"
-# The id of the one backup of the claim that does not expire.
+# The id of the backup that the claim's owner keeps from expiring.
 KEPT_BACKUP = "backup.kybern.io/keep"
+# The id of the backup from before the last update of a Compose project, which does not expire either. Unlike the
+# owner's annotation, a restored claim gets it back, because the project's history is restored too and names it.
+ROLLBACK_BACKUP = "backup.kybern.io/rollback"
 
 # How the error of a backup begins when the cluster has nowhere to put it.
 NO_DESTINATION = "backups have no destination"
@@ -165,9 +168,10 @@ def unfinished_backup(annotations: Mapping[str, str], request: str) -> Unfinishe
     return unfinished
 
 
-def kept_backups(claims: Iterable[Object]) -> dict[str, str]:
-    """By the UID of each claim, the id of its backup that does not expire; empty if it has none."""
-    return {claim.uid: claim.metadata.annotations.get(KEPT_BACKUP, "") for claim in claims}
+def kept_backups(claims: Iterable[Object]) -> dict[str, Collection[str]]:
+    """By the UID of each claim, the ids of the backups that it keeps from expiring."""
+    keys = (KEPT_BACKUP, ROLLBACK_BACKUP)
+    return {claim.uid: [*filter(None, map(claim.metadata.annotations.get, keys))] for claim in claims}
 
 
 def is_going(claim: Object) -> bool:

@@ -14,7 +14,11 @@ def width(document: Mapping[str, Any]) -> tuple[int, ...]:
         return ()
     rules = document.get("spec", {}).get("rules") or [{}]
     widths = [
-        (rule.get("host", "*").startswith("*"), path.get("pathType") != "Exact", -len(_start(path.get("path", ""))))
+        (
+            rule.get("host", "*").startswith("*"),
+            path.get("pathType") != "Exact",
+            -len(plain_start(path.get("path", ""))),
+        )
         for rule in rules
         for path in rule.get("http", {}).get("paths") or [{}]
     ]
@@ -41,6 +45,6 @@ def _hosts_of(ingress: Mapping[str, Any]) -> set[str]:
     return {rule.get("host", "") for rule in ingress.get("spec", {}).get("rules") or [{}]}
 
 
-def _start(path: str) -> str:
+def plain_start(path: str) -> str:
     """The plain beginning of a path that may be an expression."""
     return path.partition("(")[0].removesuffix("/?").replace("\\", "")

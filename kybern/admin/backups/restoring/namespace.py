@@ -55,7 +55,9 @@ async def restore(api: ObjectsClient, source: Source, choice: Choice, tell: Repo
     for warning in backup.warnings:
         tell(reporting.warning(warning))
     kinds = [stored.resource for stored in namespace_objects.chosen(objects, choice.namespace)]
-    live = await look(api, choice.target, [*kinds, *namespace_plan.SIGNS_OF_USE, CLUSTER_ROLES])
+    live = await look(
+        api, choice.target, [*kinds, *namespace_plan.SIGNS_OF_USE, *namespace_plan.AT_RISK, CLUSTER_ROLES]
+    )
     plan = namespace_plan.make(saved, objects, live, choice, backup.short_id)
     plan = await copies.separated(api, plan, choice.namespace, choice.target, tell, staging=choice.staging)
     own = list(plan.objects)

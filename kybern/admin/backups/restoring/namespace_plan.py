@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from kybern.admin import reachability
+from kybern.admin.backups.restoring import side_effects
+from kybern.admin.backups.restoring.side_effects import SideEffect
 from kybern.api.helpers.backups import namespace_uids
 from kybern.api.helpers.imports import MOVED_OUT
 from kybern.api.kinds.core.volumes import PERSISTENT_VOLUME_CLAIMS
@@ -26,6 +29,10 @@ ALWAYS_THERE = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt
 IN_USE = "the namespace is in use"
 # A namespace that is in use has some of these, whatever was saved.
 SIGNS_OF_USE = (ROLE_BINDINGS, SECRETS, CONFIG_MAPS, PODS, PERSISTENT_VOLUME_CLAIMS)
+# What `without_side_effects` has to know of a namespace, whatever was saved.
+AT_RISK = tuple(
+    each for each in BUILT_IN if each.kind in (*reachability.KINDS, "CronJob") and each.group != "extensions"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +91,8 @@ class Plan:
     is_namesake: bool = False
     # Whether the restore fills an empty namespace, so that a second run may complete its RoleBindings.
     fills: bool = False
+    # The missing objects that stay away, because they would harm what runs in the namespace.
+    harmful: Sequence[SideEffect] = ()
 
     def lines(self, target: str) -> Iterator[str]:
         """The plan in words."""
@@ -92,6 +101,8 @@ class Plan:
         plain = [stored for stored in self.missing if stored.plural not in namespace_objects.HISTORY]
         yield f"to restore: {', '.join(map(str, plain)) or 'nothing'}"
         yield from self.access_lines(target)
+        for stored, harm in self.harmful:
+            yield f"warning: {stored} is not restored, because {harm}. `--only {stored}` restores it all the same"
 
     def access_lines(self, target: str, why: str = IN_USE) -> Iterator[str]:
         """Who gets access through saved objects, and who does not."""
@@ -118,6 +129,15 @@ def of_objects(
     objects, missing = ([stored for stored in some if stored.key not in away] for some in (objects, missing))
     needed = [stored for stored in namespace_objects.needed(state, objects) if stored.key not in away]
     return Plan(objects, missing, needed, withheld)
+
+
+def without_side_effects(plan: Plan, live: Live, is_asked_for: Callable[[Stored], bool]) -> Plan:
+    """Return the plan without the objects that would harm what runs in the namespace, nor those that they control."""
+    effects = side_effects.find(plan.objects, plan.missing, list(live.objects.values()))
+    harmful = [each for each in effects if not is_asked_for(each.stored)]
+    away = {stored.key for stored in _with_controlled(plan.objects, [each.stored for each in harmful])}
+    objects, missing = ([stored for stored in some if stored.key not in away] for some in (plan.objects, plan.missing))
+    return replace(plan, objects=objects, missing=missing, harmful=harmful)
 
 
 def people_of(binding: Document, namespace: str) -> set[str]:
@@ -187,7 +207,13 @@ def make(saved: Stored, state: Sequence[Stored], live: Live | None, choice: Choi
     fills = is_resumed or not (is_same or set(present) - ALWAYS_THERE)
     objects = _with_dependents(own, choice.only) if choice.only else list(own)
     gives_all = fills or choice.role_bindings
-    plan = of_objects(objects, state, live, lambda one: gives_all or any(is_named(one, word) for word in choice.only))
+
+    def is_asked_for(stored: Stored) -> bool:
+        return any(is_named(stored, word) for word in choice.only)
+
+    plan = of_objects(objects, state, live, lambda one: gives_all or is_asked_for(one))
+    if live is not None:
+        plan = without_side_effects(plan, live, is_asked_for)
     inherits = same_name and not (is_namesake and choice.only)
     inherited = uids - (live.lineage if live is not None else frozenset()) if inherits else frozenset()
     return replace(plan, inherited=inherited, is_namesake=is_namesake, fills=fills and not choice.only)
@@ -214,17 +240,23 @@ def _identity(stored: Stored) -> tuple[str, str]:
 
 def _with_dependents(own: Sequence[Stored], words: Sequence[str]) -> list[Stored]:
     """The named objects, what they control, and the claims that they mount, which would otherwise start empty."""
-    taken = {stored.key: stored for stored in own if any(is_named(stored, word) for word in words)}
-    while True:
-        owners = {stored.metadata.get("uid") for stored in taken.values()}
-        more = {s.key: s for s in own if s.key not in taken and s.controller and s.controller.get("uid") in owners}
-        if not more:
-            break
-        taken |= more
+    named = [stored for stored in own if any(is_named(stored, word) for word in words)]
+    taken = {stored.key: stored for stored in _with_controlled(own, named)}
     claims = {stored.name: stored for stored in own if stored.plural == "persistentvolumeclaims"}
     workloads = [s.document for s in taken.values() if namespace_objects.pod_spec(s) and not s.controller]
     taken |= {claim.key: claim for user in users_in(workloads, claims) if (claim := claims.get(user.claim))}
     return [stored for stored in own if stored.key in taken]
+
+
+def _with_controlled(own: Sequence[Stored], controllers: Sequence[Stored]) -> list[Stored]:
+    """These objects, and all that they control directly or through others."""
+    taken = {stored.key: stored for stored in controllers}
+    while True:
+        owners = {stored.metadata.get("uid") for stored in taken.values()}
+        more = {s.key: s for s in own if s.key not in taken and s.controller and s.controller.get("uid") in owners}
+        if not more:
+            return list(taken.values())
+        taken |= more
 
 
 def _require_same_people(own: Iterable[Stored], live: Live, name: str, backup: str) -> None:

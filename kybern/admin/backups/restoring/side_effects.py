@@ -1,0 +1,63 @@
+"""Finds the saved objects that would harm what runs in a namespace now. Pure.
+
+A restore creates whatever the namespace lacks, and cannot tell a lost object from one that was removed on purpose.
+Yesterday's open Ingress would lead around today's password, and a database that was renamed since would start a second
+time on its volume. Such objects stay away until the user names them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from kybern.admin import reachability
+from kybern.backups.cluster_state import Stored
+from kybern.claims.users import WORKLOAD_KINDS, User, users_in
+from kybern.document import Document
+
+
+class SideEffect(NamedTuple):
+    """A saved object, and what it would do, as the end of a sentence."""
+
+    stored: Stored
+    harm: str
+
+
+def find(saved: Sequence[Stored], missing: Sequence[Stored], live: Collection[Document]) -> list[SideEffect]:
+    """Return the `missing` ones among a namespace's `saved` objects that must not join the `live` ones."""
+    effects = {each.stored.key: each for each in _second_writers(saved, missing, live)}
+    coming = [stored for stored in missing if stored.key not in effects]
+    # Without a restricted Ingress, a wider one gets its requests, so what is left has to be judged again.
+    while opening := list(_openings(coming, live)):
+        effects |= {each.stored.key: each for each in opening}
+        coming = [stored for stored in coming if stored.key not in effects]
+    return list(effects.values())
+
+
+def _second_writers(
+    saved: Sequence[Stored], missing: Sequence[Stored], live: Collection[Document]
+) -> Iterator[SideEffect]:
+    """Workloads that have shared a claim when they were saved do so on purpose."""
+    claims = [each["metadata"]["name"] for each in live if each["kind"] == "PersistentVolumeClaim"]
+
+    def writers(documents: Sequence[Document]) -> list[User]:
+        return [
+            user
+            for user in users_in([each for each in documents if each["kind"] in WORKLOAD_KINDS], claims)
+            if user.writes
+        ]
+
+    known = {(user.claim, user.kind, user.name) for user in writers([stored.document for stored in saved])}
+    newcomers = {user.claim: user for user in writers(list(live)) if (user.claim, user.kind, user.name) not in known}
+    for stored in missing:
+        own = [stored.document] if stored.document["kind"] in WORKLOAD_KINDS else []
+        if rival := next((newcomers[user.claim] for user in writers(own) if user.claim in newcomers), None):
+            yield SideEffect(stored, f"it would write to the claim {rival.claim} while {rival} does")
+
+
+def _openings(coming: Sequence[Stored], live: Collection[Document]) -> Iterator[SideEffect]:
+    by_name = {(stored.document["kind"], stored.name): stored for stored in coming}
+    running = {each["metadata"]["name"] for each in live if each["kind"] in WORKLOAD_KINDS}
+    for gain in reachability.find_gains(live, [*live, *(stored.document for stored in coming)]):
+        if gain.way.workload in running and (stored := by_name.get(gain.way.through)) is not None:
+            yield SideEffect(stored, f"{gain.way.workload} would be {gain}")

@@ -204,6 +204,8 @@ def _tasks(
     scheduled, names = {}, []
     for name, pod in pods.items():
         scheduled[name] = [*tasks.read(pod.building.project, name), *schedule.tasks.get(name, ())]
+        if original := pod.building.settings.mounted.record.original:
+            scheduled[name] = staging.without_tasks_of(original, name, scheduled[name], pod.building.notes)
         names += [tasks.name_of(pod.label, task) for task in scheduled[name]]
         if scheduled[name] and name in hosts:
             raise ComposeError(f"{name} has the network of {hosts[name]}, which a scheduled task of it cannot join")

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import msgspec
 
-from kybern.admin.compose.applying import data_backups, restrictions
+from kybern.admin.compose.applying import data_backups, openings, restrictions
 from kybern.admin.compose.applying.observing import Goal, has_recovered, observe
 from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.cluster import stopping
@@ -36,7 +36,9 @@ async def roll_back(session: Session, options: ApplyOptions, proof: untouched.Pr
     state.require_known_rules()
     target = choose_target(state, session.lock.journal, options)
     revision, kept = restrictions.kept_in(target.revision, state)
-    if kept:
+    revision, closed = openings.keep_closed(revision, state)
+    kept += closed
+    if revision != target.revision:
         target = replace(target, revision=revision, entry=replace(target.entry, packed=revision.pack()))
     restores = options.restore and not is_restored(state, target)
     converted = target.revision.as_project(client.project, client.namespace)

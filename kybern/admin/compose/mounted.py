@@ -93,6 +93,8 @@ class Parent(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
     claims: tuple[str, ...] = ()
     # The host names that it had then.
     hosts: tuple[str, ...] = ()
+    # The CronJobs that it had then, which a copy does not get.
+    tasks: tuple[str, ...] = ()
     # Whether the files that an earlier try has brought may lack later writes.
     must_refill: bool = False
 

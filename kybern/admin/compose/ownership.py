@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from kybern.admin.compose import naming
+from kybern.admin.reachability import rules_of_namespace
 from kybern.api.errors import StatusError
 from kybern.client.objects import ObjectsClient
 
@@ -43,6 +44,9 @@ def is_applied(document: Document, project: str) -> bool:
 async def foreign_content(client: ObjectsClient, project: str, namespace: str) -> str:
     """Why deleting the namespace might delete what is not the project's; empty if it would not."""
     try:
+        rules = rules_of_namespace((await client.get(f"/api/v1/namespaces/{namespace}", {}))["metadata"])
+        if keys := sorted(key for part in rules.values() for key in part):
+            return f"an administrator has given it {keys[0]}"
         async for base, plural in _namespaced_resources(client):
             for item in (await client.get(f"{base}/namespaces/{namespace}/{plural}", {})).get("items") or ():
                 if _is_foreign(plural, item, project):

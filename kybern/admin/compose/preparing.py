@@ -10,7 +10,7 @@ from functools import partial
 from kybern.admin.compose import building, naming
 from kybern.admin.compose.applying import docker_hostnames
 from kybern.admin.compose.applying.copying import Copy
-from kybern.admin.compose.applying.observing import Goal
+from kybern.admin.compose.applying.observing import Goal, judge_release
 from kybern.admin.compose.applying.options import ApplyOptions, Recreate
 from kybern.admin.compose.cluster import parents, saved_records
 from kybern.admin.compose.cluster.objects import CLAIM, images_of, references
@@ -53,10 +53,13 @@ class Preparer:
         if options.parent is not None:
             inheritance = await parents.read(client, state, options.parent, options.consent.leave_behind)
             state = parents.as_filled(state, inheritance, compose_name(project))
+            settings = replace(settings, parents_workloads=inheritance.workloads)
             if inheritance.parent.phase and not inheritance.parent.is_copy:
                 settings = replace(settings, https=settings.https.on_top_of(inheritance.state.owned))
         settings = renames.on_top_of(replace(settings, policy=options.policy), state, project, options.renames)
         converted = convert(project, settings, namespace)
+        if inheritance is None:
+            inheritance = await parents.read_original(client, state, converted.shared)
         choose = partial(partial_apply.choose_services, project, converted, options.services)
         scope = Scope(
             choose(with_dependencies=options.with_dependencies),
@@ -67,7 +70,8 @@ class Preparer:
         is_whole = not options.services and not options.idle
         orphans = images_of(state.workloads).keys() - converted.services if is_whole or options.prune else set()
         scope = partial_apply.fit_scope(scope, state, {*orphans, *settings.mounted.renamed})
-        digests, running, others = await asyncio.gather(
+        state, digests, running, others = await asyncio.gather(
+            judge_release(client, state, self._session.lock.journal),
             pinning.last_digests(client, converted, state.workloads),
             registry_images.running_pins(client, state.workloads),
             read_namespace(client),

@@ -5,13 +5,16 @@ It does not ask what the original has at present, because an edit of the file us
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.definitions import fields_of
-from kybern.admin.compose.notes import Blocker, Notes
+from kybern.admin.compose.mounted import Parent
+from kybern.admin.compose.notes import Blocker, DataNote, Notes
 from kybern.admin.compose.project import Project
-from kybern.admin.compose.service import networks
+from kybern.admin.compose.service import networks, tasks
+from kybern.admin.compose.service.tasks import Task
 
 
 def kept_apart(project: Project, namespace: str, notes: Notes) -> Project:
@@ -24,10 +27,29 @@ def kept_apart(project: Project, namespace: str, notes: Notes) -> Project:
             notes.add(name, "network_mode", Blocker(text))
         if ports := [(port.whole("target"), port.text("protocol") or "tcp") for port in fields.sections("ports")]:
             exposed = [*fields.texts("expose"), *(f"{number}/{protocol}" for number, protocol in ports)]
-            services[name] = {**definition, "ports": [], "expose": exposed}
+            # A port that is bound to one address also keeps other tenants out, so it stays, without its outer number.
+            bound = [
+                {"target": each["target"], "host_ip": each["host_ip"]}
+                for each in definition["ports"]
+                if _is_bound(each)
+            ]
+            services[name] = {**definition, "ports": bound, "expose": exposed}
             command = f"kubectl port-forward -n {namespace} service/{naming.label(name)} :{ports[0][0]}"
             notes.add(name, "ports", f"a copy publishes none; use --https, or `{command}`")
     for key in (key for key in project.networks if networks.shared_label(project, key)):
         own[key] = {field: value for field, value in own[key].items() if field not in ("name", "external")}
         notes.add("", f"networks.{key}", "a copy has its own, without the services of other projects")
     return replace(project, services=services, networks=own)
+
+
+def without_tasks_of(original: Parent, service: str, scheduled: Sequence[Task], notes: Notes) -> list[Task]:
+    """Return a service's tasks without the original's, which would send its invoices a second time."""
+    left_out = [task for task in scheduled if tasks.name_of(naming.label(service), task) in original.tasks]
+    for task in left_out:
+        text = f"a copy does not run the task {task.name}; to have it run, give it another name in an override file"
+        notes.add(service, tasks.FIELD, DataNote(text))
+    return [task for task in scheduled if task not in left_out]
+
+
+def _is_bound(port: Mapping[str, object]) -> bool:
+    return port.get("host_ip") not in (None, "", "0.0.0.0", "::")

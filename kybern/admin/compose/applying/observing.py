@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
 from functools import cached_property
 
 import msgspec
@@ -16,7 +17,7 @@ from kybern.admin.compose.applying.following import Update
 from kybern.admin.compose.applying.options import ApplyOptions
 from kybern.admin.compose.applying.reach import other_images
 from kybern.admin.compose.applying.removing import Removals
-from kybern.admin.compose.cluster import stopping
+from kybern.admin.compose.cluster import releases, stopping
 from kybern.admin.compose.cluster.objects import CLAIM, WORKLOADS, ObjectName, ProjectClient, name_of, references
 from kybern.admin.compose.cluster.parents import Inheritance
 from kybern.admin.compose.cluster.rollout import Rollout, RolloutError
@@ -30,7 +31,9 @@ from kybern.admin.compose.notes import Note, Weight
 from kybern.admin.compose.ownership import COPY, role_of
 from kybern.admin.writers import is_stopped
 from kybern.api.errors import Reason, StatusError
+from kybern.api.helpers.deploys import Journal
 from kybern.api.helpers.volume_binding import StorageObject
+from kybern.api.types import Pod
 from kybern.claims import gathering
 from kybern.claims.whereabouts import Facts
 
@@ -137,13 +140,24 @@ async def about_nodes(inspector: Inspector, goal: Goal) -> list[Note]:
     return notes
 
 
+async def judge_release(client: ProjectClient, state: State, journal: Journal) -> State:
+    """Return the state in which a release that nobody has waited for counts as failed if it has never worked.
+
+    Ask before its pods are replaced or stopped, because they are the only evidence.
+    """
+    if (applied_at := releases.applied_unseen_at(state.history, journal)) is None:
+        return state
+    pods = [msgspec.convert(document, Pod) for document in await client.labelled("Pod")]
+    return replace(state, has_failed=releases.has_never_worked(state.history, pods, applied_at, datetime.now(UTC)))
+
+
 async def has_recovered(client: ProjectClient, state: State) -> bool:
     """Whether the services of an unfinished apply have become healthy after its command ended.
 
     Ask before they are changed or stopped. Otherwise the next way back would skip that apply, and give up all that
     was written under it.
     """
-    if (revision := state.history.unfinished) is None:
+    if (revision := state.history.unfinished) is None or state.has_failed:
         return False
     previous = state.history.previous.revision
     # With new images, a wrong no would cost rows. So an edit by hand counts only against an apply that has none.

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from kybern.admin.compose.applying.claim_changes import written_folders
-from kybern.admin.compose.cluster.objects import CLAIM, images_of, services_of
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of, images_of, references, services_of
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.converting import ConvertedProject
@@ -16,12 +16,30 @@ from kybern.admin.compose.drafting.draft import Draft
 from kybern.admin.compose.images import pinning
 from kybern.admin.compose.mounted import COPY_PREFIX
 from kybern.admin.compose.ownership import Document
+from kybern.admin.compose.storage.copies import without_attributes
 from kybern.api.helpers import replication
 from kybern.api.helpers.backups import volume_backups
 from kybern.api.helpers.volume_binding import StorageObject
 from kybern.api.kinds.core.volumes import PROVISIONER, STORAGE_PROVISIONER
 from kybern.claims.users import users_in
 from kybern.config.rules.volume_backup import NEVER
+
+_CODE_SUFFIXES = (
+    ".php",
+    ".py",
+    ".rb",
+    ".js",
+    ".mjs",
+    ".cjs",
+    ".ts",
+    ".pl",
+    ".lua",
+    ".sh",
+    ".sql",
+    ".jar",
+    ".war",
+    ".dll",
+)
 
 
 @dataclass
@@ -88,8 +106,34 @@ def versions_of(workloads: Iterable[Document]) -> dict[str, str]:
     return {service: f"{image}@{pushed[image]}" if image in pushed else image for service, image in images.items()}
 
 
+def code_of(workloads: Iterable[Document]) -> dict[str, frozenset[str]]:
+    """By service, the copies of mounted files that hold code. Their names change with their contents."""
+    code = {}
+    for workload in workloads:
+        volumes = {volume["name"]: volume for volume in workload["spec"]["template"]["spec"].get("volumes", ())}
+        for container in containers_of(workload):
+            mounted = (volumes.get(mount["name"], {}) for mount in container.get("volumeMounts", ()))
+            names = (name for volume in mounted if _may_hold_code(volume) for _, name in references(volume))
+            code[container["name"]] = frozenset(without_attributes(n) for n in names if n.startswith(COPY_PREFIX))
+    return code
+
+
+def _may_hold_code(volume: Document) -> bool:
+    """A copy that is too large for a ConfigMap does not list its files, and is rarely mere configuration."""
+    items = (volume.get("configMap") or volume.get("secret") or {}).get("items", ())
+    is_program = (item["path"].endswith(_CODE_SUFFIXES) or item.get("mode", 0) & 0o111 for item in items)
+    return "persistentVolumeClaim" in volume or any(is_program)
+
+
+def releases_of(workloads: Iterable[Document]) -> dict[str, tuple[str, frozenset[str]]]:
+    """By service, its image and its mounted code. New code migrates data as a new image does, so both are updates."""
+    workloads = list(workloads)
+    code = code_of(workloads)
+    return {service: (version, code[service]) for service, version in versions_of(workloads).items()}
+
+
 def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
-    """The services that get another image than they have, or last had."""
+    """The services that get another image or other code than they have, or last had."""
     state, exact = draft.state, draft.pins.exact
     before = state.record.last_images | versions_of(state.workloads)
     covered = draft.scope.covered(converted)
@@ -105,7 +149,13 @@ def updated_services(draft: Draft, converted: ConvertedProject) -> set[str]:
             *(other for other, image in asked.items() if image == asked.get(name)),
         }
 
-    return {
+    renamed = draft.settings.mounted.renamed
+    had = {
+        renamed.get(name, name): code
+        for name, code in code_of([*state.history.current.workloads, *state.workloads]).items()
+    }
+    with_new_code = {name for name, code in code_of(covered).items() if had.get(name, code) != code}
+    return with_new_code | {
         name
         for workload in covered
         for name, image in versions_of([workload]).items()
@@ -120,9 +170,9 @@ def _identity(image: str) -> str:
 
 
 def other_images(workloads: Iterable[Document], revision: Revision) -> set[str]:
-    """The services of these workloads whose images are not those of a revision."""
-    earlier = versions_of(revision.documents)
-    return {service for service, image in versions_of(workloads).items() if earlier.get(service) != image}
+    """The services of these workloads whose images or code are not those of a revision."""
+    earlier = releases_of(revision.documents)
+    return {service for service, release in releases_of(workloads).items() if earlier.get(service) != release}
 
 
 def newcomers(draft: Draft, converted: ConvertedProject) -> dict[str, str]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import structs
 
-from kybern.admin.compose.applying import protections, published_ports
+from kybern.admin.compose.applying import protections
 from kybern.admin.compose.applying.protections import Protection
 from kybern.admin.compose.cluster.objects import ObjectName, format_name, images_of, name_of
 from kybern.admin.compose.cluster.revisions import Revision
@@ -176,8 +176,7 @@ def kept_in(revision: Revision, state: State) -> tuple[Revision, list[Note]]:
     for name, secret in _renewed_certificates(shared, state):
         shared[name] = secret
         found.append(Note("", format_name(name), "it keeps the present certificate", Weight.DATA))
-    revision, about_ports = published_ports.closed_in(structs.replace(revision, shared=list(shared.values())), state)
-    return revision, found + about_ports
+    return structs.replace(revision, shared=list(shared.values())), found
 
 
 def _renewed_certificates(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -9,10 +10,13 @@ import msgspec
 from msgspec import structs
 
 from kybern.admin.compose import naming
-from kybern.admin.compose.cluster.objects import CLAIM, POLICY, ObjectName, ProjectClient, name_of
+from kybern.admin.compose.cluster.objects import CLAIM, CRON_JOB, POLICY, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State, read_state
+from kybern.admin.compose.https.ingresses import secrets_of
+from kybern.admin.compose.https.routes import STATED
 from kybern.admin.compose.mounted import COPY_PREFIX, Kind, Parent, Record
 from kybern.admin.compose.ownership import Document, is_labelled
+from kybern.admin.reachability import rules_of_namespace
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.admin.writers import is_stopped
 from kybern.api import wellknown
@@ -23,12 +27,11 @@ from kybern.api.helpers.imports import MOVED_OUT, RENAMED_TO
 from kybern.api.helpers.volume_binding import StorageObject, class_of
 from kybern.api.kinds.core.volumes import STORAGE_PROVISIONER, VOLUME_HOLD
 from kybern.api.syntax import names
+from kybern.api.types.ingresses import RESERVED_HOSTS
 from kybern.claims import gathering
 from kybern.claims.users import User, has_ended, users_in
 from kybern.errors import UserError
 from kybern.formatting import argument, printable, several
-
-_POD_SECURITY = "pod-security.kubernetes.io/"
 
 
 @dataclass(frozen=True)
@@ -43,8 +46,9 @@ class Inheritance:
     strangers: Sequence[User] = ()
     # The Secrets and ConfigMaps that were made by hand in its namespace, and that the new namespace lacks.
     by_hand: Mapping[ObjectName, Document] = field(default_factory=dict)
-    # The same for the labels of Pod Security.
+    # The same for the labels of Pod Security, and in a rename for the annotations that reserve hosts.
     labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
     # The same for NetworkPolicies and Ingresses. They are not copied, because they may name the old project.
     rules: Sequence[ObjectName] = ()
     # Whether an earlier try has brought the final files. After a restore of the store, they may have newer rows.
@@ -144,13 +148,58 @@ async def read(client: ProjectClient, own: State, asked: Parent, left_behind: Co
     ingresses = (each for (kind, _), each in {**state.last_manifests, **state.owned}.items() if kind == "Ingress")
     hosts = {rule.get("host", "") for each in ingresses for rule in each["spec"].get("rules", ())}
     parent = structs.replace(asked, phase="filling", claims=tuple(claims), hosts=tuple(sorted(hosts)))
+    tasks = sorted(name for kind, name in {**state.last_manifests, **state.owned} if kind == CRON_JOB)
+    # The copy of a copy lacks the same tasks.
+    tasks += state.record.original.tasks if state.record.original else ()
+    parent = structs.replace(parent, tasks=tuple(tasks) if asked.is_copy else ())
     has_files = known is not None and _is_at_rest(state, known, claims) and _has_volumes(own, claims)
     parent = structs.replace(parent, must_refill=not has_files and not own.claims.keys().isdisjoint(claims))
-    present = await _pod_security(client)
-    labels = {key: value for key, value in (await _pod_security(other)).items() if key not in present}
+    present, inherited = await _namespace_rules(client), await _namespace_rules(other)
+    labels = {key: value for key, value in inherited["labels"].items() if key not in present["labels"]}
+    annotations = {} if asked.is_copy else _with_reservations(present["annotations"], inherited["annotations"])
     rules = sorted(await _rules(other) - await _rules(client))
     is_repeated = known is None and state.record.renamed_to == heir
-    return Inheritance(parent, state, stuck, strangers, by_hand, labels, rules, has_files, is_repeated)
+    return Inheritance(parent, state, stuck, strangers, by_hand, labels, annotations, rules, has_files, is_repeated)
+
+
+async def read_original(client: ProjectClient, own: State, shared: Sequence[Document]) -> Inheritance | None:
+    """Look at the original of a copy that gets a new route, which must have the original's restrictions.
+
+    Raises:
+        UserError: when this user may not read the original, and the file does not say which restrictions are meant.
+        StatusError: the API refuses, or cannot be reached.
+    """
+    original = own.record.original
+    routes = [each for each in shared if each["kind"] == "Ingress" and name_of(each) not in own.owned]
+    if original is None or original.phase or not routes:
+        return None
+    other = client_of(client, original)
+    try:
+        state, configs, present = await asyncio.gather(read_state(other), _configs(other), _configs(client))
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        if all(STATED in each["metadata"]["annotations"] for each in routes):
+            return None
+        problem = f"nothing was changed: the copy has the data of {original}, whose passwords you may not read"
+        hint = "ask an administrator to type this, or give the site a `password` in the file, be it `false`"
+        raise UserError(problem, hint) from error
+    users = {
+        ("Secret", name) for (kind, _), each in state.owned.items() if kind == "Ingress" for name in secrets_of(each)
+    }
+    by_hand = {
+        name: configs[name] for name in users & configs.keys() if name not in state.owned and name not in present
+    }
+    return Inheritance(original, state, by_hand=by_hand)
+
+
+def _with_reservations(present: Mapping[str, str], inherited: Mapping[str, str]) -> dict[str, str]:
+    """Return the annotations that a renamed project's namespace lacks. It keeps the hosts that it has reserved."""
+    merged = {**inherited, **present}
+    if RESERVED_HOSTS in present and RESERVED_HOSTS in inherited:
+        hosts = f"{present[RESERVED_HOSTS]},{inherited[RESERVED_HOSTS]}".replace(",", " ").split()
+        merged[RESERVED_HOSTS] = ",".join(dict.fromkeys(hosts))
+    return {key: value for key, value in merged.items() if value != present.get(key)}
 
 
 def _has_volumes(own: State, names: Collection[str]) -> bool:
@@ -181,10 +230,9 @@ async def _configs(client: ProjectClient) -> dict[ObjectName, Document]:
     return {name_of(each): each for kind in ("Secret", "ConfigMap") for each in await client.all(kind)}
 
 
-async def _pod_security(client: ProjectClient) -> dict[str, str]:
+async def _namespace_rules(client: ProjectClient) -> dict[str, dict[str, str]]:
     namespace = await client.find(("Namespace", client.namespace))
-    labels = namespace["metadata"].get("labels", {}) if namespace else {}
-    return {key: value for key, value in labels.items() if key.startswith(_POD_SECURITY)}
+    return rules_of_namespace(namespace["metadata"] if namespace else {})
 
 
 async def _claims(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import msgspec
@@ -54,11 +54,14 @@ class State:
     inherited: Record | None = None
     # Other objects that were read along with these, which spares a later round trip.
     others: Mapping[ObjectName, Document] = field(default_factory=dict)
+    # Whether the current apply has turned out never to have worked, although the Secrets count it as a success.
+    has_failed: bool = False
 
     @cached_property
     def history(self) -> History:
         """The applies that the project's Secrets hold."""
-        return History.of(self.project, self.owned)
+        history = History.of(self.project, self.owned)
+        return replace(history, current=replace(history.current, has_succeeded=False)) if self.has_failed else history
 
     @cached_property
     def last_manifests(self) -> dict[ObjectName, Document]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
+from typing import Any
 
 import msgspec
 
@@ -244,7 +245,7 @@ def _note_unapplied(service: str, field: str, what_stays: str) -> Note:
     return Note(service, field, text, inherited=True)
 
 
-def _copy_for_run(wanted: Document, stored: Document) -> Document:
+def _copy_for_run(wanted: Document, stored: Document) -> dict[str, Any]:
     """Name a copy after its contents, as the copies of files are. A later apply removes it once no pod needs it."""
     metadata = wanted["metadata"]
     # Whoever may list pods sees the name. With the uid, which they cannot read, it gives no weak password away.

@@ -10,7 +10,7 @@ from typing import Any
 
 from kybern.admin.compose.https.routes import RESTRICTIONS, STATED, Place
 from kybern.admin.compose.ownership import Document
-from kybern.api.helpers.ingress_annotations import NGINX, auth_secret, options_of
+from kybern.api.helpers.ingress_annotations import MAINTENANCE, MAINTENANCE_EXCEPT, NGINX, auth_secret, options_of
 
 _REWRITE = f"{NGINX}rewrite-target"
 # The end of the expression of a path that is stripped.
@@ -58,6 +58,14 @@ def has_stated_guard(document: Document) -> bool:
     """Whether it is an Ingress at which `x-kybern.https` keeps somebody out."""
     annotations = document["metadata"].get("annotations", {})
     return document["kind"] == "Ingress" and STATED in annotations and options_of(annotations).guarded
+
+
+def with_maintenance_of(ingress: Document, other: Document) -> Document:
+    """Return an Ingress that is in maintenance exactly if the other one is, and for the same clients."""
+    keys = (MAINTENANCE, MAINTENANCE_EXCEPT)
+    annotations = {key: value for key, value in ingress["metadata"].get("annotations", {}).items() if key not in keys}
+    annotations |= {key: value for key, value in other["metadata"].get("annotations", {}).items() if key in keys}
+    return {**ingress, "metadata": {**ingress["metadata"], "annotations": annotations}}
 
 
 def as_entry(place: Place, annotations: Mapping[str, str], kinds: Iterable[str]) -> str:

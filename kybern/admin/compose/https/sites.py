@@ -19,7 +19,7 @@ from kybern.admin.compose.https.routes import Login, Route, RouteError, document
 from kybern.admin.compose.https.site_files import SiteFiles
 from kybern.admin.compose.https.traefik import PASSWORDS, TraefikLabels
 from kybern.admin.compose.https_choices import HttpsChoices
-from kybern.admin.compose.notes import Blocker, Notes, Remark
+from kybern.admin.compose.notes import Blocker, DataNote, Notes, Remark
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.api.helpers.ingress_order import wildcard_of
@@ -88,6 +88,7 @@ def plan(project: Project, namespace: str, settings: ConvertOptions, notes: Note
     objects += [document for route in served for document in documents(route, namespace)]
     project = _behind_ingress(project, routes, replaced, notes) if routes else project
     _note_open_ports(project, served, notes)
+    _note_open_hosts(served, notes)
     return project, [*record, *objects]
 
 
@@ -186,6 +187,22 @@ def _note_open_ports(project: Project, routes: Sequence[Route], notes: Notes) ->
             if port.whole("target") == route.port and port.text("host_ip") in (None, "", "0.0.0.0", "::"):
                 problem = f"its published port would be a way around the restrictions of {route.place}"
                 notes.add(route.service, "ports", Blocker(f"{problem}; bind it to 127.0.0.1, or use `expose:`"))
+
+
+def _note_open_hosts(routes: Sequence[Route], notes: Notes) -> None:
+    """All hosts of a service lead to the same pages, so a restriction on one of them protects nothing by itself."""
+    longest_first = sorted(routes, key=lambda route: -len(route.path))
+    for guard in (route for route in routes if route.stated and route.access.restricted):
+        for host in dict.fromkeys(route.host for route in routes):
+            place = guard.place._replace(host=host)
+            serving = next((route for route in longest_first if route.place.covers(place)), None)
+            if serving is None or serving.redirect or (serving.service, serving.port) != (guard.service, guard.port):
+                continue
+            if not serving.access.restricted and (lacking := " and ".join(sorted(guard.stated - serving.stated))):
+                problem = f"{place} leads to the same pages as {guard.place}, without its {lacking}"
+                notes.add(
+                    guard.service, guard.field, DataNote(f"{problem}; name both hosts there, or set that to `false`")
+                )
 
 
 def _with_login(project: Project, route: Route, replaced: Collection[str]) -> Route:

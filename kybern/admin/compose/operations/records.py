@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -18,7 +19,10 @@ from kybern.admin.compose.operations.base import Context, Effect, Operation
 from kybern.admin.compose.operations.objects import Mark
 from kybern.admin.reporting import warning
 from kybern.api.errors import Reason, StatusError
-from kybern.api.helpers.backups.volume_backups import KEPT_BACKUP
+from kybern.api.helpers.backups.volume_backups import KEPT_BACKUP, ROLLBACK_BACKUP
+from kybern.version import from_git_version, may_be_older
+
+_FIRST_WITH_HOLDS = "0.6.0"
 
 
 @dataclass(frozen=True)
@@ -119,9 +123,22 @@ class NoteBackups(HistoryChange):
     async def run(self, context: Context) -> None:
         for claim, backup in context.backups.items():
             if claim not in self.kept.claims:
-                await Mark(self.cause, (CLAIM, claim), "annotations", {KEPT_BACKUP: backup}).run(context)
+                await Mark(self.cause, (CLAIM, claim), "annotations", await _hold(context, claim, backup)).run(context)
         noted = Backups(context.backups | self.kept.claims, self.kept.phase)
         await HistoryChange.run(replace(self, kept=noted), context)
+
+
+async def _hold(context: Context, claim: str, backup: str) -> dict[str, str | None]:
+    """Return the annotations that keep an update's backup from expiring, and leave the owner's kept backup alone."""
+    client = context.client
+    stored, version = await asyncio.gather(client.find((CLAIM, claim)), client.api.get("/version", {}))
+    annotations = stored["metadata"].get("annotations", {}) if stored else {}
+    # Legacy (0.5.0): its masters know only the owner's annotation, and its updates write that one.
+    of_updates = {entry.backups.claims.get(claim) for entry in context.history.entries.values()}
+    is_free = annotations.get(KEPT_BACKUP) in (None, annotations.get(ROLLBACK_BACKUP), *of_updates)
+    if is_free and may_be_older(from_git_version(version["gitVersion"]), _FIRST_WITH_HOLDS):
+        return {ROLLBACK_BACKUP: backup, KEPT_BACKUP: backup}
+    return {ROLLBACK_BACKUP: backup}
 
 
 @dataclass(frozen=True)
@@ -196,6 +213,24 @@ class Succeed(HistoryChange):
             await super().run(context)
         except StatusError as error:
             if error.reason != Reason.FORBIDDEN or not self.is_optional:
+                raise
+
+
+@dataclass(frozen=True)
+class Fail(Operation):
+    """Stores that the current apply has never worked. The state of the plan says so already."""
+
+    effect = Effect.RECORD
+
+    def describe(self) -> str:
+        return "the last apply would count as failed"
+
+    async def run(self, context: Context) -> None:
+        try:
+            await context.client.apply(context.history.secret(context.client.project, CURRENT), force=True)
+        except StatusError as error:
+            # A role for stopping services need not cover the history.
+            if error.reason != Reason.FORBIDDEN:
                 raise
 
 

@@ -11,6 +11,7 @@ from kybern.admin.compose.applying import (
     deleted_claims,
     inheriting,
     moved_out,
+    openings,
     protections,
     renewal,
     restrictions,
@@ -21,6 +22,7 @@ from kybern.admin.compose.applying.protections import Protection
 from kybern.admin.compose.cluster.objects import WORKLOADS, ObjectName, name_of, services_of
 from kybern.admin.compose.drafting import renames
 from kybern.admin.compose.notes import Note, require_no_blockers
+from kybern.admin.reachability import Gain
 from kybern.claims.users import has_ended
 
 
@@ -42,6 +44,8 @@ class Demands:
     inherited: Mapping[ObjectName, Protection] = field(default_factory=dict)
     # The workloads and tasks that earlier operations of the plan stop.
     stopped: Collection[ObjectName] = ()
+    # The access that the changes open, which the user is told of.
+    gains: Sequence[Gain] = ()
 
     @property
     def changed_workloads(self) -> set[str]:
@@ -76,6 +80,9 @@ def check(goal: Goal, seen: Observed) -> Demands:
         demands.inherited = protections.from_parent(converted, goal.state, goal.inheritance.state) | demands.inherited
     states = [goal.state, *([goal.inheritance.state] if goal.inheritance is not None else [])]
     demands.notes += restrictions.notes(converted, states, goal.mounted.renamed, demands.inherited)
+    if removed or any(step.changes for step in demands.steps.values()):
+        demands.gains = openings.find_in_apply(converted, states, goal.mounted.renamed, demands.inherited, removed)
+        demands.notes += openings.refuse_ways_around(demands.gains, converted)
     require_no_blockers(demands.notes, strict=options.strict)
     return demands
 

@@ -29,7 +29,7 @@ _RENAMED = "the project has a new name"
 
 def take_data(operations: Operations, goal: Goal, demands: Demands, record: Record) -> Record:
     """Fill the claims. Returns the record to store next, after which a rename never fills them again."""
-    if (taken := goal.inheritance) is None or not taken.parent.phase:
+    if (taken := goal.inheritance) is None:
         return record
     if taken.parent.phase == "filling":
         operations.add(*_fill(goal, taken))
@@ -40,6 +40,8 @@ def take_data(operations: Operations, goal: Goal, demands: Demands, record: Reco
     for (kind, name), document in taken.by_hand.items():
         if (kind, name) in goal.converted.external or (kind == "Secret" and name in secrets):
             operations.add(CopyObject("the project uses it", document))
+    if not taken.parent.phase:
+        return record
     return structs.replace(record, parent=structs.replace(taken.parent, phase="filled"))
 
 
@@ -66,6 +68,8 @@ def _fill(goal: Goal, taken: Inheritance) -> Iterator[Operation]:
     yield StoreRecord("no service may start without its data", own.record)
     if taken.labels:
         yield Mark(f"{parent} has that Pod Security", ("Namespace", own.namespace), "labels", taken.labels)
+    if taken.annotations:
+        yield Mark(f"{parent} has those hosts", ("Namespace", own.namespace), "annotations", taken.annotations)
     if own.workloads:
         yield from _stop(own)
     if not parent.is_copy:

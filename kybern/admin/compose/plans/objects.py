@@ -27,9 +27,9 @@ from kybern.admin.compose.operations.base import Operation, Tell
 from kybern.admin.compose.operations.objects import Apply, AwaitGone, Delete, Mark
 from kybern.admin.compose.operations.pods import AwaitHealthy, ReleaseStuckPods, Start
 from kybern.admin.compose.ownership import COPY, ROLE, Document
-from kybern.admin.compose.plans import lifecycle
+from kybern.admin.compose.plans import failed_requests, lifecycle
 from kybern.admin.compose.plans.guards import Demands
-from kybern.admin.reporting import Detail, Unchanged
+from kybern.admin.reporting import Detail, Notice, Unchanged, warning
 from kybern.admin.writers import is_stopped, replicas_before
 from kybern.api.helpers.ingress_order import is_guarded, width
 
@@ -49,6 +49,10 @@ _SUPPORTING = ("Service", POLICY, "ConfigMap", "Secret")
 def change_objects(goal: Goal, seen: Observed, demands: Demands, previous: Entry) -> Iterator[Operation]:
     """Make the objects those of the goal. `previous` is the apply that a rollback will then return to."""
     removals = goal.removals
+    for text in failed_requests.foresee(goal.converted, goal.state, demands.changed_workloads):
+        yield Tell("", warning(text))
+    for gain in demands.gains:
+        yield Tell("", Notice(f"{gain.way.workload} is now {gain}"))
     yield from lifecycle.forget_move_out(demands.stale_claims)
     for name in removals.unlabelled:
         yield Mark("old pods may still need it", name, "labels", {ROLE: COPY})

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from kybern.admin.compose.applying.data_backups import STOPPED_HINT
 from kybern.admin.compose.applying.observing import Goal, Observed
 from kybern.admin.compose.applying.options import ApplyOptions
-from kybern.admin.compose.applying.reach import other_images, versions_of
+from kybern.admin.compose.applying.reach import other_images, releases_of, versions_of
 from kybern.admin.compose.cluster.history import Backups, Entry, History
 from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, services_of
 from kybern.admin.compose.cluster.revisions import Revision
@@ -103,7 +103,7 @@ def plan_rollback(
     record = copy_data(operations, goal, seen, record_of(goal, goal.converted, _pins_of(target.revision)))
 
     entry = target.entry.in_phase("restored" if options.restore or noted.phase == "restored" else "returned")
-    keeps_images = versions_of(entry.workloads) == versions_of(state.history.current.workloads)
+    keeps_images = releases_of(entry.workloads) == releases_of(state.history.current.workloads)
     way = state.history.current.way_back if keeps_images or entry.way_back == state.history.current.way_back else ""
     entry = replace(entry, number=entry.number or number, way_back=way)
     returning = Return(
@@ -147,7 +147,7 @@ def _is_update(goal: Goal, target: Target, current: Entry) -> bool:
     """Whether a rollback brings images to data that fits the present ones, and so needs a way back of its own."""
     if goal.options.restore or not goal.options.backup or target.entry.backups.claims or not current.has_succeeded:
         return False
-    has_other_images = versions_of(current.workloads) != versions_of(target.entry.workloads)
+    has_other_images = releases_of(current.workloads) != releases_of(target.entry.workloads)
     return has_other_images and bool(current.backups.phase or goal.options.to)
 
 
@@ -155,6 +155,8 @@ def _back_up(operations: Operations, goal: Goal, target: Target) -> None:
     """An older image can damage data too. But a rollback is a repair, so a backup that fails does not stop it."""
     before = goal.state.record.last_images | versions_of(goal.state.workloads)
     services = [name for name, image in versions_of(target.revision.documents).items() if before.get(name) != image]
+    if goal.state.workloads:
+        services = sorted({*services, *other_images(goal.state.workloads, target.revision) & goal.converted.services})
     if goal.options.backup:
         operations.add(*way_back.back_up(goal.converted, services, goal.state, is_required=False, is_urgent=True))
     if _is_update(goal, target, operations.history.current):

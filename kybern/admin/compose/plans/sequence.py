@@ -5,7 +5,7 @@ from __future__ import annotations
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Operation, Tell
-from kybern.admin.compose.operations.records import HistoryChange, StoreRecord, Succeed
+from kybern.admin.compose.operations.records import Fail, HistoryChange, StoreRecord, Succeed
 
 
 class Operations:
@@ -16,6 +16,8 @@ class Operations:
         self.history = state.history
         self._state = state
         self._record: Record | None = None
+        if state.has_failed:
+            self.add(Fail("it has never worked"))
         if has_recovered:
             self.add(Succeed("the last one has become healthy since", is_optional=True))
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+import msgspec
+
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying.observing import Goal
-from kybern.admin.compose.applying.reach import other_images, within_reach, written_claims
+from kybern.admin.compose.applying.reach import code_of, other_images, versions_of, within_reach, written_claims
 from kybern.admin.compose.cluster.history import History
-from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, replicas_of, services_of
+from kybern.admin.compose.cluster.objects import ObjectName, images_of, name_of, references, replicas_of, services_of
 from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.operations.base import Operation
@@ -17,6 +19,7 @@ from kybern.admin.compose.operations.fingerprints import RequireUnchanged, TakeF
 from kybern.admin.compose.operations.pods import RequireStopped
 from kybern.admin.compose.ownership import Document
 from kybern.admin.compose.plans import lifecycle
+from kybern.admin.compose.storage.copies import without_attributes
 from kybern.api.types import Pod
 
 
@@ -52,7 +55,9 @@ def proof_for(goal: Goal, state: State, pods: Sequence[Pod], before: Mapping[str
     claims = _provable_claims(goal, newer, state)
     # A tag that was pushed again does not go back, and its old pods cannot be told from the new ones.
     same_names = images_of(state.workloads).items() & images_of(previous.documents).items()
-    if not claims or not before.keys() >= set(claims) or any(service in newer for service, _ in same_names):
+    same_versions = versions_of(state.workloads).items() & versions_of(previous.documents).items()
+    pushed_again = {service for service, _ in same_names} - {service for service, _ in same_versions}
+    if not claims or not before.keys() >= set(claims) or pushed_again:
         return None
     fingerprints = {claim: before[claim] for claim in claims}
     suspects = [
@@ -87,4 +92,9 @@ def _pods_of(workload: Document, pods: Sequence[Pod]) -> list[Pod]:
 
 
 def _has_images(pod: Pod, workload: Document) -> bool:
-    return {(each.name, each.image) for each in pod.spec.containers} <= images_of([workload]).items()
+    """Whether a pod has a workload's images and its code."""
+    code = {name for names in code_of([workload]).values() for name in names}
+    mounted = {without_attributes(name) for _, name in references(msgspec.to_builtins(list(pod.spec.volumes)))}
+    return (
+        code <= mounted and {(each.name, each.image) for each in pod.spec.containers} <= images_of([workload]).items()
+    )

@@ -20,6 +20,7 @@ from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.definitions import fields_of
 from kybern.admin.compose.drafting import older_versions, partial_apply
 from kybern.admin.compose.drafting.draft import Draft
+from kybern.admin.compose.https.ingresses import with_maintenance_of
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Plan
 from kybern.admin.compose.operations.data import Fill, NoteFiles, SendFiles
@@ -85,12 +86,19 @@ def _changes_services(goal: Goal, demands: Demands, stamps: Mapping[str, Stamp])
     if goal.scope.idle:
         return bool(demands.changed_workloads)
     changed = {name for name, step in demands.steps.items() if step.changes}
+    changed -= {name_of(each) for each in goal.converted.shared if _only_switches_maintenance(each, goal.state)}
     current = goal.state.history.current
     is_edited = any(name not in stamps or stamps[name].source != old.source for name, old in current.stamps.items())
     # Legacy (0.4.0): newer rules change these objects of an unchanged file, which must not cost its way back.
     if not current.number and not is_edited:
         changed -= {name_of(each) for each in goal.converted.shared if _only_connects(each)}
     return bool(goal.removals.outdated or changed)
+
+
+def _only_switches_maintenance(document: Document, state: State) -> bool:
+    """Maintenance is no release. If it were, a rollback would end it and leave the release that has caused it."""
+    last = state.last_manifests.get(name_of(document)) if document["kind"] == "Ingress" else None
+    return last is not None and document != last and with_maintenance_of(document, last) == last
 
 
 def _only_connects(document: Document) -> bool:

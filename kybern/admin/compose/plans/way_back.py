@@ -8,7 +8,7 @@ import msgspec
 
 from kybern.admin.compose import inspected
 from kybern.admin.compose.applying.observing import Goal
-from kybern.admin.compose.applying.reach import other_images, versions_of, within_reach
+from kybern.admin.compose.applying.reach import other_images, releases_of, within_reach
 from kybern.admin.compose.cluster.history import Backups, History, Phase
 from kybern.admin.compose.cluster.objects import images_of
 from kybern.admin.compose.cluster.revisions import Revision
@@ -83,7 +83,7 @@ def before_edit(operations: Operations, state: State) -> None:
     if not _kept_backups(history, state):
         operations.note(NoteBackups("no update has followed these backups", history.base, Backups()))
     # After a rollback, or an interrupted apply, the previous entry is not from before the present images.
-    is_update = versions_of(history.previous.workloads) != versions_of(history.current.workloads)
+    is_update = releases_of(history.previous.workloads) != releases_of(history.current.workloads)
     has_backups = bool(history.previous.backups.claims) and history.data_source == PREVIOUS
     if history.current.has_succeeded and is_update and has_backups:
         operations.note(KeepWayBack("no image changes"))

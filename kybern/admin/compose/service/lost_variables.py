@@ -1,4 +1,4 @@
-"""Stops an apply that would take variables from a running service only because this computer lacks them. Pure."""
+"""Stops an apply that would take variables from a service only because this computer lacks them. Pure."""
 
 from __future__ import annotations
 
@@ -28,9 +28,13 @@ def check(pod: PodBuilder, values: Mapping[str, str | None], absent_files: Seque
 
 
 def _present_variables(pod: PodBuilder) -> Iterator[Document]:
-    """The entries of `env` that the service's container has in the cluster."""
-    for document in pod.building.settings.applied.values():
-        spec = document.get("spec", {}).get("template", {}).get("spec", {})
-        for container in (*spec.get("initContainers", ()), *spec.get("containers", ())):
-            if container["name"] == pod.label:
-                yield from container.get("env", ())
+    """The entries of `env` that the service's container has in the cluster, or had before `down` or in the parent."""
+    settings = pod.building.settings
+    for documents in (settings.applied.values(), settings.mounted.last_workloads, settings.parents_workloads):
+        specs = (document.get("spec", {}).get("template", {}).get("spec", {}) for document in documents)
+        containers = (each for spec in specs for each in (*spec.get("initContainers", ()), *spec.get("containers", ())))
+        if own := [
+            each for each in containers if settings.mounted.renamed.get(each["name"], each["name"]) == pod.label
+        ]:
+            yield from own[0].get("env", ())
+            return

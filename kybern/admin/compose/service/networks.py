@@ -205,6 +205,9 @@ def _port(pod: PodBuilder, port: Fields, network: Network, *, host_network: bool
         return
     bound = address not in ("", "0.0.0.0", "::")
     network.bound |= bound
+    # A copy publishes nothing, and has said so.
+    if bound and pod.building.settings.mounted.record.original:
+        return
     if bound and not (address in _LOCALHOST and published and protocol != "SCTP"):
         way = f"kubectl port-forward --namespace={pod.building.namespace} {{}} {published or target}:{target}"
         kind = f"service/{pod.label}"

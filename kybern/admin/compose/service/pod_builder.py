@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -50,6 +50,8 @@ class ConvertOptions:
     https: HttpsChoices = field(default_factory=HttpsChoices)
     # The project's objects in the cluster, by kind and name.
     applied: Mapping[tuple[str, str], Mapping[str, Any]] = field(default_factory=dict)
+    # The workloads of the project that this one is renamed or copied from.
+    parents_workloads: Sequence[Mapping[str, Any]] = ()
     policy: Policy = COMPOSE
 
 

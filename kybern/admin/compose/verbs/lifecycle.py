@@ -7,7 +7,7 @@ from functools import partial
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.applying import deleted_claims, deleting
-from kybern.admin.compose.applying.observing import has_recovered
+from kybern.admin.compose.applying.observing import has_recovered, judge_release
 from kybern.admin.compose.cluster import stopping
 from kybern.admin.compose.cluster.objects import ObjectName, ProjectClient, images_of, name_of
 from kybern.admin.compose.cluster.state import State, read_state
@@ -78,7 +78,7 @@ class Lifecycle:
         options = DownOptions(volumes, all_data, grace)
         flags = _given({"--volumes": volumes, "--all-data": all_data, "--remove-orphans": orphans})
         async with self._session(scope.command("down", *flags)) as session:
-            state = await read_state(session.client)
+            state = await _read_judged_state(session)
             names = _going_down(scope, state, orphans=orphans)
             left = sorted(name_of(each)[1] for each in state.workloads if name_of(each) not in names)
             if not left and not scope.names:
@@ -103,7 +103,7 @@ class Lifecycle:
     async def remove(self, scope: Scope, *, stop: bool = False) -> None:
         """Remove the services that are stopped or have ended, and no others that depend on them."""
         async with self._session(scope.command("rm", *_given({"--stop": stop}))) as session:
-            state = await read_state(session.client)
+            state = await _read_judged_state(session)
             chosen = (state.owned[name] for name in scope.to_remove(state))
             names = [name_of(each) for each in chosen if stop or is_stopped(each) or has_ended(each)]
             stops = plan_stop(state, names, None).operations if stop else ()
@@ -122,9 +122,13 @@ class Lifecycle:
 
 async def stop_within(session: Session, scope: Scope, grace: int | None = None) -> None:
     """As `Lifecycle.stop`, for a command that has the lock."""
-    state = await read_state(session.client)
+    state = await _read_judged_state(session)
     recovered = await has_recovered(session.client, state)
     await session.execute(plan_stop(state, scope.workloads(state), grace, has_recovered=recovered), state)
+
+
+async def _read_judged_state(session: Session) -> State:
+    return await judge_release(session.client, await read_state(session.client), session.lock.journal)
 
 
 def _given(flags: Mapping[str, bool]) -> list[str]:

@@ -169,29 +169,33 @@ class Agent(Around):
             try:
                 if pod.uid not in self._machine.containers:
                     await self._start_container(pod)
-                status = {
-                    "phase": "Running",
-                    "containerStatuses": [running("c", "v1", self._rig.clock.now())],
-                    "conditions": [{"type": "Ready", "status": "True"}],
-                }
-                patch = {"metadata": {"uid": pod.uid}, "status": status}
-                await self.client.patch(resources.PODS, pod.name, patch, pod.namespace, subresource="status")
+                await self._report(pod)
             except (VolumeError, StatusError, OSError):
                 await asyncio.sleep(_MOUNT_RETRY_INTERVAL)
             else:
                 del self._starting[pod.uid]
                 return
 
+    async def _report(self, pod):
+        status = {
+            "phase": "Running",
+            "containerStatuses": [running(pod.spec.containers[0].name, "v1", self._rig.clock.now())],
+            "conditions": [{"type": "Ready", "status": "True"}],
+        }
+        patch = {"metadata": {"uid": pod.uid}, "status": status}
+        await self.client.patch(resources.PODS, pod.name, patch, pod.namespace, subresource="status")
+
     async def _start_container(self, pod):
         epoch = self._rig.ledger.epoch
         await asyncio.sleep(self._rig.start_time)
-        for volume in pod.spec.volumes:
+        volumes = [volume for volume in pod.spec.volumes if volume.config_map is None and volume.secret is None]
+        for volume in volumes:
             if volume.host_path is not None:
                 self._rig.ledger.write_to_folder(self._name, volume.host_path.path, pod.namespace)
             else:
                 await self._volumes.set_up(pod, volume, _UNUSED)
         paths = {mount.name: mount.mount_path for mount in pod.spec.containers[0].volume_mounts}
-        databases = {claim_of(pod, volume): f"{pod.namespace}:{paths[volume.name]}" for volume in pod.spec.volumes}
+        databases = {claim_of(pod, volume): f"{pod.namespace}:{paths[volume.name]}" for volume in volumes}
         uses = sorted((use.claim_uid, Path(use.path)) for use in self._uses() if use.pod == pod.uid)
         mounts = [Mount(databases[path.name.split("_")[2]], claim_uid, path) for claim_uid, path in uses]
         self._machine.containers[pod.uid] = container = Container(

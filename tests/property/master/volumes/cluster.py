@@ -24,7 +24,9 @@ from master.controllers.storage.persistent_volumes import PersistentVolumeContro
 from master.controllers.storage.protection import ClaimProtectionController, VolumeProtectionController
 from master.controllers.storage.replicated.controller import ReplicatedVolumeController
 from master.controllers.workloads.daemonsets import DaemonSetController
+from master.controllers.workloads.deployments.controller import DeploymentController
 from master.controllers.workloads.pod_gc import PodGarbageCollector
+from master.controllers.workloads.replicasets import ReplicaSetController
 from master.controllers.workloads.statefulsets import StatefulSetController
 from master.scheduler.main import run_scheduler
 from master.simulation.agents import SimulatedHeartbeats
@@ -69,11 +71,13 @@ class Traits:
     # Whether a claim is only as large as its database is at first.
     claims_are_tight: bool = False
     has_daemon_sets: bool = False
+    has_deployments: bool = False
+    agent: type[Agent] = Agent
     is_busy: bool = False
     upload_time: float = COPY_TIME
 
     def describe(self):
-        others = {name: value for name, value in vars(self).items() if name != "settings"}
+        others = {name: value for name, value in vars(self).items() if name not in ("settings", "agent")}
         return f"{others}, trash for {self.settings.volume_trash_ttl} s, pause {self.settings.volume_backup_pause}"
 
 
@@ -124,6 +128,8 @@ class DiskRig(Rig):
         controllers.append(VolumeBackupController(context, self.ask, self.master))
         if self.traits.has_daemon_sets:
             controllers.append(DaemonSetController(context))
+        if self.traits.has_deployments:
+            controllers += [DeploymentController(context), ReplicaSetController(context)]
         if self.traits.has_replicas:
             controllers.append(ReplicatedVolumeController(context))
         if self.traits.nodes_leave:
@@ -138,7 +144,7 @@ class DiskRig(Rig):
     def start_agent(self, name):
         self.agents.down.discard(name)
         self._heartbeats.begin(name)
-        self.live_agents[name] = Agent(self, self.machines[name])
+        self.live_agents[name] = self.traits.agent(self, self.machines[name])
 
     async def kill_agent(self, name):
         if name in self.live_agents:

@@ -116,9 +116,7 @@ class Rest(ObjectsClient):
         if method == "PUT":
             return await self._store.update(resource, name, document, namespace)
         if method == "PATCH" and media_type != PatchType.APPLY.value:
-            return await self._store.patch(
-                resource, name, document, namespace, options=WriteOptions(dry_run="dryRun" in query)
-            )
+            return await self._patch(resource, namespace, name, document, query)
         return await self._create_or_apply(resource, namespace, name, document, query)
 
     async def __aenter__(self):
@@ -157,6 +155,10 @@ class Rest(ObjectsClient):
         labels, fields = query.get("labelSelector", ""), query.get("fieldSelector", "")
         listed = await self._store.list(resource, namespace, labels=labels, fields=fields)
         return b'{"metadata":{"resourceVersion":"%d"},"items":[%s]}' % (listed.revision, b",".join(listed.items))
+
+    async def _patch(self, resource, namespace, name, patch, query):
+        options = WriteOptions(dry_run="dryRun" in query)
+        return await self._store.patch(resource, name, patch, namespace, options=options)
 
     async def _create_or_apply(self, resource, namespace, name, document, query):
         if resource.namespaced and self._store.read(resources.NAMESPACES, namespace) is None:

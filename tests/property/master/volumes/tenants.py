@@ -74,7 +74,7 @@ class Tenants(Actions):
 
     # --- backups
 
-    async def _save_state(self):
+    async def save_state(self):
         backup = Backup(f"{len(self._saved):08}", "cluster", self._rig.clock.now())
         self._saved.insert(0, (backup, self._client.states[-1]))
         self._saved_at_row = number_of(self._rig.ledger.new_row())
@@ -86,7 +86,7 @@ class Tenants(Actions):
             await self.terminal.volume_command(
                 "backup volume run", backup_volume.run_backup, names[:1], namespace=self.namespace
             )
-            await self._save_state()
+            await self.save_state()
 
     async def restore_claims(self):
         if not self._is_there() or not (names := self._claims_of_a_pod()):
@@ -139,7 +139,7 @@ class Tenants(Actions):
         newer = {data for *_, data in self._in_trash() if any(number_of(r) > self._saved_at_row for r in rows_in(data))}
 
         async def command(api):
-            await restoring.restore(api, self._source(), Choice(name, name, "", foreign=False), tell)
+            await restoring.restore(api, self.source(), Choice(name, name, "", foreign=False), tell)
 
         outcome = await self.terminal.run(f"backup restore --namespace {name}", command)
         if outcome.has_succeeded:
@@ -150,7 +150,7 @@ class Tenants(Actions):
                 rig.history.violate(f"back in time: the restore has not named the newer rows in {min(newer)}")
             await asyncio.sleep(ROUND)
 
-    def _source(self):
+    def source(self):
         """The destination, with the cluster's states from memory."""
         rig, saved = self._rig, list(self._saved)
 

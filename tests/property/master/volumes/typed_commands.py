@@ -77,16 +77,22 @@ class Noted:
             self.connection.executing -= 1
 
 
-@pytest.fixture(autouse=True)
-def _folder(tmp_path, monkeypatch):
+def noting_operations():
+    """A context in which each `Connection` knows when an operation runs."""
     execute = Session.execute
 
     async def noting(session, plan, state):
         operations = [Noted(each, session.client.api._api) for each in plan.operations]
         await execute(session, Plan(**vars(plan) | {"operations": operations}), state)
 
-    monkeypatch.setattr(Session, "execute", noting)
+    return mock.patch.object(Session, "execute", noting)
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    with noting_operations():
+        yield
 
 
 @cache
@@ -116,9 +122,9 @@ class Owner:
         with mock.patch.object(Selection, "act") as act, mock.patch.object(main, "application", _parser):
             assert main.run(["compose", "-p", self.project, *line.split()]) == 0
         self.rig.history.tell(f"$ {line}")
-        return self._work(act.call_args.args[1], connection or Connection(self.rig))
+        return self.work(act.call_args.args[1], connection or Connection(self.rig))
 
-    async def _work(self, work, connection):
+    async def work(self, work, connection):
         lines = list[str]()
         self.notes.clear()
         try:

@@ -1,0 +1,21 @@
+"""A few seeds. `python -m tests.property.master.promises FIRST LAST` plays more."""
+
+from collections import Counter
+
+import pytest
+
+from tests.property.master.promises.histories import play
+from tests.seeds import tiered
+
+BATCH = 12
+
+
+@pytest.mark.parametrize("first", tiered(range(0, 12 * BATCH, BATCH)))
+def test_no_history_breaks_a_promise(first):
+    done = Counter[str]()
+    for seed in range(first, first + BATCH):
+        team, story = play(seed)
+        assert not team.violations, f"seed {seed}: {team.violations[0]}\n{story}"
+        done.update(team.done)
+    # A product that refused everything would keep every promise.
+    assert all(done[operation] for operation in ("a release", "an edit", "run", "a rollback", "a restore"))

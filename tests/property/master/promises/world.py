@@ -1,0 +1,103 @@
+"""The simulation of volumes, with what the promises need besides: releases that crash, and managers of fields."""
+
+import asyncio
+import contextlib
+from datetime import timedelta
+from unittest import mock
+
+import msgspec
+
+from kybern.api import resources
+from kybern.api.defaults import apply_defaults
+from kybern.api.errors import StatusError, not_found
+from kybern.api.managed_fields import apply, track_update
+from kybern.api.schema import load
+from kybern.clock import rfc3339
+from tests.property.master.volumes.agent import Agent
+from tests.property.master.volumes.typed_commands import Connection
+
+DAMAGE = "damaged"
+# The kinds for which it matters who has written a field.
+_MANAGED = ("ingresses", "services", "networkpolicies", "secrets", "configmaps", "cronjobs")
+
+
+class CrashingAgent(Agent):
+    """A pod whose image or code ends in `-bad` damages the database of its namespace, and keeps crashing."""
+
+    async def _report(self, pod):
+        if not self._is_bad(pod):
+            await super()._report(pod)
+            return
+        for container in self._machine.containers.values():
+            for mount in container.mounts:
+                if mount.database == f"{pod.namespace}:/rows":
+                    (mount.directory / DAMAGE).touch()
+        # It is reported as a crash loop from then on, which is all that a command can see of it.
+        now, container = self._rig.clock.now(), pod.spec.containers[0]
+        last = {"exitCode": 1, "startedAt": rfc3339(now), "finishedAt": rfc3339(now + timedelta(seconds=1))}
+        crashed = {
+            "name": container.name, "image": container.image, "imageID": "", "containerID": "sim://1", "ready": False,
+            "restartCount": 2, "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": last},
+        }  # fmt: skip
+        status = {
+            "phase": "Running",
+            "containerStatuses": [crashed],
+            "conditions": [{"type": "Ready", "status": "False"}],
+        }
+        with contextlib.suppress(StatusError):
+            await self.client.patch(resources.PODS, pod.name, {"status": status}, pod.namespace, subresource="status")
+        await asyncio.Event().wait()
+
+    def _is_bad(self, pod):
+        names = (volume.config_map.name for volume in pod.spec.volumes if volume.config_map is not None)
+        code = (self._rig.client.read(resources.CONFIG_MAPS, name, pod.namespace) or {} for name in names)
+        texts = (pod.spec.containers[0].image, *(text for each in code for text in each.get("data", {}).values()))
+        return any(text.endswith("-bad") for text in texts)
+
+
+@contextlib.contextmanager
+def commands_on(clock):
+    """Let commands read the simulation's clock, since they compare the time of a deploy with those of its pods."""
+    with contextlib.ExitStack() as stack:
+        for module in ("session", "applying.observing"):
+            stand_in = mock.Mock(now=lambda _zone: clock.now())
+            stack.enter_context(mock.patch(f"kybern.admin.compose.{module}.datetime", stand_in, create=True))
+        yield
+
+
+class ManagingConnection(Connection):
+    """Keeps the managed fields of some kinds with the API server's own functions, so that edits by hand show."""
+
+    async def ask(self, method, path, query, *arguments, **options):
+        if path == "/version":
+            return b'{"gitVersion": "v1.37.0+kybern.0.6.0"}'
+        return await super().ask(method, path, query, *arguments, **options)
+
+    async def _patch(self, resource, namespace, name, patch, query):
+        old = self._store.read(resource, name, namespace)
+        if resource.plural not in _MANAGED or old is None or "dryRun" in query:
+            return await super()._patch(resource, namespace, name, patch, query)
+        new = msgspec.json.decode(await super()._patch(resource, namespace, name, patch, {"dryRun": "All"}))
+        manager, now = query.get("fieldManager", "kubectl"), self._rig.clock.now()
+        track_update(
+            load(resource), old, new, manager=manager, api_version=resource.api_version, subresource="", now=now
+        )
+        return await self._store.update(resource, name, new, namespace)
+
+    async def _create_or_apply(self, resource, namespace, name, document, query):
+        if resource.plural not in _MANAGED or not name:
+            return await super()._create_or_apply(resource, namespace, name, document, query)
+        if self._store.read(resources.NAMESPACES, namespace) is None:
+            raise not_found("namespaces", "", namespace)
+        old = self._store.read(resource, name, namespace)
+        new = apply(
+            load(resource), old, document, manager=query["fieldManager"], api_version=resource.api_version,
+            subresource="", force=query.get("force") == "true", now=self._rig.clock.now(),
+            default=lambda each: apply_defaults(resource, each),
+        )  # fmt: skip
+        apply_defaults(resource, new)
+        if "dryRun" in query:
+            return msgspec.json.encode(new)
+        if old is None:
+            return await self._store.create(resource, new, namespace)
+        return await self._store.update(resource, name, new, namespace)

@@ -19,6 +19,7 @@ from random import Random
 import msgspec
 import uvloop
 
+from bench import plain_errors
 from bench.machinery import pod
 from kybern.api import resources
 from kybern.client.interface import PatchType
@@ -159,5 +160,6 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    tune_gc()  # as a master does
-    uvloop.run(main())
+    with plain_errors():
+        tune_gc()  # as a master does
+        uvloop.run(main())

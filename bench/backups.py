@@ -18,7 +18,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench import report
+from bench import plain_errors, report
 from kybern.backups import restic_program
 from lab.cluster import lifecycle
 from lab.cluster.state import Lab
@@ -92,4 +92,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -22,6 +22,7 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric import ec
 from playwright.async_api import CDPSession, Page, async_playwright
 
+from bench import plain_errors, require
 from bench.machinery import pod
 from kybern.api import resources
 from kybern.client.memory_store import MemoryStore
@@ -154,9 +155,11 @@ async def main(count: int, changes: int, minutes: float) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--pods", type=int, default=10_000)
-    parser.add_argument("--changes", type=int, default=9_000)
-    parser.add_argument("--minutes", type=float, default=0, help="spread the changes over so many minutes")
-    given = parser.parse_args()
-    asyncio.run(main(given.pods, given.changes, given.minutes))
+    with plain_errors():
+        parser = argparse.ArgumentParser(description=__doc__)
+        parser.add_argument("--pods", type=int, default=10_000)
+        parser.add_argument("--changes", type=int, default=9_000)
+        parser.add_argument("--minutes", type=float, default=0, help="spread the changes over so many minutes")
+        given = parser.parse_args()
+        require("chromium")
+        asyncio.run(main(given.pods, given.changes, given.minutes))

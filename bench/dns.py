@@ -24,6 +24,7 @@ from typing import Any, cast
 
 import uvloop
 
+from bench import plain_errors
 from kybern.api import resources
 from kybern.client.fake import FakeClient
 from kybern.client.informer import Informers
@@ -210,4 +211,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

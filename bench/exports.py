@@ -17,7 +17,7 @@ import statistics
 import tempfile
 from pathlib import Path
 
-from bench import report, wire
+from bench import plain_errors, report, wire
 from bench.pods.usage import cpu_seconds
 from bench.wire import DAEMONS, FILE_MEGABYTES, KYBERN, Cost
 from lab.cluster import lifecycle
@@ -103,4 +103,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

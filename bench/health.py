@@ -18,6 +18,7 @@ import msgspec
 import uvloop
 from aiohttp import web
 
+from bench import plain_errors
 from bench.master import started
 from kybern import pki
 from kybern.api import resources
@@ -102,9 +103,10 @@ async def main(folder: Path, pods: int, seconds: float) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--pods", type=int, default=10_000)
-    parser.add_argument("--seconds", type=float, default=120.0, help="of each measurement")
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as scratch:
-        uvloop.run(main(Path(scratch), options.pods, options.seconds))
+    with plain_errors():
+        parser = argparse.ArgumentParser(description=__doc__)
+        parser.add_argument("--pods", type=int, default=10_000)
+        parser.add_argument("--seconds", type=float, default=120.0, help="of each measurement")
+        options = parser.parse_args()
+        with tempfile.TemporaryDirectory() as scratch:
+            uvloop.run(main(Path(scratch), options.pods, options.seconds))

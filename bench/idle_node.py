@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from bench import report
+from bench import plain_errors, report
 from bench.pods.ours import Kybern
 from bench.pods.side import NAME
 from bench.pods.usage import cpu_seconds
@@ -82,4 +82,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from bench import report
+from bench import plain_errors, report
 from kybern.api.errors import StatusError
 from kybern.client.kubeconfig import read_access
 from kybern.client.rest import Api
@@ -165,4 +165,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

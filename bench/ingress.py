@@ -16,7 +16,6 @@ import ctypes
 import json
 import random
 import re
-import shutil
 import statistics
 import subprocess
 import sys
@@ -28,6 +27,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from bench import plain_errors, require
 from kybern import pki
 from kybern.api.helpers.ingress_annotations import ACCESS_LOG
 from kybern.api.types import EndpointSlice, Service
@@ -222,8 +222,7 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.rounds < 2:
         parser.error("--rounds must be at least 2")
-    if missing := [program for program in ("haproxy", "wrk") if shutil.which(program) is None]:
-        sys.exit(f"bench.ingress: install {' and '.join(missing)}")
+    require("haproxy", "wrk", "ip")
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
         sys.exit("bench.ingress: cannot make a network namespace, which needs root")
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
@@ -234,4 +233,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -18,7 +18,7 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 
-from bench import report
+from bench import plain_errors, report
 from bench.pods.ours import client_of, deployment
 from bench.pods.side import TIMEOUT
 from kybern.api import resources
@@ -132,4 +132,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from bench import plain_errors
 from kybern.api import resources
 from kybern.api.codec import pruning
 from kybern.api.decoding import decode_json
@@ -214,4 +215,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

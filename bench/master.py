@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 import uvloop
 
+from bench import plain_errors
 from bench.machinery import pod
 from bench.store import cluster as stores
 from kybern import atomic_file, pki
@@ -187,7 +188,8 @@ async def main(folder: Path, events: int) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--events", type=int, default=27_000, help="roll out until so many events are stored")
-    with tempfile.TemporaryDirectory() as scratch:
-        uvloop.run(main(Path(scratch), parser.parse_args().events))
+    with plain_errors():
+        parser = argparse.ArgumentParser(description=__doc__)
+        parser.add_argument("--events", type=int, default=27_000, help="roll out until so many events are stored")
+        with tempfile.TemporaryDirectory() as scratch:
+            uvloop.run(main(Path(scratch), parser.parse_args().events))

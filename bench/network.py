@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import socket
 import statistics
 import subprocess
@@ -24,6 +23,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench import plain_errors, require
 from tests.lab.network.hosts import ECHO_PORT, Lab, Namespace, exchange_keys, lab, retry
 
 _PORT = 5201
@@ -130,11 +130,11 @@ def main() -> None:
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("bench.network: network namespaces need root")
-    if shutil.which("iperf3") is None:
-        sys.exit("bench.network: apt-get install iperf3")
+    require("iperf3", "ip", "nsenter", "iptables-restore", "nft", "wg")
     for transport in ("auto", "vxlan", "wireguard"):
         measure_transport(transport, arguments.seconds, arguments.rounds)
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

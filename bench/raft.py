@@ -19,6 +19,7 @@ from pathlib import Path
 
 import uvloop
 
+from bench import plain_errors
 from kybern import pki
 from kybern.config.models import StoreConfig, Tls
 from store.raft.interface import Applied, Levels
@@ -159,4 +160,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

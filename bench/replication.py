@@ -18,6 +18,7 @@ import statistics
 import time
 from collections.abc import Sequence
 
+from bench import plain_errors, require
 from kybern.api.helpers.replication import Policy, Replication
 from lab.cluster import lifecycle
 from lab.cluster.state import Lab
@@ -123,6 +124,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.replication", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=7)
     rounds, names = parser.parse_args().rounds, Names(f"br{os.getpid()}")
+    require("qemu-system-x86_64", "drbdsetup")
     try:
         asyncio.run(measure(lifecycle.up(names, 1, 0, Progress()), rounds))
     finally:
@@ -130,4 +132,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

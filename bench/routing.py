@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
+from bench import plain_errors, require
 from kybern.key import Key
 from node.network.linux.netlink import in_namespace
 from node.network.pods.bridge import LinuxPodNetwork
@@ -290,6 +291,7 @@ def main() -> None:
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("bench.routing: network namespaces need root")
+    require("ip", "iptables-restore", "nft", "unshare")
     # This process alone moves, before it has any other thread; the namespace ends with it.
     if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET) != 0:
         sys.exit("bench.routing: cannot make a network namespace")
@@ -298,4 +300,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -35,6 +35,7 @@ from typing import Any
 import msgspec
 import uvloop
 
+from bench import plain_errors
 from bench.store import cluster as stores
 from kybern.api import resources
 from kybern.api.types import Node, Pod, decode
@@ -404,4 +405,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

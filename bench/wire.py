@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench import require
 from lab.cluster.state import Lab
 
 KYBERN = str(Path(sys.executable).with_name("kybern"))
@@ -35,9 +36,8 @@ class Cost:
 
 
 def prepare() -> None:
-    """End the benchmark if GNU time is missing, and compile the source."""
-    if shutil.which("time") is None:
-        sys.exit("install GNU time, which is Debian's package `time`")
+    """Check for the programs that measure, and compile the source."""
+    require("time", "openssl", "tar")
     compile_source()
 
 

@@ -22,7 +22,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from bench import report, wire
+from bench import plain_errors, report, wire
 from bench.day import commands, transfers
 from bench.day.inputs import PYTHON, Inputs
 from bench.day.link import Link
@@ -120,4 +120,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench import require
 from bench.wire import FILE_MEGABYTES
 from tests.vm.debian import System, run
 
@@ -46,6 +47,7 @@ class Inputs:
         """A tar file of an image's only layer."""
 
         def make(path: Path) -> None:
+            require("mmdebstrap")
             system = self._system(name)
             system.bootstrap(_PACKAGES[name], then=_TRIM)
             run("tar", "--create", "--numeric-owner", "--exclude=./dev/*", "-f", path, "-C", system.root, ".")

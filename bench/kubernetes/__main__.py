@@ -41,6 +41,7 @@ import msgspec
 import uvloop
 import yaml
 
+from bench import plain_errors, require
 from bench.kubernetes.plane import APPLY, MERGE, Plane, RequestError
 from kybern.document import Document
 from kybern.errors import UserError
@@ -488,8 +489,10 @@ def warn_of_old_etcd(tools: Path) -> None:
 
 def check(options: Options, parser: argparse.ArgumentParser) -> None:
     """Refuse now what would fail only after minutes."""
-    if "disk" in options.parts and shutil.which("strace") is None:
-        parser.error("the part 'disk' counts fsyncs with strace: install it, or name the other parts")
+    if "disk" in options.parts:
+        require("strace")
+    if "lists" in options.parts:
+        require("kubectl")
     if options.logs and not options.logs.is_dir():
         parser.error(f"--logs: there is no folder {options.logs}")
     if options.baseline and not (options.baseline / "kybern/pb").is_dir():
@@ -555,4 +558,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -12,6 +12,8 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterable
 
+from bench import plain_errors
+
 # The benchmark's name of a figure, and its title and unit in the chart.
 ROWS = {
     "idle: MB": ("Memory, idle", "MB"),
@@ -67,4 +69,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

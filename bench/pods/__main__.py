@@ -21,7 +21,7 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from bench import report
+from bench import plain_errors, report
 from bench.pods import alone, scenarios
 from bench.pods.ours import Kybern, lab_of
 from bench.pods.side import Side
@@ -146,4 +146,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

@@ -28,6 +28,7 @@ from typing import Any
 import grpc.aio
 import uvloop
 
+from bench import plain_errors
 from bench.store import failover, stall
 from bench.store.cluster import Cluster, certificates, channel, cpu_seconds, unary
 from kybern.config.models import Tls
@@ -420,4 +421,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with plain_errors():
+        main()

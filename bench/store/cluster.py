@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 import msgspec
 
+from bench import require
 from kybern import pki
 from kybern.config.models import Tls
 from kybern.pb.etcd import kv_pb2, maintenance_pb2
@@ -184,6 +185,7 @@ class Cluster:
 
     def _etcd(self, name: str) -> Sequence[str]:
         tls = self.tls[name]
+        require("etcd")
         return (
             shutil.which("etcd") or "/usr/bin/etcd",
             f"--name={name}",

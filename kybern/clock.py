@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+import sys
 import time
 from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime, timedelta
@@ -20,6 +21,8 @@ _TIMER_SLACK = 0.002
 
 # Seconds by which the clocks of two hosts may differ before one of them counts as wrong.
 MAX_CLOCK_SKEW = 60.0
+# Some builds of Python lack this name.
+_CLOCK_BOOTTIME = 7
 
 
 class Clock(Protocol):
@@ -44,7 +47,7 @@ class SystemClock:
     def monotonic(self) -> float:
         """CLOCK_BOOTTIME: unlike CLOCK_MONOTONIC it advances while the host is suspended, and leases must see that."""
         # On macOS, which has only the other, that advances too.
-        return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+        return time.clock_gettime(_CLOCK_BOOTTIME if sys.platform == "linux" else time.CLOCK_MONOTONIC)
 
 
 class LoopClock:

@@ -1,4 +1,7 @@
-"""Interfaces of Linux that Python lacks, or has only in some builds: conda-forge's are compiled for old systems."""
+"""Interfaces of Linux that Python lacks, or has only in some builds: conda-forge's are compiled for old systems.
+
+The numbers of Linux are here too. A command may run on macOS, whose `signal` and `errno` have other ones.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +13,38 @@ import signal
 import stat
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import BinaryIO
+
+# These are the same on x86-64 and arm64.
+O_PATH = 0o10000000
+O_TMPFILE = 0o20000000 | os.O_DIRECTORY
+F_SETPIPE_SZ = 1031
+EDQUOT = 122
+_CLOCK_BOOTTIME = 7
+# macOS has these two the other way round.
+SEEK_DATA: int = getattr(os, "SEEK_DATA", 3)
+SEEK_HOLE: int = getattr(os, "SEEK_HOLE", 4)
+_STANDARD_SIGNALS = (
+    "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG "
+    "XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
+)
+SIGNALS = {n: f"SIG{name}" for n, name in (*enumerate(_STANDARD_SIGNALS.split(), 1), (34, "RTMIN"), (64, "RTMAX"))}
+
+
+def describe_errno(number: int) -> str:
+    """The text of an error number that a Linux machine has reported. Other systems share only the oldest numbers."""
+    is_shared = number <= errno.ERANGE and number != 11
+    return os.strerror(number) if sys.platform == "linux" or is_shared else f"Linux's error {number}"
+
+
+def seconds_since_boot() -> float:
+    """Linux's CLOCK_BOOTTIME, which also counts the time of a suspension."""
+    return time.clock_gettime(_CLOCK_BOOTTIME)
 
 
 def memory_file(name: str) -> BinaryIO:
@@ -31,10 +61,10 @@ def pinned(directory: Path, names: Sequence[str]) -> Iterator[Path]:
     Raises:
         OSError: when it is missing, or a name before the last is no directory.
     """
-    held = os.open(directory, os.O_PATH)
+    held = os.open(directory, O_PATH)
     try:
         for name in names:
-            parent, held = held, os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=held)
+            parent, held = held, os.open(name, O_PATH | os.O_NOFOLLOW, dir_fd=held)
             os.close(parent)
         if stat.S_ISLNK(os.fstat(held).st_mode):
             raise OSError(errno.ELOOP, "Is a symbolic link", names[-1])

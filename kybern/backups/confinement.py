@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+from kybern import linux
 from kybern.backups.errors import BackupError
 
 _CLONE_NEWNS = 0x20000
@@ -129,7 +130,7 @@ def _create(path: Path, writable: bool, source: Path | None, borrowed: Collectio
 @contextmanager
 def _held(name: str | Path, parent: int | None = None) -> Iterator[int]:
     """Yield a descriptor that stands for a file, whatever becomes of its name."""
-    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+    descriptor = os.open(name, linux.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
     try:
         yield descriptor
     finally:

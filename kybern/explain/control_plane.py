@@ -6,13 +6,13 @@ Masters and `kybern status` both gather a `ControlPlane`, so that they use the s
 from __future__ import annotations
 
 import errno
-import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from statistics import median_low
 
+from kybern import linux
 from kybern.api.types.base import View
 from kybern.bootstrap.health_checks import StoreStatus, store_leader
 from kybern.config import settings
@@ -234,7 +234,7 @@ def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
     about, folder = Ref(STORE_MEMBER, name), status.data_dir or "its data_dir"
     usage = command_line("df", "-h", status.data_dir) if status.data_dir else "df -h"
     room = Next(f"Make room on {name}; the member continues by itself", usage, name)
-    if status.disk_errno in (errno.ENOSPC, errno.EDQUOT):
+    if status.disk_errno in (errno.ENOSPC, linux.EDQUOT):
         yield Finding(STORE_DISK_FULL, f"The disk of the store's member {name} is full ({folder}).", room, about)
     elif status.disk_errno == errno.ENOENT:
         cause = f"The data of the store's member {name} is gone from {folder}: it is deleted, or its disk is detached."
@@ -245,7 +245,7 @@ def _disk(name: str, status: StoreStatus, *, alone: bool) -> Iterator[Finding]:
             step = Next(text, "sudo kybern store snapshot save FILE", name)
         yield Finding(STORE_DATA_GONE, cause, step, about)
     elif _disk_fault(status):
-        why = os.strerror(status.disk_errno).lower() if status.disk_errno else status.trouble
+        why = linux.describe_errno(status.disk_errno).lower() if status.disk_errno else status.trouble
         cause = f"The store's member {name} cannot write to its disk ({folder}): {why}."
         yield Finding(STORE_DISK_FAILING, cause, Next(f"See what the kernel of {name} says", "sudo dmesg", name), about)
     elif status.disk_free_bytes < min(status.disk_bytes * _FREE_FRACTION, _FREE_BYTES):

@@ -4,6 +4,8 @@ import contextlib
 import fcntl
 import sys
 
+from kybern import linux
+
 # Below the API's limit for the body of a request.
 PIECE_BYTES = 2 << 20
 # So many pieces are on their way at once, so that the command, the master and the node work at the same time.
@@ -32,7 +34,7 @@ def widen(pipe: int) -> None:
     """Let a pipe hold several of tar's records, so that its two ends take turns less often."""
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
-            fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, 1 << 20)
+            fcntl.fcntl(pipe, linux.F_SETPIPE_SZ, 1 << 20)
 
 
 def reuse_buffers() -> None:

@@ -7,6 +7,8 @@ import os
 import time
 from pathlib import Path
 
+from kybern import linux
+
 # Seconds in which the package manager writes a new kernel's initramfs and its entry in the boot loader.
 INSTALL_TIMEOUT = 900.0
 
@@ -14,7 +16,7 @@ INSTALL_TIMEOUT = 900.0
 def is_pending(root: Path) -> bool:
     """Whether the machine with the file system `root` needs a reboot."""
     now = time.time()
-    booted_at = now - time.clock_gettime(time.CLOCK_BOOTTIME)
+    booted_at = now - linux.seconds_since_boot()
     # Debian creates that file for a kernel only if unattended-upgrades is installed.
     return (root / "run/reboot-required").exists() or has_new_kernel(root / "boot", os.uname().release, booted_at, now)
 

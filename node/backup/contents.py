@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
+from kybern import linux
 from kybern.backups.errors import BackupError
 from node.backup import processes
 from node.backup.processes import FileKey
@@ -248,7 +249,7 @@ def _opened(entry: tree.Entry) -> Iterator[int]:
 def next_data(descriptor: int, offset: int) -> int | None:
     """Return the offset of the next data in a sparse file, or None if no data follows."""
     try:
-        return os.lseek(descriptor, offset, os.SEEK_DATA)
+        return os.lseek(descriptor, offset, linux.SEEK_DATA)
     except OSError as error:
         if error.errno != errno.ENXIO:
             raise
@@ -263,7 +264,7 @@ def _growth(entry: tree.Entry, holes: int, tick: Tick) -> int:
         start = next_data(descriptor, 0)
         while start is not None:
             tick()
-            end = os.lseek(descriptor, start, os.SEEK_HOLE)
+            end = os.lseek(descriptor, start, linux.SEEK_HOLE)
             start = next_data(descriptor, end)
             filled += _CHUNK if start is None else min(_CHUNK, start - end)
     return min(filled, holes)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
@@ -18,7 +17,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from kybern import atomic_file, reasons
+from kybern import atomic_file, linux, reasons
 from kybern.api.syntax.file_names import FileName, below
 from kybern.backoff import Backoff
 from kybern.backups.errors import BackupError
@@ -158,7 +157,7 @@ class Hooks:
                 warnings.append(f"the hooks in {name} did not run, because it is not running")
                 yield
                 return
-            began = time.clock_gettime(time.CLOCK_BOOTTIME)
+            began = linux.seconds_since_boot()
             owed = _PendingHook(pod, ref.container, list(hook.post), hook.timeout, container_id, began)
             if owed.command:
                 await self._blocking(lambda: atomic_file.write(self._file(pod.uid), msgspec.json.encode(owed)))
@@ -216,7 +215,7 @@ class Hooks:
 
         No runtime reports a command's PID, so the candidates are the commands that started with the hook and still run.
         """
-        began = time.clock_gettime(time.CLOCK_BOOTTIME)
+        began = linux.seconds_since_boot()
         await asyncio.sleep(timeout - _POLL_INTERVAL)
         pids.update(await self._blocking(lambda: processes.execs(container_id, began, began + _EXEC_DELAY)))
         await asyncio.sleep(_POLL_INTERVAL)
@@ -269,7 +268,7 @@ class Hooks:
 
         A command keeps running when the agent that started it dies, and may not have taken its lock yet.
         """
-        while time.clock_gettime(time.CLOCK_BOOTTIME) < owed.began + owed.timeout and await self._blocking(  # noqa: ASYNC110
+        while linux.seconds_since_boot() < owed.began + owed.timeout and await self._blocking(  # noqa: ASYNC110
             lambda: bool(processes.execs(owed.container_id, owed.began, owed.began + _EXEC_DELAY))
         ):
             await asyncio.sleep(_POLL_INTERVAL)

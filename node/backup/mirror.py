@@ -20,6 +20,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kybern import linux
 from node.backup.contents import Tick, attribute_names, next_data
 from node.volumes.fs import tree
 
@@ -238,7 +239,7 @@ def _extents(descriptor: int, size: int, offset: int = 0) -> Iterator[tuple[int,
         # The file may have been truncated meanwhile.
         offset = size
         with suppress(OSError):
-            offset = min(max(os.lseek(descriptor, start, os.SEEK_HOLE), start + 1), size)
+            offset = min(max(os.lseek(descriptor, start, linux.SEEK_HOLE), start + 1), size)
         yield start, offset
 
 

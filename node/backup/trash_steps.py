@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 
+from kybern import linux
 from kybern.api.helpers.replication import FILES
 from kybern.backups.errors import BackupError
 from kybern.config import retention
@@ -149,7 +149,7 @@ class _Export:
         last = None
         try:
             # The messages are kept in memory, because the disk may be full.
-            with os.fdopen(os.memfd_create("tar"), "rb") as said:
+            with linux.memory_file("tar") as said:
                 if await self._pack(said.fileno()) == 0:
                     last = b""
                 else:

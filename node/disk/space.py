@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from kybern import linux
 from kybern.config.rules.thresholds import NODE_DISK, NODE_INODES, Threshold
 from kybern.findings import Severity
 from kybern.formatting import size
@@ -66,7 +67,7 @@ def _refuses_writes_after_error(folder: Path, device: int) -> bool:
     try:
         name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
         if int(Path(f"/sys/fs/ext4/{name}/errors_count").read_text()):
-            os.close(os.open(folder, os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600))
+            os.close(os.open(folder, linux.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600))
     except OSError as error:
         return error.errno == errno.EROFS
     return False

@@ -17,6 +17,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
+from kybern import linux
 from node.network.linux import fd_store
 from node.network.linux.fd_store import FdStore, ready
 
@@ -168,7 +169,7 @@ def _sees(process: Path, folder: Path) -> bool:
 @contextlib.contextmanager
 def _short_path(data_dir: Path) -> Iterator[str]:
     """The path of the socket. That of the directory may be too long for one."""
-    folder = os.open(data_dir, os.O_PATH | os.O_DIRECTORY)
+    folder = os.open(data_dir, linux.O_PATH | os.O_DIRECTORY)
     try:
         yield f"/proc/self/fd/{folder}/{SOCKET}"
     finally:

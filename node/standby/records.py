@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from kybern import linux
 from kybern.api.helpers.docker_network import DOCKER_DNS, asks_for
 from kybern.api.types import Node, NodeStatus, Object, ObjectMeta, Pod, PodStatus
 from kybern.client import kinds
@@ -88,7 +89,8 @@ class Recorder:
     def start(self) -> None:
         """Replace an earlier agent's records, and follow changes. The informers must have listed."""
         text = b"".join(self._lines())
-        descriptor = os.memfd_create("kybern-dns")
+        with linux.memory_file("kybern-dns") as file:
+            descriptor = os.dup(file.fileno())
         try:
             _write(descriptor, text)
         except OSError:

@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from kybern import linux
 from kybern.api.helpers import replication
 from kybern.api.helpers.smb import DRIVER as SMB_DRIVER
 from kybern.api.helpers.volume_binding import StorageObject, host_path_of
@@ -378,7 +379,7 @@ def set_volume_ownership(root: Path, group: int, *, always: bool) -> None:
 
 def _set_ownership(name: str, parent: int | None, group: int) -> None:
     # Held open, because a container could put a link to a file of the host in its place after the check.
-    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
+    descriptor = os.open(name, linux.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
     try:
         status = os.fstat(descriptor)
         if stat.S_ISLNK(status.st_mode):

@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from kybern import linux
 from kybern.api.helpers import smb
 from kybern.api.types.pods import CsiSource
 from node.volumes.interface import Mounter, VolumeError
@@ -27,8 +28,8 @@ def mount(mounter: Mounter, source: CsiSource, secret: Mapping[str, str], path: 
         raise VolumeError("cannot mount the SMB share: its Secret has a line break or another control character")
     options += ["nosuid", "nodev", *(["ro"] if source.read_only else [])]
     # The password must be neither in a command line, which every user of the host can read, nor on a disk.
-    with os.fdopen(os.memfd_create("credentials"), "w", encoding="utf-8") as file:
-        file.writelines(f"{key}={value}\n" for key, value in credentials.items())
+    with linux.memory_file("credentials") as file:
+        file.writelines(f"{key}={value}\n".encode() for key, value in credentials.items())
         file.flush()
         login = f"credentials=/proc/{os.getpid()}/fd/{file.fileno()}" if "username" in credentials else "guest"
         mounter.mount(share, path, "cifs", [*options, login])

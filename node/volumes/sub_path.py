@@ -12,9 +12,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
 
+from kybern import linux
 from node.volumes.interface import Mounter, VolumeError
 
-_O_PATH_FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+_O_PATH_FLAGS = linux.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 # Each level is held open.
 MAX_DEPTH = 300
 # As in Linux.

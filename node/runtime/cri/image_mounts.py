@@ -9,6 +9,7 @@ import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from kybern import linux
 from kybern.command import CommandError, run_async
 from kybern.linux import mount_points
 from kybern.pb.cri import containerd_snapshots_pb2 as snapshots_pb
@@ -77,7 +78,7 @@ def _shortened(option: str, stack: contextlib.ExitStack) -> str:
         return option
     paths = []
     for layer in option.removeprefix("lowerdir=").split(":"):
-        descriptor = os.open(layer, os.O_PATH)
+        descriptor = os.open(layer, linux.O_PATH)
         stack.callback(os.close, descriptor)
         paths.append(f"/proc/self/fd/{descriptor}")
     return f"lowerdir={':'.join(paths)}"

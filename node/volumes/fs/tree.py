@@ -16,6 +16,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from kybern import linux
+
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 # Directories down to this depth stay open. Deeper ones are listed at once, and found again through "..".
 _MAX_OPEN = 16
@@ -157,7 +159,7 @@ def is_mount_point(path: Path) -> bool:
     """Whether something is mounted on a path; unlike `Path.is_mount`, it sees bind mounts too."""
     ids = []
     for candidate in (path, path.parent):
-        descriptor = os.open(candidate, os.O_PATH | os.O_CLOEXEC)
+        descriptor = os.open(candidate, linux.O_PATH | os.O_CLOEXEC)
         try:
             ids.append(_mount_id(descriptor))
         finally:

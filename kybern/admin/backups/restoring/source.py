@@ -132,5 +132,6 @@ def keyring_of(state: SavedState) -> Keyring:
         return Keyring(())
     with memory_file("encryption") as file:
         file.write(state.files[ENCRYPTION_FILE])
-        file.flush()
-        return Keyring(encryption.read(Path(f"/proc/self/fd/{file.fileno()}")))
+        # macOS has no /proc, and opening this path shares the position there.
+        file.seek(0)
+        return Keyring(encryption.read(Path(f"/dev/fd/{file.fileno()}")))

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 import re
-import signal
 from pathlib import Path
 
+from kybern import linux
 from kybern.admin.compose import extension, naming
 from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields, describe_value, quantity, text_of
@@ -105,7 +105,7 @@ def _lifecycle(pod: PodBuilder) -> None:
         else:
             fields.put(key, hooks)
     if text := fields.text("stop_signal"):
-        by_number = {str(each.value): each.name for each in signal.Signals}
+        by_number = {str(number): name for number, name in linux.SIGNALS.items()}
         name = by_number.get(text) or f"SIG{text.upper().removeprefix('SIG')}"
         if name in by_number.values() or re.fullmatch(r"SIGRTMIN(\+([1-9]|1[0-5]))?", name):
             lifecycle["stopSignal"] = name

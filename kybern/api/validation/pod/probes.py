@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Mapping
 from typing import Any
 
+from kybern import linux
 from kybern.api.field_errors import Causes, forbidden, in_range, invalid, non_negative, one_of, required
 from kybern.api.syntax import names
 
 _SCHEMES = frozenset({"HTTP", "HTTPS"})
 _HANDLERS = ("exec", "httpGet", "tcpSocket", "grpc")
 _REAL_TIME = (f"{base}{n}" for base, most in (("SIGRTMIN+", 15), ("SIGRTMAX-", 14)) for n in range(1, most + 1))
-_SIGNALS = frozenset({*(s.name for s in signal.Signals), *_REAL_TIME})
+_SIGNALS = frozenset({*linux.SIGNALS.values(), *_REAL_TIME})
 _HOOK_HANDLERS = ("exec", "httpGet", "tcpSocket", "sleep")
 _COUNTS = ("initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold")
 

@@ -14,6 +14,7 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
+from kybern import linux
 from node.network.linux.commands import RoutingError, run_tool
 
 PROGRAM = "haproxy"
@@ -147,7 +148,7 @@ class Haproxy:
         Raises:
             OSError: when it is not there.
         """
-        folder = os.open(self._folder, os.O_PATH | os.O_DIRECTORY)
+        folder = os.open(self._folder, linux.O_PATH | os.O_DIRECTORY)
         try:
             return await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/{name}", limit=limit)
         finally:

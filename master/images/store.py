@@ -18,6 +18,7 @@ from kybern.config.models import MAX_IMAGES
 from kybern.findings import Finding, Next, Ref, Severity
 from kybern.images import manifests, references
 from kybern.images.manifests import Blob, ListedImage, PushedImage, PushResponse, Variant
+from kybern.images.platforms import unable_to_run
 from kybern.images.references import Reference
 from kybern.problems import FindingSet
 from master.images import placement
@@ -150,10 +151,11 @@ class ImageStore:
         if survey.outdated:
             warnings.append(f"{survey.outdated[0].node} cannot run pushed images until Kybern is upgraded there")
         platforms = [variant.platform for variant in image.variants]
-        built = {"", *(platform.split("/")[1] for platform in platforms)}
-        if others := sorted({agent.architecture for agent in self.replicas.agents()} - built):
+        architectures = {agent.architecture for agent in self.replicas.agents()}
+        if others := unable_to_run(platforms, architectures):
             hint = f"`docker build --platform linux/{others[0]}` builds for them"
-            warnings.append(f"the image is for {', '.join(platforms)}, but there are {others[0]} nodes; {hint}")
+            text = f"the image is for {', '.join(platforms)}, but there are {others[0]} nodes; {hint}"
+            warnings.append(f"no node can run it: {text}" if architectures <= set(others) else text)
         unable = [agent.node for agent in self.replicas.agents() if not agent.unpacks_zstd]
         layers = (layer for variant in image.variants for layer in variant.parsed().layers)
         if unable and any(layer.media_type.endswith("zstd") for layer in layers):

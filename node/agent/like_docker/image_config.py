@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import get_args
 
 import msgspec
 
 from kybern.api.helpers.pods import image_facts
-from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart, Protocol
+from kybern.api.helpers.pods.image_facts import ImageFacts, ImagePlatform, ImageStart, ImageUser, Protocol
 from kybern.api.helpers.pods.like_docker import MAX_SECONDS, HealthOptions
 from kybern.api.types.pods import ExecAction, Probe
 from kybern.struct import Frozen, replace
@@ -20,6 +21,7 @@ _NANOSECONDS = 10**9
 # Docker's defaults.
 _HEALTH_SECONDS = 30
 _HEALTH_RETRIES = 3
+_PLATFORM = re.compile(r"[a-z0-9]{1,20}/[a-z0-9_]{1,20}")
 _SHELL = ("/bin/sh", "-c")
 _PROTOCOLS: Mapping[str, Protocol] = {name.lower(): name for name in get_args(Protocol)}
 
@@ -41,10 +43,14 @@ class ImageConfig(Frozen, rename="pascal"):
     shell: tuple[str, ...] | None = None
     entrypoint: tuple[str, ...] | None = None
     cmd: tuple[str, ...] | None = None
+    # It comes from beside the other fields, and is empty if the image does not state it.
+    platform: str = ""
 
 
 class _Document(Frozen):
     config: ImageConfig | None = None
+    os: str | None = None
+    architecture: str | None = None
 
 
 def parse(document: bytes) -> ImageConfig:
@@ -56,9 +62,11 @@ def parse(document: bytes) -> ImageConfig:
     if len(document) > MAX_IMAGE_CONFIG_BYTES:
         raise ConfigError(f"the image's configuration must have at most {MAX_IMAGE_CONFIG_BYTES} bytes")
     try:
-        return msgspec.json.decode(document, type=_Document).config or ImageConfig()
+        parsed = msgspec.json.decode(document, type=_Document)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ConfigError(f"the image's configuration is not valid: {error}") from error
+    platform = f"{parsed.os or 'linux'}/{parsed.architecture or ''}"
+    return replace(parsed.config or ImageConfig(), platform=platform if _PLATFORM.fullmatch(platform) else "")
 
 
 def facts_of(config: ImageConfig) -> ImageFacts:
@@ -79,9 +87,10 @@ def facts_of(config: ImageConfig) -> ImageFacts:
     return ImageFacts(tuple(volumes), tuple(ports), probe_of(config, HealthOptions()) is not None)
 
 
-def report_of(config: ImageConfig, digest: str = "") -> str:
+def report_of(config: ImageConfig, digest: str, platform: ImagePlatform, user: ImageUser) -> str:
     """The message for a container that asks for `inspectOnly`. Raises what `facts_of` does."""
     facts = msgspec.to_builtins(replace(facts_of(config), digest=digest))
+    facts |= msgspec.to_builtins(platform) | msgspec.to_builtins(user)
     start = ImageStart(config.entrypoint or (), config.cmd or ())
     whole = msgspec.json.encode(facts | msgspec.to_builtins(start))
     return (whole if len(whole) <= MAX_MESSAGE else msgspec.json.encode(facts)).decode()

@@ -17,9 +17,11 @@ from kybern.api.syntax.file_names import FileName, below
 from kybern.api.types import Container as ContainerSpec
 from kybern.api.types import Pod
 from kybern.api.types.pods import VolumeMount
+from kybern.images.platforms import unable_to_run
 from node.agent.containers.config import absolute
 from node.agent.context import NodeContext
-from node.agent.like_docker import grants, image_config, init, mounted_files, users
+from node.agent.like_docker import emulation, grants, image_config, init, mounted_files, users
+from node.agent.nodestatus import machine_info
 from node.agent.prober import image_check
 from node.agent.state.failures import ActionError, ConfigError
 from node.agent.state.model import is_live
@@ -134,7 +136,13 @@ class Preparer:
         request = self._request().containers.get(spec.name, ContainerRequest())
         if request.inspect_only and (reader := self._reader()) is not None:
             config = image_config.parse(await reader.image_config(image.id))
-            raise ActionError(image_facts.REASON, image_config.report_of(config, own_digest(spec.image, image)))
+            platform = image_facts.ImagePlatform(config.platform, machine_info.architecture())
+            if unable_to_run([platform.platform], [platform.node]):
+                emulated = await self._node.blocking(emulation.architectures)
+                platform = image_facts.ImagePlatform(platform.platform, platform.node, tuple(emulated))
+            uid = await self._requested_uid(request, reader, image) if self._extras().reports_user else None
+            report = image_config.report_of(config, own_digest(spec.image, image), platform, image_facts.ImageUser(uid))
+            raise ActionError(image_facts.REASON, report)
 
     async def prepare(self, spec: ContainerSpec, image: Image, volumes: Mapping[str, Path]) -> Prepared:
         """Carry out a container's request. Without a request, nothing is read or changed.
@@ -221,7 +229,11 @@ class Preparer:
         """The user that a container starts as. `spec` is the result of `users.with_ids`."""
         if spec.security_context is not None and spec.security_context.run_as_user is not None:
             return spec.security_context.run_as_user
-        name = image.user.partition(":")[0] or "0"
+        return await self._requested_uid(ContainerRequest(), reader, image)
+
+    async def _requested_uid(self, request: ContainerRequest, reader: ImageReader, image: Image) -> int:
+        """The number of the user that a request names, or else of the image's USER."""
+        name = request.user or image.user.partition(":")[0] or "0"
         if users.is_id(name):
             return int(name)
         async with self._files(reader, image) as files:

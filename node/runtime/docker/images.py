@@ -154,7 +154,8 @@ class Images:
     async def config(self, image_id: str) -> bytes:
         """See `ImageReader.image_config`."""
         inspected = await self._client.get(f"/images/{image_id}/json")
-        return json.dumps({"config": inspected.get("Config")}).encode()
+        platform = {"os": inspected.get("Os"), "architecture": inspected.get("Architecture")}
+        return json.dumps({"config": inspected.get("Config"), **platform}).encode()
 
     @contextlib.asynccontextmanager
     async def files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:

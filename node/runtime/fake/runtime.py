@@ -117,6 +117,7 @@ class FakeRuntime(Runtime):
         self.on_exec = on_exec
         # By image id, what tests give an image: the `config` of its OCI configuration, and a directory as its files.
         self.image_configs: dict[str, Mapping[str, object]] = {}
+        self.image_architectures: dict[str, str] = {}
         self.image_roots: dict[str, Path] = {}
         # The calls so far, as (method, subject).
         self.calls: list[tuple[str, str]] = []
@@ -351,7 +352,8 @@ class FakeRuntime(Runtime):
     async def image_config(self, image_id: str) -> bytes:
         """See `ImageReader`."""
         self._enter("image_config", image_id)
-        return json.dumps({"config": self.image_configs.get(image_id)}).encode()
+        architecture = self.image_architectures.get(image_id)
+        return json.dumps({"config": self.image_configs.get(image_id), "architecture": architecture}).encode()
 
     @asynccontextmanager
     async def image_files(self, image_id: str, scratch: Path) -> AsyncIterator[ImageFiles]:

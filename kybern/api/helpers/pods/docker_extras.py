@@ -48,6 +48,8 @@ class Extras(Frozen, rename="camel", omit_defaults=True):
     init: tuple[str, ...] = ()
     # Only later applies read this. By container, the owner that the files of the user's own checkout have got.
     checkout_owners: dict[str, Owner] = {}
+    # Whether a container with `inspectOnly` also reports its `ImageUser`, for which the node may read /etc/passwd.
+    reports_user: bool = False
 
 
 def parse(text: str) -> Extras:

@@ -12,7 +12,8 @@ import pytest
 
 from kybern.api import resources
 from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
-from node.agent.like_docker import init
+from node.agent.like_docker import emulation, init
+from node.agent.nodestatus import machine_info
 from node.runtime.interface import ContainerConfig, Device, Mount, ProcessLimits
 from tests.unit.node.agent.bench import Bench, container, pod, scenario
 
@@ -232,10 +233,29 @@ def test_an_inspection_reports_the_image_and_runs_nothing(tmp_path: Path) -> Non
         start(node)
         ask(node, {"inspectOnly": True})
         state = await waiting(node)
-        facts = {"volumes": ["/srv"], "ports": [[53, "UDP"], [80, "TCP"]], "hasHealthCheck": True}
+        facts: dict[str, Any] = {"volumes": ["/srv"], "ports": [[53, "UDP"], [80, "TCP"]], "hasHealthCheck": True}
+        facts["node"] = machine_info.architecture()
         assert (state["reason"], json.loads(state["message"])) == (image_facts.REASON, facts)
         assert not await node.runtime.sandboxes()
 
+    scenario(tmp_path, steps)
+
+
+@pytest.mark.parametrize(("state", "emulated"), [("enabled", ["riscv64"]), ("disabled", None)])
+def test_an_inspection_reports_a_foreign_platform_its_emulator_and_a_named_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, emulated: list[str] | None
+) -> None:
+    async def steps(node: Bench) -> None:
+        start(node)
+        node.runtime.image_architectures = dict.fromkeys(node.runtime.image_configs, "riscv64")
+        ask(node, {"inspectOnly": True, "user": "app"}, extras={"reportsUser": True})
+        report = json.loads((await waiting(node))["message"])
+        assert (report["platform"], report.get("emulated"), report["uid"]) == ("linux/riscv64", emulated, 999)
+
+    (handlers := tmp_path / "binfmt_misc").mkdir()
+    magic = "7f454c460201010000000000000000000200f300"
+    (handlers / "qemu").write_text(f"{state}\ninterpreter /usr/bin/qemu-riscv64\nflags: POF\noffset 0\nmagic {magic}\n")
+    monkeypatch.setattr(emulation, "HANDLERS", handlers)
     scenario(tmp_path, steps)
 
 

@@ -112,11 +112,27 @@ def for_read_only_copy(pod: Pod, container: Container, log: Sequence[str]) -> Ne
     return None
 
 
+def for_other_platform(pod: Pod, image: str, platform: str, push: str) -> Next | None:
+    """The advice for a service whose image is for another processor. `push` builds and pushes that image."""
+    if not (project := pod.metadata.labels.get(LABEL_COMPOSE_PROJECT)):
+        return None
+    apply = apply_command(project, pod.namespace)
+    if not image.startswith(f"localhost/{pod.namespace}/"):
+        return Next(f"Name an image for {platform} in `image`, or else build and push one", f"{push} && {apply}")
+    if image.endswith(":moved"):
+        text = "The service has kept the image of your computer's Docker. Take its registry's, which may be newer"
+        return Next(text, f"{_compose_command(project, pod.namespace, 'pull')} && {apply}")
+    text = f"Build it again; if the nodes differ, first give the service `platform: {platform}`"
+    return Next(text, f"{apply} --build")
+
+
 def apply_command(project: str, namespace: str) -> str:
     """The command that applies a project."""
-    return command_line(
-        "kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", "up", "-d"
-    )
+    return _compose_command(project, namespace, "up", "-d")
+
+
+def _compose_command(project: str, namespace: str, *words: str) -> str:
+    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", *words)
 
 
 def rollback_command(project: str, namespace: str) -> str:

@@ -12,13 +12,14 @@ from kybern.api.helpers.pods import like_docker
 from kybern.api.resources import NODES
 from kybern.api.types import Container, ContainerStatus, Event, Node, Pod
 from kybern.api.types.pods import Probe, StateTerminated
+from kybern.api.wellknown import LABEL_ARCH
 from kybern.explain import compose, messages
 from kybern.explain.cluster_state import ClusterState, when
 from kybern.explain.kinds.images import image_problem
 from kybern.explain.kinds.volumes import driver_missing, volume_problem
 from kybern.explain.owners import edit, read_log, set_in
 from kybern.findings import Finding, Next, Ref
-from kybern.formatting import ago, argument, kubectl, limit_of, sentence
+from kybern.formatting import ago, argument, command_line, kubectl, limit_of, sentence
 
 _PULLING = frozenset(
     {"ErrImagePull", "ImagePullBackOff", "RegistryUnavailable", "ErrImageNeverPull", "InvalidImageName"}
@@ -51,7 +52,7 @@ def container_problem(
         events = _about(world.events(pod), spec.name)
         return image_problem(spec, waiting.reason, waiting.message, where, events, runtime)
     if waiting is not None and waiting.reason in _NOT_STARTED:
-        return _not_started(spec, waiting.message, where)
+        return _wrong_format(world, pod, spec, waiting.message) or _not_started(spec, waiting.message, where)
     if waiting is not None and waiting.reason == "CreateContainerConfigError":
         return volume_problem(world, pod, waiting.message) or configuration(waiting.message, where)
     if waiting is not None and waiting.reason in _ON_ITS_WAY and waiting.message:
@@ -156,6 +157,27 @@ def configuration(message: str, where: Ref) -> Finding:
     )
 
 
+def _wrong_format(world: ClusterState, pod: Pod, spec: Container, said: str) -> Finding | None:
+    """The kernel's answer to a program for another processor. runc and crun write it into the container's log."""
+    if "exec format error" not in said.lower():
+        return None
+    node = world.peek(NODES, Node, pod.spec.node_name, "") if pod.spec.node_name else None
+    platform = f"linux/{(node and node.metadata.labels.get(LABEL_ARCH)) or 'ARCHITECTURE'}"
+    name = spec.image.partition("@")[0]
+    cause = (
+        f"Container {spec.name} ends with `exec format error`: image {name} is built for another processor than its "
+        f"node's, {platform}. A script without a first line such as #!/bin/sh has the same effect."
+    )
+    build = command_line("docker", "build", "--platform", argument(platform), "-t", argument(name), "FOLDER")
+    push = f"{build} && {command_line('kybern', 'image', 'push', argument(name))}"
+    # Only a new pod gets the last push of its tag.
+    step = Next("Build the image for the node, push it, and create the pod again", push)
+    if pod.controller is not None:
+        replace = kubectl(pod.namespace, "delete", "pod", pod.name)
+        step = Next("Build the image for the node, push it, and have the pod replaced", f"{push} && {replace}")
+    return Finding(reasons.IMAGE_PLATFORM_MISSING, cause, compose.for_other_platform(pod, name, platform, push) or step)
+
+
 def _not_started(spec: Container, message: str, where: Ref) -> Finding:
     # As runc says it, or crun.
     program = messages.search(r'exec: "?(?P<name>[^":]+)"?:', message) or messages.search(
@@ -178,7 +200,7 @@ def _crash(
     world: ClusterState, pod: Pod, spec: Container, status: ContainerStatus, ended: StateTerminated, where: Ref
 ) -> Finding:
     if ended.reason in _NOT_STARTED:
-        return _not_started(spec, ended.message, where)
+        return _wrong_format(world, pod, spec, ended.message) or _not_started(spec, ended.message, where)
     if ended.reason == "OOMKilled":
         return _out_of_memory(spec, where)
     events = _about(world.events(pod), spec.name)
@@ -197,6 +219,8 @@ def _crash(
     if ended.exit_code in _SHELL_CODES:
         code += f": a program that it calls {_SHELL_CODES[ended.exit_code]}"
     last = next((line for line in reversed(lines) if line.strip()), "")
+    if wrong_format := _wrong_format(world, pod, spec, last):
+        return wrong_format
     detail = f' Its last output: "{sentence(last, 160)}"' if last else ""
     cause = f"Container {spec.name} crashes{again} with {code}.{detail}"
     before = ("--previous",) if status.restart_count else ()

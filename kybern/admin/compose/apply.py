@@ -125,7 +125,7 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
     if not goal.options.dry_run:
         if first.has_namespace and not session.lock.is_held and await session.lock.acquire():
             return None
-        built = await asyncio.to_thread(building.build_images, goal.converted.builds, session.line)
+        built = await preparer.build(goal.converted)
         if not first.has_namespace:
             await _create_namespace(session, goal.converted)
             if session.lock.journal.deploys:
@@ -139,6 +139,7 @@ async def _plan(session: Session, preparer: Preparer, draft: Draft) -> tuple[Goa
             seen = replace(seen, facts=first.facts) if first.facts.trash else seen
             of_namespace = {name: step for name, step in first.steps.items() if name[0] == "Namespace"}
             seen = replace(seen, steps={**seen.steps, **of_namespace})
+    seen = replace(seen, notes=[*seen.notes, *preparer.about_platforms(goal)])
     seen = replace(seen, has_recovered=await has_recovered(client, goal.state))
     try:
         return goal, plan_up(draft, goal, seen, session.next_number(goal.state), images)

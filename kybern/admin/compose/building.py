@@ -12,9 +12,11 @@ import tempfile
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
+
+import msgspec
 
 from kybern.admin.compose.images import build_lock, known_images, layouts
 from kybern.admin.compose.service.build import Build
@@ -24,10 +26,15 @@ from kybern.client.rest import Api
 from kybern.errors import UserError
 from kybern.images import push
 from kybern.images.manifests import Variant, image_digest, is_digest
+from kybern.images.platforms import architecture_of
 
 # A master serves only 16 requests for images at a time, for all of its users.
 _MAX_NAMINGS = 4
 _HINT = "--no-build runs what `image:` names, or what was pushed last"
+_EMULATION_HINT = (
+    "the nodes need {}. After `exec format error`, Docker lacks an emulator for that: install QEMU's (on Debian, "
+    "qemu-user-static), or build on an {} computer. "
+)
 
 
 @dataclass(frozen=True)
@@ -36,6 +43,12 @@ class Builder:
 
     can_load: bool
     writes_layouts: bool
+    # What it builds for by default, as `uname -m` names it; empty if that is not known.
+    machine: str = ""
+
+
+class _Info(msgspec.Struct, rename="pascal"):
+    architecture: str = ""
 
 
 def has_docker() -> bool:
@@ -57,8 +70,10 @@ def build_images(builds: Sequence[Build], report: Callable[[str], object]) -> di
 
 
 def _build_image(build: Build, report: Callable[[str], object]) -> str:
-    report(f"building {build.service}")
     builder = examine_builder().result()
+    if platform := build.platform_for(os.environ.get("DOCKER_DEFAULT_PLATFORM", ""), builder.machine):
+        build = replace(build, arguments=(f"--platform={platform}", *build.arguments))
+    report(f"building {build.service} for {platform}" if platform else f"building {build.service}")
     # A builder of buildx other than the engine's own keeps the result to itself, unless it is told to load it.
     load = ["--load"] if builder.can_load else []
     layout = layouts.options_for(build.image) if builder.writes_layouts else []
@@ -69,7 +84,8 @@ def _build_image(build: Build, report: Callable[[str], object]) -> str:
             layouts.give_up(build.image)
     if made is None:
         of_cache = f". If Docker could not write to {known_images.cache_folder()}, delete that" if layout else ""
-        raise UserError(f"nothing was changed: the build of {build.service} failed", _HINT + of_cache)
+        of_platform = _EMULATION_HINT.format(platform, architecture_of(platform)) if platform else ""
+        raise UserError(f"nothing was changed: the build of {build.service} failed", of_platform + _HINT + of_cache)
     image_id = _id_of(made, build.image)
     if layout:
         layouts.note(build.image, made, image_id)
@@ -114,9 +130,13 @@ def _examination(*_builder: str | None) -> Future[Builder]:
 
 
 def _examine() -> Builder:
-    is_default = os.environ.get("DOCKER_BUILDKIT", "1") == "1" and not os.environ.get("BUILDX_BUILDER")
-    writes_layouts = is_default and layouts.is_supported(_ask("info", "--format={{json .}}"))
-    return Builder(writes_layouts or not _lacks_load(), writes_layouts)
+    # Another builder of buildx may run on another machine than the engine.
+    info = "" if os.environ.get("BUILDX_BUILDER") else _ask("info", "--format={{json .}}")
+    writes_layouts = os.environ.get("DOCKER_BUILDKIT", "1") == "1" and layouts.is_supported(info)
+    machine = ""
+    with suppress(msgspec.DecodeError):
+        machine = msgspec.json.decode(info, type=_Info).architecture
+    return Builder(writes_layouts or not _lacks_load(), writes_layouts, machine)
 
 
 def _lacks_load() -> bool:
@@ -149,14 +169,23 @@ class Uploads:
         self._temporary: set[str] = set()
         self._turns = asyncio.Semaphore(_MAX_NAMINGS)
 
-    async def add(self, source: str, name: str, present: Collection[str] = ()) -> str:
-        """Upload an image of Docker that is to get a name, unless its digest is `present`. Returns the digest."""
+    async def add(self, source: str, name: str, present: Collection[str] = (), *, is_built: bool = True) -> str:
+        """Upload an image of Docker that is to get a name, unless its digest is `present`. Returns the digest.
+
+        In containerd's store, the id of a pulled image is that of its index. It stays the same when Docker gets a
+        further platform of the image, so only the manifests of a build are taken from the cache.
+        """
         temporary = f"{name.rpartition(':')[0]}:pending-{secrets.token_hex(4)}"
-        variants = known_images.variants_of(source)
+        variants = known_images.variants_of(source) if is_built else []
         if not variants or not (image_digest(variants) in present or await self._has_layers(variants, temporary)):
             variants = await self._upload(source, name, temporary, present)
         self._images[name] = source, variants
         return image_digest(variants)
+
+    @property
+    def platforms(self) -> dict[str, list[str]]:
+        """By digest, the platforms of each image."""
+        return {image_digest(variants): [each.platform for each in variants] for _, variants in self._images.values()}
 
     async def _upload(self, source: str, name: str, temporary: str, present: Collection[str]) -> list[Variant]:
         async def send(saved: push.Saved) -> list[Variant]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -13,16 +14,17 @@ from kybern.admin.compose.applying.copying import Copy
 from kybern.admin.compose.applying.observing import Goal
 from kybern.admin.compose.applying.options import ApplyOptions, Recreate
 from kybern.admin.compose.cluster import parents, saved_records
-from kybern.admin.compose.cluster.objects import CLAIM, images_of, references
+from kybern.admin.compose.cluster.objects import CLAIM, containers_of, images_of, references
 from kybern.admin.compose.cluster.rollout import Rollout
 from kybern.admin.compose.cluster.state import State, being_deleted, read_namespace, read_state
-from kybern.admin.compose.converting import convert
+from kybern.admin.compose.converting import ConvertedProject, convert
 from kybern.admin.compose.drafting import keeping, renames
 from kybern.admin.compose.drafting.draft import Draft, Scope
-from kybern.admin.compose.images import docker_images, pinning, pull_secret, registry_images
+from kybern.admin.compose.images import docker_images, pinning, platforms, pull_secret, registry_images
 from kybern.admin.compose.images.docker_images import LocalImage
-from kybern.admin.compose.images.inspection import Inspector
+from kybern.admin.compose.images.inspection import Inspector, PullFailedError
 from kybern.admin.compose.images.registry_images import Pins
+from kybern.admin.compose.notes import Note
 from kybern.admin.compose.project import Project
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.session import Session
@@ -31,6 +33,7 @@ from kybern.admin.reporting import warning
 from kybern.admin.volumes.volume_requests import VolumeRequests
 from kybern.api.errors import Reason, StatusError
 from kybern.errors import UserError
+from kybern.images.platforms import unable_to_run
 
 
 class Preparer:
@@ -41,6 +44,8 @@ class Preparer:
         self._client = session.client
         self._options = options
         self.inspector = Inspector(session.client, options.timeout, session.progress)
+        # By digest, the platforms of the images that the cluster had before this apply.
+        self._pushed: dict[str, list[str]] = {}
 
     async def draft(self, project: Project, settings: ConvertOptions, namespace: str) -> Draft:
         """Convert a project on top of what the cluster has. `namespace` is as for `convert`."""
@@ -63,12 +68,14 @@ class Preparer:
             choose(with_dependencies=False) if options.recreate is Recreate.ALWAYS else frozenset(),
             options.recreate is Recreate.NEVER,
         )
-        digests, running, others = await asyncio.gather(
-            pinning.last_digests(client, converted, state.workloads),
+        pushed, running, others = await asyncio.gather(
+            pinning.pushed_for(client, converted),
             registry_images.running_pins(client, state.workloads),
             read_namespace(client),
         )
         state = replace(state, others=others)
+        digests = pinning.last_digests(converted, state.workloads, pushed)
+        self._pushed = {image.digest: image.platforms for image in pushed}
         pins = Pins(dict(state.record.images), images_of(state.workloads), running, options.policy)
         return Draft(project, settings, namespace, converted, state, scope, pins, digests, inheritance)
 
@@ -79,13 +86,21 @@ class Preparer:
             converted, draft.state, draft.settings.mounted, self._options, draft.scope, inheritance=draft.inheritance
         )
 
+    async def build(self, converted: ConvertedProject) -> dict[str, str]:
+        """Build the project's images for its nodes. Returns what `building.build_images` does."""
+        builds = platforms.builds_for(converted, self.inspector.processors)
+        return await asyncio.to_thread(building.build_images, builds, self._session.line)
+
+    def about_platforms(self, goal: Goal) -> list[Note]:
+        """Which of the goal's images their nodes cannot run. Only after `find_images` is that known of all."""
+        started = [each.document for each in goal.converted.workloads if goal.scope.covers(each.document)]
+        pushed, processors = self._pushed | self._session.uploads.platforms, self.inspector.processors
+        return list(platforms.notes(started, goal.state.workloads, processors, pushed, force=self._options.force))
+
     async def find_images(self, draft: Draft, built: Mapping[str, str], copies: Sequence[Copy]) -> None:
         """Learn which image each service is to run, and what that declares. The namespace must exist."""
         options, pins = self._options, draft.pins
-        for name, source in built.items():
-            # A node finds a digest only within its repository, so the same build of another service does not count.
-            present = {image.partition("@")[2] for image in pins.named.values() if image.startswith(f"{name}@")}
-            draft.digests[name] = await self._session.uploads.add(source, name, present)
+        await self._upload(draft, built)
         await self.send_logins(draft)
         if options.pull == "always":
             await self.pull(draft, ("IfNotPresent", "Always"))
@@ -94,12 +109,31 @@ class Preparer:
         if (claims := [copy.claim for copy in copies if copy.is_data]) and building.has_docker():
             known = {*pins.recorded, *(image.partition("@")[0] for image in pins.named.values())}
             tags = {s: tag for s, tag in registry_images.tags_of(draft.converted).items() if tag not in known}
-            for image in await asyncio.to_thread(docker_images.of_copied_data, draft.converted, tags, claims):
+            for image in await docker_images.of_copied_data(draft.converted, tags, claims):
                 await self._keep_local_image(draft, image)
-        draft.learn(await self.inspector.inspect(*draft.to_inspect("Never" if options.pull == "never" else "")))
+        await self._inspect(draft)
+        if built and self.inspector.processors.has_guessed_wrong:
+            # The master's architecture was a wrong guess, and the nodes have now told theirs.
+            await self._upload(draft, await self.build(self.goal(draft).converted))
+            await self._inspect(draft)
         if options.with_data:
             moving = await asyncio.to_thread(docker_hostnames.of_moving_services, draft.converted, draft.state)
             draft.keep_hostnames(moving)
+
+    async def _upload(self, draft: Draft, built: Mapping[str, str]) -> None:
+        for name, source in built.items():
+            # A node finds a digest only within its repository, so the same build of another service does not count.
+            present = {image.partition("@")[2] for image in draft.pins.named.values() if image.startswith(f"{name}@")}
+            draft.digests[name] = await self._session.uploads.add(source, name, present)
+
+    async def _inspect(self, draft: Draft) -> None:
+        converted, known = draft.to_inspect("Never" if self._options.pull == "never" else "")
+        # A tag that was pushed again keeps its name, under which the facts about its earlier image are known.
+        workloads = [each.document for each in converted.workloads]
+        pushed = pinning.annotated_digests(workloads)
+        again = platforms.changed_services(workloads, draft.state.workloads)
+        again &= {service for service, image in images_of(workloads).items() if image in pushed}
+        draft.learn(await self.inspector.inspect(converted, known, again))
 
     async def _settled_state(self, project: Project, settings: ConvertOptions) -> State:
         """The state, once an earlier delete has ended, and each claim that was being filled has its data or is gone."""
@@ -121,15 +155,43 @@ class Preparer:
 
     async def _keep_local_image(self, draft: Draft, image: LocalImage) -> None:
         """Pin the image that has written a service's data. If no registry has it, the cluster gets it from Docker."""
-        name = f"localhost/{self._client.namespace}/{image.service}:moved"
+        name, uploads = f"localhost/{self._client.namespace}/{image.service}:moved", self._session.uploads
+        pin = image.pin if not image.doubt or await self._is_pulled_anyway(draft, image) else ""
+        if not pin and not image.id:
+            return
         try:
-            draft.pins.recorded[image.tag] = image.pin or f"{name}@{await self._session.uploads.add(image.id, name)}"
+            draft.pins.recorded[image.tag] = pin or f"{name}@{await uploads.add(image.id, name, is_built=False)}"
         except StatusError as error:
             if error.reason != Reason.FORBIDDEN:
                 raise
             self._session.line(warning(f"{image.service} may get another {image.tag} than Docker has: {error.message}"))
         else:
             self._session.line(f"{image.service} keeps the {image.tag} that Docker has, until `kybern compose pull`")
+
+    async def _is_pulled_anyway(self, draft: Draft, image: LocalImage) -> bool:
+        """Whether a node gets an image about which its registry has not told this computer.
+
+        A node has its own address, logins and mirrors. If it gets nothing either, the image may be a local one:
+        Docker Hub refuses the names that it does not have. Docker's copy then serves, if the nodes can run it.
+        """
+        asked = registry_images.pinned(draft.converted, {image.service: image.pin}, {})
+        asked = registry_images.only(asked, [image.service], "IfNotPresent")
+        with suppress(PullFailedError):
+            if answer := (await self.inspector.inspect(asked, {})).get(image.service):
+                draft.learn({**draft.settings.images, image.service: answer})
+                return True
+        problem = f"neither this computer nor a node gets {image.tag} from its registry: {image.doubt}"
+        users = [each.document for each in asked.workloads if containers_of(each.document)]
+        architectures = self.inspector.processors.likely_for(users)
+        if image.id and architectures and len(unable_to_run([image.architecture], architectures)) == len(architectures):
+            hint = (
+                f"Docker's copy is for {image.architecture}, and the nodes are {architectures[0]}. Try again later, "
+                "or give a login with --with-registry-auth. If you have built the image, run "
+                f"`docker build --platform linux/{architectures[0]}` and `kybern image push`"
+            )
+            raise UserError(f"nothing was changed: {problem}", hint)
+        self._session.line(warning(problem))
+        return False
 
     async def send_logins(self, draft: Draft) -> None:
         """Pass a parent's logins on, and carry out --with-registry-auth. Built and pushed images need no login."""

@@ -304,15 +304,22 @@ def build(
     from kybern.admin.compose import building  # noqa: PLC0415 - slow
     from kybern.admin.compose.apply import forget_pulled  # noqa: PLC0415
     from kybern.admin.compose.converting import convert  # noqa: PLC0415
+    from kybern.admin.compose.images import platforms  # noqa: PLC0415
+    from kybern.admin.compose.images.inspection import processors_of  # noqa: PLC0415
     from kybern.admin.compose.service.build import may_be_published  # noqa: PLC0415
     from kybern.admin.compose.service.pod_builder import ConvertOptions  # noqa: PLC0415
     from kybern.admin.compose.verbs import selecting  # noqa: PLC0415
     from kybern.cli.util.compose_project import user_errors  # noqa: PLC0415
 
     with user_errors():
-        builds = {
-            each.service: each for each in convert(project, ConvertOptions(build=True), selection.namespace).builds
-        }
+        converted = convert(project, ConvertOptions(build=True), selection.namespace)
+    processors = platforms.Processors()
+    if selection.has_cluster and converted.builds:
+        try:
+            processors = selection.act(project.name, lambda client, _: processors_of(client))
+        except UserError as error:
+            typer.echo(f"warning: the images may not suit the nodes, which cannot be asked: {error}", err=True)
+    builds = {each.service: each for each in platforms.builds_for(converted, processors)}
     needed = selecting.reachable(services or builds, lambda name: builds[name].after if name in builds else ())
     flags = [flag for flag, is_given in (("--no-cache", no_cache), ("--pull", pull), ("--quiet", quiet)) if is_given]
     chosen = [replace(each, arguments=(*flags, *each.arguments)) for name, each in builds.items() if name in needed]

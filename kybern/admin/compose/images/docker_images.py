@@ -1,33 +1,48 @@
-"""Finds the images that have written the data that an apply copies, so that a move is no update. Functions block."""
+"""Finds the images that have written the data that an apply copies, so that a move is no update."""
 
 from __future__ import annotations
 
+import asyncio
+import base64
 from collections.abc import Collection, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import containers_of, name_of
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.images import registry_images
+from kybern.admin.compose.images.docker_logins import login_for
 from kybern.admin.compose.mounted import locations_of
 from kybern.admin.compose.storage import local_docker
 from kybern.admin.compose.storage.local_docker import DockerError
-from kybern.images import references
+from kybern.errors import UserError
+from kybern.images import references, registry
+
+_REGISTRY_TIMEOUT = 20.0
+_DOCKER_HUB = "registry-1.docker.io"
 
 
 @dataclass(frozen=True)
 class LocalImage:
-    """What a tag has meant to this computer's Docker. It has a `pin` if a registry knows it, or else only an `id`."""
+    """What a tag has meant to this computer's Docker. It has a `pin` unless it is known that no registry has it."""
 
     service: str
     tag: str
     pin: str = ""
     id: str = ""
+    # Why the registry has said neither yes nor no. Only then is the architecture of Docker's copy known too.
+    doubt: str = ""
+    architecture: str = ""
 
 
-def of_copied_data(converted: ConvertedProject, tags: Mapping[str, str], claims: Collection[str]) -> list[LocalImage]:
-    """The images of those services in `tags` that get one of these claims: their containers', or else the tags'."""
+async def of_copied_data(
+    converted: ConvertedProject, tags: Mapping[str, str], claims: Collection[str]
+) -> list[LocalImage]:
+    """The images of those services in `tags` that get one of these claims: their containers', or else the tags'.
+
+    Raises:
+        UserError: when Docker runs, and does not tell. The service would otherwise get a newer image.
+    """
     users = set()
     for document in (workload.document for workload in converted.workloads):
         users |= {
@@ -36,21 +51,56 @@ def of_copied_data(converted: ConvertedProject, tags: Mapping[str, str], claims:
         for container in containers_of(document):
             names = (f"{mount['name']}-{name_of(document)[1]}-0" for mount in container.get("volumeMounts", ()))
             users |= {container["name"]} if any(claim in claims for claim in names) else set()
+    try:
+        containers = await asyncio.to_thread(local_docker.containers) if users & tags.keys() else []
+    except DockerError:
+        # The plan of the copies has said whether Docker answers.
+        return []
     found: dict[str, LocalImage] = {}
-    # The plan of the copies has said whether Docker answers.
-    with suppress(DockerError):
-        containers = local_docker.containers() if users & tags.keys() else []
-        for service in sorted(users & tags.keys()):
-            tag, own = (
-                tags[service],
-                (c for c in containers if naming.label(c.service_in(converted.project)) == service),
-            )
+    for service in sorted(users & tags.keys()):
+        if (tag := tags[service]) not in found:
+            own = (c for c in containers if naming.label(c.service_in(converted.project)) == service)
             used = next((container.image_id for container in own if _is_same_name(container.image, tag)), "")
-            with suppress(DockerError):
-                pin = registry_images.pin_of(tag, local_docker.repository_digests(used or tag))
-                if pin or used:
-                    found.setdefault(tag, LocalImage(service, tag, pin, used))
+            try:
+                image = await look_up(LocalImage(service, tag, id=used))
+            except DockerError as error:
+                raise UserError(f"nothing was changed: Docker does not say which {tag} it has: {error}") from error
+            found |= {tag: image} if image.pin or image.id else {}
     return list(found.values())
+
+
+async def look_up(image: LocalImage) -> LocalImage:
+    """The image with its pin. Its registry gets at most one question. Raises DockerError."""
+    source = image.id or image.tag
+    names = await asyncio.to_thread(local_docker.repository_digests, source)
+    image = replace(image, pin=registry_images.pin_of(image.tag, names))
+    if not image.pin:
+        return image
+    image_id = image.id or next(iter(await asyncio.to_thread(local_docker.image_names, source)), "")
+    # containerd's image store makes a digest of the id of every image, also of one that was built here.
+    if not image.pin.endswith(f"@{image_id}"):
+        return image
+    try:
+        return image if await _is_in_registry(references.parse(image.pin)) else replace(image, pin="")
+    except (registry.RegistryError, UserError, TimeoutError) as error:
+        doubt = str(error) or f"it has not answered within {_REGISTRY_TIMEOUT:g} s"
+        return replace(image, doubt=doubt, architecture=await asyncio.to_thread(local_docker.architecture_of, source))
+
+
+async def _is_in_registry(name: references.Reference) -> bool:
+    """`docker manifest inspect` would fetch every platform of an index, and Docker Hub counts each as a pull."""
+    if name.domain == "localhost":
+        return False
+    login = None
+    if auth := await asyncio.to_thread(login_for, name.domain):
+        try:
+            user, _, password = base64.b64decode(auth).decode().partition(":")
+        except ValueError as error:
+            raise UserError(f"Docker's login for {name.domain} is damaged") from error
+        login = {"username": user, "password": password}
+    host = _DOCKER_HUB if name.domain == references.DEFAULT_DOMAIN else name.domain
+    async with asyncio.timeout(_REGISTRY_TIMEOUT), registry.connect(f"https://{host}", "", login, name) as repository:
+        return await repository.has_image()
 
 
 def _is_same_name(one: str, other: str) -> bool:

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 import msgspec
 
 from kybern.admin.compose import naming
 from kybern.admin.compose.cluster.objects import ProjectClient, containers_of
 from kybern.admin.compose.converting import ConvertedProject
+from kybern.admin.compose.images.platforms import Processors, architectures_of
 from kybern.admin.compose.images.pull_secret import registry_of
 from kybern.admin.compose.inspected import InspectedImage
 from kybern.admin.compose.notes import Weight
@@ -27,10 +29,11 @@ from kybern.api import resources
 from kybern.api.errors import Reason, StatusError
 from kybern.api.helpers import pull_faults
 from kybern.api.helpers.pods import docker_extras, image_facts, like_docker
-from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart
+from kybern.api.helpers.pods.image_facts import ImageFacts, ImagePlatform, ImageStart, ImageUser
 from kybern.api.types import Node, Pod, decode
 from kybern.errors import UserError
 from kybern.formatting import several
+from kybern.images.platforms import architecture_of
 
 # The label of an inspection's pod; its value is the project.
 LABEL = "compose.kybern.io/inspection"
@@ -41,6 +44,10 @@ _MIN_TIMEOUT = 60.0
 _PULL_TIMEOUT = 3600
 
 
+class PullFailedError(UserError):
+    """A node has tried to get an image, and has failed."""
+
+
 @dataclass(frozen=True)
 class _Service:
     """A service's container, and the workload that has it."""
@@ -48,6 +55,10 @@ class _Service:
     container: Document
     workload: Document
     pull_secrets: Sequence[Document] = ()
+    # Whether it is asked about alone. An apply removes all other inspections' pods of its project.
+    is_single: bool = False
+    # The name of the user to look up. Empty stands for the image's USER, and None asks for no user.
+    user: str | None = None
 
     @property
     def label(self) -> str:
@@ -56,6 +67,15 @@ class _Service:
     @property
     def reference(self) -> str:
         return str(self.container["image"])
+
+
+class _Report(NamedTuple):
+    """The parts of a node's answer."""
+
+    facts: ImageFacts
+    platform: ImagePlatform
+    start: ImageStart
+    user: ImageUser
 
 
 class Inspector:
@@ -76,6 +96,7 @@ class Inspector:
         self.obstacle = ""
         # Whether that cannot change by itself or with an upgrade: the cause is a role, a quota or the runtime.
         self._is_lasting = False
+        self.processors = Processors()
 
     @property
     def is_unable(self) -> bool:
@@ -91,13 +112,10 @@ class Inspector:
 
     async def read_nodes(self) -> None:
         """Learn what the nodes can do. A user who may not list nodes learns it only from an inspection."""
-        try:
-            listed = await self._client.api.list(resources.NODES)
-        except StatusError as error:
-            if error.reason != Reason.FORBIDDEN:
-                raise
+        self.processors = await processors_of(self._client)
+        if self.processors.assumed is not None:
             return
-        ready = [node for item in listed.items if (node := decode(item, Node)).ready]
+        ready = [node for node in self.processors.nodes if node.ready]
         self.older_nodes = [node.name for node in ready if like_docker.FEATURE not in node.status.declared_features]
         self.nodes_without_extras = [n.name for n in ready if docker_extras.FEATURE not in n.status.declared_features]
         self.obstacle = "" if ready else "no node is ready"
@@ -106,9 +124,11 @@ class Inspector:
         self._is_lasting = bool(with_crio)
 
     async def inspect(
-        self, converted: ConvertedProject, known: Mapping[str, InspectedImage]
+        self, converted: ConvertedProject, known: Mapping[str, InspectedImage], again: Collection[str] = ()
     ) -> dict[str, InspectedImage]:
         """The known images and the project's new images, for `ConvertOptions.images`. The namespace must exist.
+
+        The images of the services in `again` are inspected even if they are known.
 
         Raises:
             UserError: when an image cannot be pulled.
@@ -119,7 +139,8 @@ class Inspector:
             for each in converted.workloads
             for c in containers_of(each.document)
         )
-        new = [s for s in services if s.label not in known or known[s.label].reference != s.reference]
+        references = {label: image.reference for label, image in known.items() if label not in again}
+        new = [service for service in services if references.get(service.label) != service.reference]
         # On an older node, the empty claim for a VOLUME would hide the image's files.
         if not new or self.is_unable:
             return images
@@ -134,31 +155,58 @@ class Inspector:
             return images
         self.older_nodes = sorted({answer for answer in answers.values() if isinstance(answer, str)})
         for service in new:
-            if isinstance(facts := answers[service.reference], ImageFacts) and not self.older_nodes:
-                images[service.label] = InspectedImage(service.reference, facts)
+            if isinstance(report := answers[service.reference], _Report) and not self.older_nodes:
+                images[service.label] = InspectedImage(service.reference, report.facts)
+                self.processors.reports[service.label] = report.platform
         return images
+
+
+async def processors_of(client: ProjectClient) -> Processors:
+    """What this user can learn about the nodes' processors without an inspection. Raises StatusError."""
+    try:
+        nodes = [decode(item, Node) for item in (await client.api.list(resources.NODES)).items]
+    except StatusError as error:
+        if error.reason != Reason.FORBIDDEN:
+            raise
+        # Every user may read this, and a cluster's machines are nearly always alike.
+        return Processors(assumed=architecture_of((await client.api.get("/version", {})).get("platform", "")))
+    homes: dict[str, set[str]] = {}
+    for pod in await client.labelled("Pod") if len(architectures_of(nodes)) > 1 else ():
+        for container in pod["spec"]["containers"]:
+            homes.setdefault(container["name"], set()).add(pod["spec"].get("nodeName", ""))
+    return Processors(nodes, homes=homes)
 
 
 async def start_of(client: ProjectClient, workload: Document, container: Document) -> ImageStart | None:
     """What a container's image runs; None if its node does not tell. Raises StatusError."""
-    service, name = _Service(container, workload), f"inspect-{container['name'][:45]}-{secrets.token_hex(4)}"
-    pod = _pod(name, client.project, service, {})
-    # An apply removes all pods that have the project's name here.
-    pod["metadata"]["labels"][LABEL] = ""
+    report = await _ask_node(client, _Service(container, workload, is_single=True))
+    return report.start if report is not None and report.start != ImageStart() else None
+
+
+async def user_of(client: ProjectClient, workload: Document, container: Document) -> int | None:
+    """The number of the user that a container starts as; None if its node does not tell. Raises StatusError."""
+    if (number := container.get("securityContext", {}).get("runAsUser")) is not None:
+        return int(number)
+    requests = like_docker.of_annotations(workload["spec"]["template"]["metadata"].get("annotations", {})).containers
+    name = requests.get(container["name"], like_docker.ContainerRequest()).user
+    report = await _ask_node(client, _Service(container, workload, is_single=True, user=name))
+    return report.user.uid if report is not None else None
+
+
+async def _ask_node(client: ProjectClient, service: _Service) -> _Report | None:
+    """None if the node ignores the question, or if the pod is forbidden."""
+    name = f"inspect-{service.label[:45]}-{secrets.token_hex(4)}"
     deadline = asyncio.get_running_loop().time() + _MIN_TIMEOUT
 
-    async def answered() -> Pod | None:
+    async def answered() -> _Report | str | None:
         stored = await client.find(("Pod", name))
         found = msgspec.convert(stored, Pod) if stored is not None else None
-        return None if _answer(found, service, asyncio.get_running_loop().time() - deadline) is None else found
+        return _answer(found, service, asyncio.get_running_loop().time() - deadline)
 
     try:
-        await client.apply(pod, force=False)
-        found = await until(answered, client.watching(("Pod", name)))
-        if found is not None and isinstance(_answer(found, service, 0), ImageFacts):
-            waiting = found.status.container_statuses[0].state.waiting
-            start = msgspec.json.decode(waiting.message, type=ImageStart) if waiting else ImageStart()
-            return start if start != ImageStart() else None
+        await _create_pod(client, name, service)
+        if isinstance(answer := await until(answered, client.watching(("Pod", name))), _Report):
+            return answer
     except StatusError as error:
         if error.reason != Reason.FORBIDDEN:
             raise
@@ -167,13 +215,11 @@ async def start_of(client: ProjectClient, workload: Document, container: Documen
     return None
 
 
-async def _ask_nodes(
-    client: ProjectClient, services: Sequence[_Service], timeout: float
-) -> dict[str, ImageFacts | str]:
-    """By image, its facts, or else the name of the node that has ignored the question."""
+async def _ask_nodes(client: ProjectClient, services: Sequence[_Service], timeout: float) -> dict[str, _Report | str]:
+    """By image, its report, or else the name of the node that has ignored the question."""
     by_image = {service.reference: service for service in services}
     waiting = {f"inspect-{service.label[:45]}-{secrets.token_hex(4)}": service for service in by_image.values()}
-    answers: dict[str, ImageFacts | str] = {}
+    answers: dict[str, _Report | str] = {}
     pods: dict[str, Pod] = {}
     deadline = asyncio.get_running_loop().time() + timeout
 
@@ -212,7 +258,7 @@ async def _pods(client: ProjectClient) -> dict[str, Pod]:
     return {pod.name: pod for pod in (decode(item, Pod) for item in listed.items)}
 
 
-def _answer(pod: Pod | None, service: _Service, overdue: float) -> ImageFacts | str | None:
+def _answer(pod: Pod | None, service: _Service, overdue: float) -> _Report | str | None:
     """What an inspection's pod says, or None to wait. `overdue` is the time since the timeout, in seconds. Pure.
 
     Raises:
@@ -227,9 +273,10 @@ def _answer(pod: Pod | None, service: _Service, overdue: float) -> ImageFacts | 
     state = status.state.waiting if status is not None else None
     if state is not None and state.reason == image_facts.REASON:
         with suppress(msgspec.DecodeError):
-            return msgspec.json.decode(state.message, type=ImageFacts)
+            read = partial(msgspec.json.decode, state.message)
+            return _Report(read(type=ImageFacts), read(type=ImagePlatform), read(type=ImageStart), read(type=ImageUser))
     if state is not None and state.reason != "ContainerCreating":
-        raise UserError(f"{problem}: {state.message}", _advice(service.reference, state.message))
+        raise PullFailedError(f"{problem}: {state.message}", _advice(service.reference, state.message))
     is_pulling = state is not None and not state.message
     if pod.finished or overdue > (_PULL_TIMEOUT if is_pulling else 0):
         scheduled = pod.condition("PodScheduled")
@@ -248,6 +295,8 @@ def _advice(image: str, message: str) -> str:
             return f"a private image needs a valid login: {log_in}. Otherwise {check}"
         case "RateLimited":
             return f"the registry limits pulls, so try again later. A login may raise the limit: {log_in}"
+        case "PlatformMissing":
+            return "name an image for the nodes' platform; if only some nodes fit, `platform:` chooses those"
         case _:
             return check
 
@@ -277,7 +326,9 @@ def _pod(name: str, project: str, service: _Service, requests: Mapping[str, str]
         "nodeSelector": of_service.get("nodeSelector", {}),
         "affinity": {key: value for key, value in of_service.get("affinity", {}).items() if key == "nodeAffinity"},
     }
-    request = like_docker.PodRequest({_CONTAINER: like_docker.ContainerRequest(inspect_only=True)})
+    request = like_docker.PodRequest({_CONTAINER: like_docker.ContainerRequest(service.user or "", inspect_only=True)})
     annotations = {like_docker.ANNOTATION: like_docker.encode(request)}
-    metadata = {"name": name, "labels": {naming.PROJECT: project, LABEL: project}, "annotations": annotations}
+    annotations |= docker_extras.annotations_of(docker_extras.Extras(reports_user=service.user is not None))
+    labels = {naming.PROJECT: project, LABEL: "" if service.is_single else project}
+    metadata = {"name": name, "labels": labels, "annotations": annotations}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}

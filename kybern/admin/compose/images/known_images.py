@@ -1,6 +1,7 @@
 """Remembers on this computer the manifests of Docker's images, which only saving a whole image tells.
 
-An image's id is a digest of its content, so an entry never goes stale. One that is missing or damaged costs only time.
+The id of a built image is a digest of its content, so its entry never goes stale. One that is missing or damaged costs
+only time.
 """
 
 from __future__ import annotations

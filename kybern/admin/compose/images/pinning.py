@@ -39,16 +39,24 @@ async def pushed_images(client: ProjectClient) -> list[ListedImage] | None:
         return None
 
 
-async def last_digests(client: ProjectClient, new: ConvertedProject, present: Sequence[Document]) -> dict[str, str]:
-    """By name, the digests that the cluster's images have unless this apply pushes others. Raises StatusError."""
-    pins = (image.partition("@") for image in built_images(present, client.namespace).values())
-    running = {name: digest for name, _, digest in pins if digest}
+async def pushed_for(client: ProjectClient, new: ConvertedProject) -> list[ListedImage]:
+    """The cluster's images, if the project may run one that it does not build. Raises StatusError."""
+    return (await pushed_images(client) if _unbuilt(new) else None) or []
+
+
+def _unbuilt(new: ConvertedProject) -> set[str]:
     needed = {container["image"] for workload in new.workloads for container in containers_of(workload.document)}
-    unbuilt = needed - {build.image for build in new.builds}
-    pushed = await pushed_images(client) if unbuilt else None
+    return needed - {build.image for build in new.builds}
+
+
+def last_digests(new: ConvertedProject, present: Sequence[Document], pushed: Iterable[ListedImage]) -> dict[str, str]:
+    """By name, the digests that the cluster's images have unless this apply pushes others. Pure."""
+    pins = (image.partition("@") for image in built_images(present, new.namespace).values())
+    running = {name: digest for name, _, digest in pins if digest}
+    unbuilt = _unbuilt(new)
     kept = {name: digest for name, digest in running.items() if name not in unbuilt}
     # The apply of a user who may not list images must not restart the pods.
-    return kept | annotated_digests(present) | _digests_of(unbuilt, pushed or ())
+    return kept | annotated_digests(present) | _digests_of(unbuilt, pushed)
 
 
 async def moved_tags(client: ProjectClient, workloads: Iterable[Document]) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -12,6 +12,7 @@ from kybern.admin.compose.errors import ComposeError
 from kybern.admin.compose.fields import Fields
 from kybern.admin.compose.loader.short_syntax import is_remote
 from kybern.admin.compose.service.pod_builder import PodBuilder, ProjectBuilder
+from kybern.images.platforms import architecture_of
 
 _TEXT_OPTIONS = {"target": "--target", "network": "--network", "isolation": "--isolation"}
 _LIST_OPTIONS = {
@@ -43,6 +44,22 @@ class Build:
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
     # The services whose images it needs.
     after: tuple[str, ...] = ()
+    # The file's `build.platforms`.
+    platforms: tuple[str, ...] = ()
+    # Those of the nodes that may run the image, the most frequent one first. Empty if they are not known.
+    architectures: tuple[str, ...] = ()
+
+    def platform_for(self, configured: str, engine: str) -> str:
+        """The platform to ask Docker for; empty if the file has chosen one, or if Docker's own choice suits the nodes.
+
+        `configured` is DOCKER_DEFAULT_PLATFORM, and `engine` the engine's architecture. Either may be empty. A build
+        that suits the nodes gets no option, so that it stays the same image, and its service keeps its pods.
+        """
+        if not self.architectures or any(option.startswith("--platform=") for option in self.arguments):
+            return ""
+        listed = [one for each in self.architectures for one in self.platforms if architecture_of(one) == each]
+        candidates = listed or [f"linux/{each}" for each in self.architectures]
+        return "" if architecture_of(configured or engine) in map(architecture_of, candidates) else candidates[0]
 
 
 def built_image(building: ProjectBuilder, service: str) -> str:
@@ -118,7 +135,8 @@ def _build(pod: PodBuilder, build: Fields, image: str) -> Build:
     file = "-" if inline else dockerfile if is_remote(context) else str(Path(context, dockerfile))
     # Also under Compose's name for it, which other services' Dockerfiles may begin with.
     local = image.partition("@")[0] or re.sub(r"[._-]+$", "", f"{building.project.name}-{pod.service.lower()}")
-    options = [f"--file={file}", f"--tag={name}", f"--tag={local}", *_options(pod, build), *_platform(pod, build)]
+    platforms = build.texts("platforms")
+    options = [f"--file={file}", f"--tag={name}", f"--tag={local}", *_options(pod, build), *_platform(pod, platforms)]
     after = []
     for key, source in build.pairs("additional_contexts").items():
         service = (source or "").removeprefix("service:")
@@ -131,7 +149,8 @@ def _build(pod: PodBuilder, build: Fields, image: str) -> Build:
     environment: dict[str, str] = {}
     options += [_secret(building, entry, environment) for entry in build.sections("secrets")]
     building.notes.leftovers(pod.service, build, _NOTES, "build.")
-    return Build(pod.service, name, (*sorted(options), context), inline, environment, tuple(sorted(after)))
+    arguments = (*sorted(options), context)
+    return Build(pod.service, name, arguments, inline, environment, tuple(sorted(after)), tuple(platforms))
 
 
 def _options(pod: PodBuilder, build: Fields) -> Iterator[str]:
@@ -152,11 +171,10 @@ def _options(pod: PodBuilder, build: Fields) -> Iterator[str]:
         yield f"--ulimit={name}={amounts}"
 
 
-def _platform(pod: PodBuilder, build: Fields) -> list[str]:
-    platforms = build.texts("platforms")
+def _platform(pod: PodBuilder, platforms: Sequence[str]) -> list[str]:
     chosen = pod.building.project.services[pod.service].get("platform") or (platforms[0] if len(platforms) == 1 else "")
     if set(platforms) - {chosen}:
-        pod.note("build.platforms", f"one image is built, for {chosen or 'this host'}; `platform:` chooses which")
+        pod.note("build.platforms", f"one image is built, for {chosen or 'the nodes'}; `platform:` chooses which")
     return [f"--platform={chosen}"] if chosen else []
 
 

@@ -105,25 +105,28 @@ def mounting(source: Path | DockerVolume, among: Sequence[Container]) -> list[st
 
 
 def repository_digests(image: str) -> list[str]:
-    """The names `REPOSITORY@DIGEST` by which registries know an image. Raises DockerError."""
-    image_id, *names = docker("image", "inspect", f"--format={_DIGESTS}", "--", image).split() or [""]
-    # containerd's image store makes such a name of the id of every image, also of one that was built here.
-    return [name for name in names if not name.endswith(f"@{image_id}") or _is_in_registry(name)]
+    """An image's names of the form `REPOSITORY@DIGEST`; none if Docker lacks the image. Raises DockerError."""
+    return image_names(image)[1:]
 
 
 def image_names(image: str) -> list[str]:
-    """An image's id and its names with digests; none if Docker lacks it."""
-    with contextlib.suppress(DockerError):
-        return docker("image", "inspect", f"--format={_DIGESTS}", "--", image).split()
-    return []
+    """An image's id and its names with digests; none if Docker lacks it. Raises DockerError."""
+    return _inspect_image(image, _DIGESTS).split()
 
 
-def _is_in_registry(name: str) -> bool:
+def architecture_of(image: str) -> str:
+    """The architecture of Docker's copy of an image; empty if Docker lacks it. Raises DockerError."""
+    return _inspect_image(image, "{{.Architecture}}").strip()
+
+
+def _inspect_image(image: str, template: str) -> str:
     try:
-        docker("manifest", "inspect", "--", name)
-    except DockerError:
-        return False
-    return True
+        return docker("image", "inspect", f"--format={template}", "--", image)
+    except DockerError as error:
+        # Podman's `docker` command has the second wording.
+        if not re.search("no such (image|object)|image not known", str(error), re.IGNORECASE):
+            raise
+        return ""
 
 
 def engine_name() -> str:

@@ -31,7 +31,11 @@ async def images(client: ProjectClient, project: Project, state: State) -> list[
         used = {each["imageID"] for each in statuses if each["name"] == label and each.get("imageID")}
         if is_pushed := running[label] in pushed:
             used |= await _image_ids(client, running[label])
-        local = local_docker.image_names(name)
+        try:
+            local = local_docker.image_names(name)
+        except local_docker.DockerError as error:
+            lines.append(f"Docker does not say whether its {name} is the one that {service} ran: {error}")
+            continue
         if (local or is_pushed) and _digests(local).isdisjoint(_digests(used)):
             export = f"`kybern namespace export {client.namespace} FOLDER` saves that"
             advice = export if is_pushed else f"pull {min(used, default=running[label])} first"

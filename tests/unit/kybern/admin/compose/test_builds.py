@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from kybern.admin.compose.building import build_images
 from kybern.admin.compose.converting import ConvertedProject
 from kybern.admin.compose.errors import ComposeError
+from kybern.admin.compose.images.platforms import Processors, builds_for
 from kybern.admin.compose.service.pod_builder import ConvertOptions
+from kybern.api.types import Node
+from kybern.api.wellknown import LABEL_ARCH, LABEL_HOSTNAME
 from kybern.errors import UserError
 from tests.unit.kybern.admin.compose.converted import converted
 
@@ -127,3 +131,35 @@ def test_an_engine_that_does_not_know_the_builders_id_is_asked_once(
     (tmp_path / "docker").chmod(0o755)
     assert build_images(builds, print) == {"localhost/shop/web:latest": tagged}
     assert len((tmp_path / "docker.asked").read_text().splitlines()) == 1
+
+
+@pytest.mark.parametrize(
+    ("service", "nodes", "machine", "configured", "option"),
+    [
+        ("build: .", ["amd64"], "aarch64", "", "--platform=linux/amd64"),
+        ("build: .", ["amd64"], "x86_64", "", ""),
+        ("build: .", ["amd64"], "aarch64", "linux/amd64", ""),
+        ("build: .", ["arm64"], "aarch64", "linux/amd64", "--platform=linux/arm64"),
+        ("build: .", ["amd64", "amd64", "arm64"], "aarch64", "", ""),
+        ("build: .", [], "aarch64", "", ""),
+        ("build: ., platform: linux/arm64", ["amd64"], "x86_64", "", "--platform=linux/arm64"),
+        ("build: {platforms: [linux/arm64, linux/amd64/v2]}", ["amd64"], "aarch64", "", "--platform=linux/amd64/v2"),
+        (
+            "build: ., deploy: {placement: {constraints: [node.hostname == n1]}}",
+            ["arm64", "amd64"], "aarch64", "", "--platform=linux/amd64",
+        ),
+        # Its volume is on n1.
+        ("build: ., volumes: [/data]", ["arm64", "amd64"], "aarch64", "", "--platform=linux/amd64"),
+    ],
+)  # fmt: skip
+def test_a_build_is_for_the_nodes_that_may_run_it(tmp_path, monkeypatch, service, nodes, machine, configured, option):
+    calls, docker = tmp_path / "calls", tmp_path / "docker"
+    docker.write_text(f"""#!/bin/sh\necho "$@" >>{calls}; [ $1 != info ] || echo '{{"Architecture": "{machine}"}}'\n""")
+    docker.chmod(0o755)
+    for name, value in (("PATH", tmp_path), ("XDG_CACHE_HOME", tmp_path), ("DOCKER_DEFAULT_PLATFORM", configured)):
+        monkeypatch.setenv(name, str(value))
+    labels = ({LABEL_ARCH: each, LABEL_HOSTNAME: f"n{number}"} for number, each in enumerate(nodes))
+    listed = [msgspec.convert({"metadata": {"name": each[LABEL_HOSTNAME], "labels": each}}, Node) for each in labels]
+    project = converted(tmp_path, f"services: {{web: {{{service}}}}}", BUILD)
+    build_images(builds_for(project, Processors(listed, homes={"web": ["n1"]})), print)
+    assert [word for word in calls.read_text().split() if word.startswith("--platform")] == [option] * bool(option)

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.applying import handover
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.cluster.objects import CLAIM, ProjectClient, containers_of, name_of
 from kybern.admin.compose.cluster.state import State
@@ -26,6 +27,7 @@ from kybern.admin.compose.storage import claims, local_docker, local_files
 from kybern.admin.compose.storage.grouping import claims_of
 from kybern.admin.compose.storage.local_docker import DockerError
 from kybern.admin.compose.storage.local_files import Tree
+from kybern.admin.compose.storage.mac_owners import HandedOverArchive, Handover, is_from_a_mac
 from kybern.admin.compose.storage.model import DockerVolume, Origin
 from kybern.admin.reporting import only_notices
 from kybern.admin.volumes import archives
@@ -185,10 +187,11 @@ def _on_the_engines_machine(converted: ConvertedProject, new: Collection[str], c
 
 
 def _foreign_owner(converted: ConvertedProject, copy: Copy) -> Iterator[Note]:
-    """Docker Desktop shows containers other owners than the files have here, and so may another engine."""
+    """An engine may show containers other owners than the files have here. A Mac's files are handed over instead."""
     if not isinstance(copy.origin, Path) or copy.by_engine or not copy.is_data:
         return
-    status = copy.origin.stat()
+    if is_from_a_mac(status := copy.origin.stat()):
+        return
     for document in (workload.document for workload in converted.workloads):
         for container in containers_of(document):
             context, places = container.get("securityContext", {}), locations_of(document)[container["name"]]
@@ -297,7 +300,9 @@ async def fill(
     requests = VolumeRequests(client.api, client.namespace, only_notices(warn), manager=manager)
     request = {"action": "import", "node": await node_for(client, converted, document)}
     warnings: list[str] = []
-    archive = archives.Rereadable(lambda: _archive(copy, warnings.append))
+    path = _with_own_owners(copy)
+    change = await handover.for_claim(client, converted, copy.claim, path, warn) if path else None
+    archive = archives.Rereadable(lambda: _handed_over(_archive(copy, warnings.append), change))
     try:
         results = await requests.run_together(
             {copy.claim: request}, {copy.claim: document}, archive, progress, size=copy.size or None
@@ -307,6 +312,18 @@ async def fill(
     if (result := results[copy.claim]).phase == "Failed":
         raise UserError(f"copying {copy.source} into the volume {copy.claim} has failed: {result.message}", _CONTINUE)
     return [*warnings, *result.warnings]
+
+
+def _with_own_owners(copy: Copy) -> Path | None:
+    """The source, if its copy would have owners of this computer. Docker tells those that its containers have seen."""
+    if isinstance(copy.origin, Tree):
+        return copy.origin.path if copy.origin.attributes else None
+    return copy.origin if isinstance(copy.origin, Path) and not copy.by_engine else None
+
+
+def _handed_over(pieces: Generator[bytes, None, None], change: Handover | None) -> Generator[bytes, None, None]:
+    with contextlib.closing(pieces):
+        yield from archives.in_pieces(map(HandedOverArchive(change).feed, pieces)) if change else pieces
 
 
 def _archive(copy: Copy, warn: Callable[[str], None]) -> Generator[bytes, None, None]:

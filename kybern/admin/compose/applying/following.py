@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import dataclasses
 import os
 import socket
 from collections.abc import Callable, Iterable, Mapping
@@ -19,6 +20,7 @@ from pathlib import Path
 import msgspec
 
 from kybern.admin.compose import naming
+from kybern.admin.compose.applying import handover
 from kybern.admin.compose.building import has_docker
 from kybern.admin.compose.cluster.objects import CLAIM, ObjectName, ProjectClient, name_of
 from kybern.admin.compose.cluster.state import State
@@ -29,6 +31,7 @@ from kybern.admin.compose.ownership import RECORD, ROLE
 from kybern.admin.compose.service.config_objects import content_object
 from kybern.admin.compose.storage import local_docker, local_files
 from kybern.admin.compose.storage.local_docker import DockerError
+from kybern.admin.compose.storage.mac_owners import Handover
 from kybern.admin.compose.storage.model import DataFolder
 from kybern.api.errors import StatusError
 from kybern.api.helpers.backups.volume_files import FILES_PATH
@@ -69,6 +72,8 @@ class Update:
     sent: Sent | None
     # By path, each file to send, and the digest of the file that it replaces.
     changes: Mapping[str, tuple[Version, str]] = field(default_factory=dict)
+    # The project whose services are to use the files.
+    converted: ConvertedProject | None = field(default=None, compare=False, repr=False)
 
 
 class NotFollowingError(Exception):
@@ -119,7 +124,7 @@ async def plan_updates(
         if left:
             notes.append(f"the volume {claim} keeps {several(left)}, which {folder.shown} no longer has")
         if update.changes or update.sent != sent:
-            updates.append(update)
+            updates.append(dataclasses.replace(update, converted=converted))
     return updates, [Note("", "volumes", text, Weight.DATA) for text in notes]
 
 
@@ -225,11 +230,14 @@ async def carry_out(client: ProjectClient, update: Update, report: Callable[[str
     if update.sent is None:
         await client.delete(name)
         return
-    files = dict(update.sent.files)
+    files, change = dict(update.sent.files), None
+    # A file that replaces another gets the owner and the mode of that one.
+    if update.converted is not None and not all(replaces for _, replaces in update.changes.values()):
+        change = await handover.for_claim(client, update.converted, update.claim, update.folder, report)
     try:
         for path, (version, replaces) in update.changes.items():
             try:
-                await _send(client, update, path, {"digest": version.digest, "replaces": replaces})
+                await _send(client, update, path, {"digest": version.digest, "replaces": replaces}, change)
             except (OSError, StatusError) as error:
                 problem = f"{update.folder / path} cannot be copied into the volume {update.claim}: {error}"
                 hint = "the next apply continues with the files that are still missing, unless you add --no-data"
@@ -242,11 +250,14 @@ async def carry_out(client: ProjectClient, update: Update, report: Callable[[str
         await client.apply(document, force=True)
 
 
-async def _send(client: ProjectClient, update: Update, path: str, digests: Mapping[str, str]) -> None:
+async def _send(
+    client: ProjectClient, update: Update, path: str, digests: Mapping[str, str], change: Handover | None
+) -> None:
     with (update.folder / path).open("rb") as file:
         status = os.fstat(file.fileno())
         query = {"namespace": client.namespace, "claim": update.claim, "path": path, **digests}
-        query |= {"uid": str(status.st_uid), "gid": str(status.st_gid), "mode": str(status.st_mode & 0o777)}
+        uid, mode = change.of(status.st_uid, status.st_mode) if change else (status.st_uid, status.st_mode)
+        query |= {"uid": str(uid), "gid": str(status.st_gid), "mode": str(mode & 0o777)}
         for offset in range(0, max(status.st_size, 1), PIECE_BYTES):
             piece = {"offset": str(offset), "last": str(offset + PIECE_BYTES >= status.st_size).lower()}
             await client.api.ask("PUT", FILES_PATH, query | piece, file.read(PIECE_BYTES), "application/octet-stream")

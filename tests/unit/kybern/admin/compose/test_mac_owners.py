@@ -1,0 +1,90 @@
+"""A Mac's files go to the users that its containers run as. Those of a Linux computer keep their owners."""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+import tarfile
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kybern.admin.compose.applying import copying, following, handover
+from kybern.admin.compose.images import inspection
+from kybern.admin.compose.storage.mac_owners import HandedOverArchive, Handover, is_from_a_mac
+from kybern.admin.volumes import archives
+from tests.unit.kybern.admin.compose.converted import converted
+
+
+@pytest.mark.parametrize(
+    ("system", "uid", "gid", "expected"),
+    [("darwin", 1234567890, 0, True), ("linux", 501, 20, True), ("linux", 1000, 20, False), ("linux", 999, 999, False)],
+)
+def test_which_files_are_a_macs(monkeypatch, system, uid, gid, expected):
+    monkeypatch.setattr(sys, "platform", system)
+    assert is_from_a_mac(os.stat_result((0, 0, 0, 0, uid, gid, 0, 0, 0, 0))) is expected
+
+
+def test_an_archive_keeps_its_contents_and_holes_and_opens_no_private_file(tmp_path: Path) -> None:
+    with (tmp_path / "sparse").open("wb") as file:
+        for offset in (1 << 16, 1 << 18, 1 << 20):
+            os.pwrite(file.fileno(), b"%d" % offset, offset)
+    (tmp_path / "key").write_text("secret")
+    for name, mode in ((".", 0o755), ("sparse", 0o644), ("key", 0o600)):
+        (tmp_path / name).chmod(mode)
+    whole = b"".join(archives.packed(tmp_path, print))
+    stream = HandedOverArchive(Handover(os.getuid(), 3_000_000, is_shared=True))
+    changed = b"".join(stream.feed(whole[at : at + 700]) for at in range(0, len(whole), 700))
+    with tarfile.open(fileobj=io.BytesIO(changed)) as archive:
+        found = {member.name: (member.uid, member.mode) for member in archive}
+        assert found == {".": (3_000_000, 0o777), "./sparse": (3_000_000, 0o666), "./key": (3_000_000, 0o600)}
+        assert (archive.extractfile("./sparse") or io.BytesIO()).read() == (tmp_path / "sparse").read_bytes()
+    assert Handover(501, 1000, is_shared=True).of(999, 0o644) == (999, 0o644)
+
+
+class Cluster:
+    """Takes imports and single files, and notes their owners."""
+
+    project = namespace = "shop"
+
+    def __init__(self) -> None:
+        self.api = self
+        self.owners: dict[str, int] = {}
+
+    async def ask(self, _method: str, _path: str, query: dict[str, str], *_body: object) -> None:
+        self.owners[query["path"]] = int(query["uid"])
+
+    async def apply(self, *_arguments: object, **_options: object) -> None:
+        pass
+
+    async def run_together(self, requests: Any, _claims: Any, pieces: Any, *_rest: Any, **_options: Any) -> Any:
+        with tarfile.open(fileobj=io.BytesIO(b"".join(pieces))) as archive:
+            self.owners |= {member.name: member.uid for member in archive}
+        return dict.fromkeys(requests, type("Result", (), {"phase": "Completed", "warnings": ()}))
+
+
+@pytest.mark.parametrize(
+    ("is_mac", "user", "owner"), [(True, 4321, 4321), (True, 0, None), (True, None, None), (False, 4321, None)]
+)
+async def test_an_empty_folder_and_its_later_files_go_to_the_services_user(tmp_path, monkeypatch, is_mac, user, owner):
+    async def user_of(*_arguments: object) -> int | None:
+        return user
+
+    cluster: Any = Cluster()
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(archives, "find_tar", lambda: ("/bin/tar", False))
+    monkeypatch.setattr(handover, "is_from_a_mac", lambda _: is_mac)
+    monkeypatch.setattr(inspection, "user_of", user_of)
+    monkeypatch.setattr(copying, "VolumeRequests", lambda *_, **__: cluster)
+    (folder := tmp_path / "data").mkdir()
+    project, said = converted(tmp_path, "services: {app: {image: a, volumes: ['./data:/data']}}"), list[str]()
+    await copying.fill(cluster, project, copying.Copy("folder-data", folder, 0), print, said.append)
+    assert ["no node tells" in line for line in said] == [True] * (user is None)
+    (folder / "new").write_text("1")
+    changes = {"new": (following.Version("digest"), "")}
+    await following.carry_out(
+        cluster, following.Update("folder-data", folder, following.Sent("", {}), changes, project), print
+    )
+    assert cluster.owners == dict.fromkeys((".", "new"), owner or os.getuid())

@@ -120,19 +120,19 @@ def for_other_platform(pod: Pod, image: str, platform: str, push: str) -> Next |
     if not image.startswith(f"localhost/{pod.namespace}/"):
         return Next(f"Name an image for {platform} in `image`, or else build and push one", f"{push} && {apply}")
     if image.endswith(":moved"):
-        text = "The service has kept the image of your computer's Docker. Take its registry's, which may be newer"
-        return Next(text, f"{_compose_command(project, pod.namespace, 'pull')} && {apply}")
+        text = (
+            "The service has kept the image of your computer's Docker. Take the registries' images, which may be newer"
+        )
+        return Next(text, f"{apply} --pull always")
     text = f"Build it again; if the nodes differ, first give the service `platform: {platform}`"
     return Next(text, f"{apply} --build")
 
 
 def apply_command(project: str, namespace: str) -> str:
     """The command that applies a project."""
-    return _compose_command(project, namespace, "up", "-d")
-
-
-def _compose_command(project: str, namespace: str, *words: str) -> str:
-    return command_line("kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", *words)
+    return command_line(
+        "kybern", "compose", "-p", argument(project), "-n", argument(namespace), "-f", "FILE", "up", "-d"
+    )
 
 
 def rollback_command(project: str, namespace: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import get_args
 
@@ -21,7 +20,6 @@ _NANOSECONDS = 10**9
 # Docker's defaults.
 _HEALTH_SECONDS = 30
 _HEALTH_RETRIES = 3
-_PLATFORM = re.compile(r"[a-z0-9]{1,20}/[a-z0-9_]{1,20}")
 _SHELL = ("/bin/sh", "-c")
 _PROTOCOLS: Mapping[str, Protocol] = {name.lower(): name for name in get_args(Protocol)}
 
@@ -65,8 +63,10 @@ def parse(document: bytes) -> ImageConfig:
         parsed = msgspec.json.decode(document, type=_Document)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ConfigError(f"the image's configuration is not valid: {error}") from error
-    platform = f"{parsed.os or 'linux'}/{parsed.architecture or ''}"
-    return replace(parsed.config or ImageConfig(), platform=platform if _PLATFORM.fullmatch(platform) else "")
+    parts = parsed.os or "linux", parsed.architecture or ""
+    platform = "/".join(parts)
+    is_plain = len(platform) <= image_facts.MAX_PLATFORM_LENGTH and all(p.replace("_", "").isalnum() for p in parts)
+    return replace(parsed.config or ImageConfig(), platform=platform if is_plain else "")
 
 
 def facts_of(config: ImageConfig) -> ImageFacts:

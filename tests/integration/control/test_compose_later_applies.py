@@ -60,7 +60,7 @@ async def test_an_image_that_is_pushed_again_is_rolled_out(shop: Shop, monkeypat
     digest = ""
 
     async def pushed_images(_: object) -> list[SimpleNamespace] | None:
-        return [SimpleNamespace(name="a:latest", digest=digest)] if digest else None
+        return [SimpleNamespace(platforms=["linux/amd64"], name="a:latest", digest=digest)] if digest else None
 
     monkeypatch.setattr(pinning, "pushed_images", pushed_images)
     # The third apply is that of a user who may not list images.

@@ -260,6 +260,18 @@ async def test_the_number_of_images_is_limited_but_a_tag_can_be_pushed_again(wor
     await world.push(saved("app:1", TWO))
 
 
+async def test_a_push_says_whether_some_or_all_nodes_have_another_processor(world):
+    nodes = ["n1", "n2", "n3"]
+    for node in nodes:
+        await world.client.patch(NODES, node, {"metadata": {"labels": {"kubernetes.io/arch": "s390x"}}})
+
+        async def is_right(start="no node can run it" if node == nodes[-1] else "the image is for"):
+            warnings = (await world.push(saved("app:1", ONE))).warnings
+            return [text.startswith(start) and "--platform linux/s390x" in text for text in warnings] == [True]
+
+        await eventually_async(is_right, f"the push knows of {node}")
+
+
 async def test_zstd_layers_get_a_warning_where_a_runtime_cannot_unpack_them(world):
     packed = saved("app:1", b"\x28\xb5\x2f\xfd" + ONE)
     for runtime, warned in (("docker://23.0.1", False), ("containerd://1.6.20", False), ("docker://20.10.24+d", True)):

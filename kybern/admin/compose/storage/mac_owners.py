@@ -19,7 +19,9 @@ from kybern.admin.compose.storage.pax_archive import PaxArchive, Records
 # macOS numbers its people from 501, in the group `staff`. Linux numbers them from 1000.
 _PEOPLE = range(501, 1000)
 _STAFF = 20
-_MODE, _CHECKSUM = slice(100, 108), slice(148, 156)
+# Fields of a tar header.
+_MODE = slice(100, 108)
+_CHECKSUM = slice(148, 156)
 
 
 def is_from_a_mac(status: os.stat_result) -> bool:

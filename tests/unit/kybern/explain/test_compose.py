@@ -97,16 +97,17 @@ async def test_a_known_cause_is_not_buried_under_hints():
         ("", "app:1", "docker build --platform linux/amd64 -t app:1 FOLDER && kybern image push app:1"),
         ("shop", "app:1", "kybern image push app:1 && kybern compose -p shop -n default -f FILE up -d"),
         ("shop", "localhost/default/db:latest@sha256:1", "FILE up -d --build"),
-        ("shop", "localhost/default/db:moved@sha256:1", "FILE pull && kybern compose -p shop -n default -f FILE up -d"),
+        ("shop", "localhost/default/db:moved@sha256:1", "FILE up -d --pull always"),
     ],
 )
 async def test_exec_format_error_is_blamed_on_the_images_platform(project, image, command):
     cluster = with_pod(READY)
-    cluster.add(document("v1", "Node", "n", namespace="", labels={"kubernetes.io/arch": "amd64"}))
+    cluster.add(document("v1", "Node", "n", namespace="", labels={"kubernetes.io/arch": "amd64"}) | {"status": READY})
     status = {"phase": "Running", "containerStatuses": [{"name": "c", "state": {"terminated": {"exitCode": 255}}}]}
     spec = {"nodeName": "n", "containers": [{"name": "c", "image": image}]}
     cluster.add(document("v1", "Pod", "db", labels={LABEL_COMPOSE_PROJECT: project}) | {"spec": spec, "status": status})
     cluster.logs["db"] = ["exec /bin/sleep: exec format error"]
     finding = (await cluster.why("pod", "db")).finding
+    assert finding is not None
     assert finding.reason == reasons.IMAGE_PLATFORM_MISSING
     assert finding.next.command.endswith(command)

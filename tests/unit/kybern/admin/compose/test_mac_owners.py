@@ -69,7 +69,7 @@ class Cluster:
     ("is_mac", "user", "owner"), [(True, 4321, 4321), (True, 0, None), (True, None, None), (False, 4321, None)]
 )
 async def test_an_empty_folder_and_its_later_files_go_to_the_services_user(tmp_path, monkeypatch, is_mac, user, owner):
-    async def user_of(*_arguments: object) -> int | None:
+    async def user_of(*_arguments: object) -> object:
         return user
 
     cluster: Any = Cluster()

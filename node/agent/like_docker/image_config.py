@@ -8,7 +8,7 @@ from typing import get_args
 import msgspec
 
 from kybern.api.helpers.pods import image_facts
-from kybern.api.helpers.pods.image_facts import ImageFacts, ImageStart, Protocol
+from kybern.api.helpers.pods.image_facts import ImageFacts, ImagePlatform, ImageStart, ImageUser, Protocol
 from kybern.api.helpers.pods.like_docker import MAX_SECONDS, HealthOptions
 from kybern.api.types.pods import ExecAction, Probe
 from kybern.struct import Frozen, replace
@@ -41,10 +41,14 @@ class ImageConfig(Frozen, rename="pascal"):
     shell: tuple[str, ...] | None = None
     entrypoint: tuple[str, ...] | None = None
     cmd: tuple[str, ...] | None = None
+    # It comes from beside the other fields, and is empty if the image does not state it.
+    platform: str = ""
 
 
 class _Document(Frozen):
     config: ImageConfig | None = None
+    os: str | None = None
+    architecture: str | None = None
 
 
 def parse(document: bytes) -> ImageConfig:
@@ -56,9 +60,13 @@ def parse(document: bytes) -> ImageConfig:
     if len(document) > MAX_IMAGE_CONFIG_BYTES:
         raise ConfigError(f"the image's configuration must have at most {MAX_IMAGE_CONFIG_BYTES} bytes")
     try:
-        return msgspec.json.decode(document, type=_Document).config or ImageConfig()
+        parsed = msgspec.json.decode(document, type=_Document)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ConfigError(f"the image's configuration is not valid: {error}") from error
+    parts = parsed.os or "linux", parsed.architecture or ""
+    platform = "/".join(parts)
+    is_plain = len(platform) <= image_facts.MAX_PLATFORM_LENGTH and all(p.replace("_", "").isalnum() for p in parts)
+    return replace(parsed.config or ImageConfig(), platform=platform if is_plain else "")
 
 
 def facts_of(config: ImageConfig) -> ImageFacts:
@@ -79,9 +87,10 @@ def facts_of(config: ImageConfig) -> ImageFacts:
     return ImageFacts(tuple(volumes), tuple(ports), probe_of(config, HealthOptions()) is not None)
 
 
-def report_of(config: ImageConfig, digest: str = "") -> str:
+def report_of(config: ImageConfig, digest: str, platform: ImagePlatform, user: ImageUser) -> str:
     """The message for a container that asks for `inspectOnly`. Raises what `facts_of` does."""
     facts = msgspec.to_builtins(replace(facts_of(config), digest=digest))
+    facts |= msgspec.to_builtins(platform) | msgspec.to_builtins(user)
     start = ImageStart(config.entrypoint or (), config.cmd or ())
     whole = msgspec.json.encode(facts | msgspec.to_builtins(start))
     return (whole if len(whole) <= MAX_MESSAGE else msgspec.json.encode(facts)).decode()

@@ -29,7 +29,7 @@ def expired(
     The policy applies to each claim UID separately, so that the backups of a new, empty claim do not displace the
     backups of an earlier claim with the same name. Another cluster's backups never expire, unless their claim's UID is
     in `claims`. For each UID, `claims` has the ids that the claim keeps in any case. After a restore, those may be
-    backups of an earlier claim.
+    backups of a claim that no longer exists.
     """
     claims = claims or {}
     by_claim: dict[str, list[Backup]] = {}
@@ -37,8 +37,9 @@ def expired(
         if backup.claim_uid:
             by_claim.setdefault(backup.claim_uid, []).append(backup)
     ours = (group for uid, group in by_claim.items() if uid in claims or group[0].own)
-    held = {backup_id for ids in claims.values() for backup_id in ids}
-    return [backup for group in ours for backup in _not_retained(group, keep) if backup.id not in held]
+    held_by_any = {backup_id for ids in claims.values() for backup_id in ids}
+    too_old = (backup for group in ours for backup in _not_retained(group, keep))
+    return [backup for backup in too_old if backup.id not in claims.get(backup.claim_uid, held_by_any)]
 
 
 def retained(backups: Iterable[Backup], keep: Mapping[str, int]) -> set[str]:

@@ -78,8 +78,9 @@ def test_retention_goes_by_sequence_and_by_claim_and_spares_other_clusters():
     days = [backup(n, days=day) for n, day in enumerate((-70, -40, -39, -2, -1, -1, 0), 1)]
     assert expired(days, daily=2, monthly=2) == [1, 2, 4, 5]
     theirs = [backup(1, own=False), backup(2, own=False)]
-    assert (expired(theirs), expired(theirs, {"a": ""})) == ([], [1])
-    assert expired([backup(1), backup(2), backup(3)], {"a": backup(1).id, "b": backup(2).id}) == [2]
+    assert (expired(theirs), expired(theirs, {"a": []})) == ([], [1])
+    assert expired([backup(1), backup(2), backup(3)], {"a": [backup(1).id], "b": [backup(2).id]}) == [2]
+    assert expired([backup(1), backup(2), backup(3)], {"restored": [backup(1).id]}) == [2]
 
 
 @pytest.mark.parametrize(

@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from kybern.admin.compose import naming
-from kybern.admin.reachability import rules_of_namespace
-from kybern.api.errors import StatusError
-from kybern.client.objects import ObjectsClient
 
 Document = Mapping[str, Any]
 # This label marks objects that stand for nothing in the file: a copy of mounted files, or the apply's own records.
 ROLE = "compose.kybern.io/role"
 COPY = "copy"
 RECORD = "record"
-# What the cluster puts into every namespace, and kinds that hold nothing of their own.
-_AUTOMATIC = {("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")}
-_DERIVED_GROUPS = ("events.k8s.io", "metrics.k8s.io")
 
 
 def field_manager(project: str) -> str:
@@ -39,37 +33,3 @@ def is_applied(document: Document, project: str) -> bool:
     """Whether this command has applied an object. The label alone does not say so: a user's copy has it too."""
     managers = {entry.get("manager") for entry in document["metadata"].get("managedFields") or ()}
     return is_labelled(document, project) and field_manager(project) in managers
-
-
-async def foreign_content(client: ObjectsClient, project: str, namespace: str) -> str:
-    """Why deleting the namespace might delete what is not the project's; empty if it would not."""
-    try:
-        rules = rules_of_namespace((await client.get(f"/api/v1/namespaces/{namespace}", {}))["metadata"])
-        if keys := sorted(key for part in rules.values() for key in part):
-            return f"an administrator has given it {keys[0]}"
-        async for base, plural in _namespaced_resources(client):
-            for item in (await client.get(f"{base}/namespaces/{namespace}/{plural}", {})).get("items") or ():
-                if _is_foreign(plural, item, project):
-                    return f"it holds {plural}/{item['metadata']['name']}"
-    except StatusError as error:
-        return f"not all of its content can be listed ({error.message})"
-    return ""
-
-
-def _is_foreign(plural: str, document: Document, project: str) -> bool:
-    metadata = document["metadata"]
-    if (plural, metadata["name"]) in _AUTOMATIC or is_applied(document, project):
-        return False
-    # Pods, ReplicaSets and endpoints inherit the label.
-    derived = plural == "endpoints" or metadata.get("ownerReferences") or metadata.get("deletionTimestamp")
-    return not (derived and is_labelled(document, project))
-
-
-async def _namespaced_resources(client: ObjectsClient) -> AsyncIterator[tuple[str, str]]:
-    """The path and plural of every kind that a namespace can hold, custom ones included."""
-    groups = (group for group in (await client.get("/apis", {}))["groups"] if group["name"] not in _DERIVED_GROUPS)
-    # Not every kind of a group is in its preferred version.
-    for base in ("/api/v1", *(f"/apis/{version['groupVersion']}" for group in groups for version in group["versions"])):
-        for resource in (await client.get(base, {}))["resources"]:
-            if resource["namespaced"] and {"list", "delete"} <= set(resource["verbs"]) and resource["name"] != "events":
-                yield base, resource["name"]

@@ -12,10 +12,11 @@ from kybern.admin.compose.applying.changes import Action, Step
 from kybern.admin.compose.applying.difference import Difference
 from kybern.admin.compose.applying.protections import Protection
 from kybern.admin.compose.cluster import saved_records
+from kybern.admin.compose.cluster.foreign_content import foreign_content
 from kybern.admin.compose.cluster.objects import RESOURCES, ObjectName, format_name, name_of
 from kybern.admin.compose.mounted import Record
 from kybern.admin.compose.operations.base import Context, Effect, Operation
-from kybern.admin.compose.ownership import Document, foreign_content
+from kybern.admin.compose.ownership import Document
 from kybern.admin.reporting import Detail, warning
 from kybern.api.errors import Reason, StatusError
 from kybern.client.interface import Propagation

@@ -113,13 +113,22 @@ def find_gains(
         if not (predecessors := old.predecessors_of(new.workloads[name], renamed or {})):
             continue
         known = [way for predecessor in predecessors for way in earlier[predecessor]]
-        site_ports = {way.target for way in (*known, *ways) if way.door is Door.SITE}
+        site_ports = _site_ports(known, ways)
         for way in ways:
             # An address that passes from one workload to another, as from a proxy to its backend, is not new.
             rivals = _leading_to_the_same(way, known, site_ports, pages) or [by_address[way.address, way.page]]
             if (lost := _lost_guards(way, rivals)) is not None:
                 gains.setdefault((name, way.through, way.address), Gain(way, lost))
     return list(gains.values())
+
+
+def _site_ports(known: Sequence[Way], ways: Sequence[Way]) -> set[str]:
+    """Return the container's ports that serve the pages of its sites, before or after the change."""
+    ports = {way.target for way in (*known, *ways) if way.door is Door.SITE}
+    if ports and not any(way.door is Door.SITE for way in ways):
+        # Another release may listen on another port, so a new port that replaces the last site has that site's pages.
+        ports |= {way.target for way in ways if way.door is Door.PORT} - {way.target for way in known}
+    return ports
 
 
 def _leading_to_the_same(

@@ -1,0 +1,55 @@
+"""A release counts as failed only on the evidence that a pod of it has done nothing but fail."""
+
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from kybern.admin.compose import naming
+from kybern.admin.compose.cluster.releases import has_never_worked
+from kybern.api.types import Pod
+
+APPLIED = datetime(2027, 1, 1, tzinfo=UTC)
+DAY = 86_400
+
+
+def at(seconds):
+    return APPLIED + timedelta(seconds=seconds)
+
+
+def entry(web_image):
+    images = {"web": web_image, "db": "db"}
+    return SimpleNamespace(workloads=[{"metadata": {"name": n}, "spec": {"template": i}} for n, i in images.items()])
+
+
+def pod(service="web", created=0, crashed=None, restarts=0, running_since=None, unready_since=None):
+    status = {"name": service, "image": "a", "imageID": "", "ready": False, "restartCount": restarts}
+    if crashed is not None:
+        status["lastState"] = {"terminated": {"exitCode": 1, "startedAt": at(crashed - 1), "finishedAt": at(crashed)}}
+    if running_since is not None:
+        status["state"] = {"running": {"startedAt": at(running_since)}}
+    unready = {"type": "Ready", "status": "False", "lastTransitionTime": at(unready_since or 0)}
+    metadata = {"name": service, "labels": {naming.SERVICE: service}, "creationTimestamp": at(created)}
+    conditions = [] if unready_since is None else [unready]
+    return msgspec.convert(
+        {"metadata": metadata, "status": {"containerStatuses": [status], "conditions": conditions}}, Pod
+    )
+
+
+@pytest.mark.parametrize(
+    ("its_pod", "now", "has_failed"),
+    [
+        pytest.param(pod(crashed=20, restarts=2), 30, True, id="crashes from the start"),
+        pytest.param(pod(crashed=DAY, restarts=280), DAY + 10, True, id="has crashed all day"),
+        pytest.param(pod(running_since=1, unready_since=0), 120, True, id="never gets ready"),
+        pytest.param(pod(running_since=1, unready_since=0), 30, False, id="is still starting"),
+        pytest.param(pod(crashed=20, restarts=2, running_since=40), 100, False, id="waited for its database"),
+        pytest.param(pod(crashed=DAY, restarts=3, unready_since=DAY - 30), DAY + 10, False, id="worked for a day"),
+        pytest.param(pod(created=DAY, crashed=DAY + 5), DAY + 10, False, id="replaces a pod that may have worked"),
+        pytest.param(pod("db", crashed=20, restarts=2), 30, False, id="is no part of the release"),
+    ],
+)
+def test_the_verdict(its_pod, now, has_failed):
+    history = SimpleNamespace(previous=entry("web:1"), current=entry("web:2"))
+    assert has_never_worked(history, [its_pod], APPLIED, at(now)) == has_failed

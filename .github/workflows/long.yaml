@@ -33,6 +33,7 @@ jobs:
           - tenants
           - workloads
           - volumes
+          - promises
           - planted
           - deploys
           - requests

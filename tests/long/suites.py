@@ -108,6 +108,13 @@ SUITES = (
         root=False,
     ),
     Suite(
+        "promises",
+        "scope, access, rows and requests through histories of Compose commands, restores and kills, on virtual time",
+        full="PYTHONHASHSEED=1 python -m tests.property.master.promises 0 9999",
+        smallest="PYTHONHASHSEED=1 python -m tests.property.master.promises 0 2",
+        root=False,
+    ),
+    Suite(
         "planted",
         "whether the simulation of volumes finds faults that are planted in the product",
         full="PYTHONHASHSEED=1 python -m tests.property.master.volumes.plants",

@@ -15,7 +15,7 @@ from kybern.admin.compose.cluster.revisions import Revision
 from kybern.admin.compose.cluster.slots import CURRENT, PREVIOUS
 from kybern.admin.compose.cluster.state import State
 from kybern.admin.compose.notes import Weight
-from kybern.admin.compose.operations.base import Plan
+from kybern.admin.compose.operations.base import Plan, Tell
 from kybern.admin.compose.operations.data import Restore
 from kybern.admin.compose.operations.pods import EndOneOffs, RequireStopped, Stop
 from kybern.admin.compose.operations.records import NoteBackups, Return, SetPhase, Succeed
@@ -24,6 +24,7 @@ from kybern.admin.compose.plans.objects import change_objects, last_wait, remove
 from kybern.admin.compose.plans.sequence import Operations
 from kybern.admin.compose.plans.untouched import Proof
 from kybern.admin.compose.plans.up import copy_data, image_changes, record_of
+from kybern.admin.reporting import warning
 from kybern.admin.writers import is_stopped
 from kybern.api.helpers.backups.volume_backups import Backup
 from kybern.api.helpers.deploys import Journal
@@ -94,6 +95,7 @@ def plan_rollback(
         demands.stopped = {name_of(each.workload) for each in operations.all if isinstance(each, Stop)}
     elif backups:
         demands.stopped = _restore(operations, state, target, backups)
+        _tell_of_left_stopped(operations, goal, demands.stopped)
     elif options.restore:
         operations.tell(f"The data in {names} has been restored already, and stays as it is.")
     else:
@@ -141,6 +143,14 @@ def _restore(operations: Operations, state: State, target: Target, backups: Mapp
         SetPhase("so that it is not restored twice", target.slot, "restored"),
     )
     return {name_of(each.workload) for each in stops if isinstance(each, Stop)}
+
+
+def _tell_of_left_stopped(operations: Operations, goal: Goal, stopped: set[ObjectName]) -> None:
+    """A service that the earlier apply lacks, such as one of a profile, might migrate the restored data again."""
+    returning = {name_of(each.document) for each in goal.converted.workloads}
+    for _, name in sorted(stopped - returning - set(goal.removals.outdated)):
+        text = f"{name} stays stopped, because the earlier apply lacks it. `kybern compose start {name}` starts it"
+        operations.add(Tell("", warning(text)))
 
 
 def _is_update(goal: Goal, target: Target, current: Entry) -> bool:

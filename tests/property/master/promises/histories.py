@@ -158,10 +158,10 @@ class Team(Tenants):
     def _is_damaged(self):
         return DAMAGE in self._database()
 
-    def _works(self):
+    def _works(self, but=()):
         view = self._view()
         return bool(view.workloads) and all(
-            len(view.ready_pods(role)) == len(view.pods(role)) == 1 for role in view.workloads
+            len(view.ready_pods(role)) == len(view.pods(role)) == 1 for role in view.workloads if role not in but
         )
 
     async def step(self, operation):
@@ -292,7 +292,7 @@ class Team(Tenants):
             self.done["a rollback to known rows"] += 1
             if not outcome.has_succeeded:
                 self._violate("rows", "a release", "there is no backup to return to")
-            elif self._is_damaged() or not self._works():
+            elif self._is_damaged() or not self._works(but={"stats"} if outcome.says("stats stays stopped") else ()):
                 self._violate("rows", "a rollback with data", "a release that never worked is back")
             elif self._safe_rows - self._database():
                 self._violate("rows", "a rollback with data", "rows from before the last release are gone")

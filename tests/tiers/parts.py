@@ -112,7 +112,10 @@ _ON_ETCD = Part(
 # A new machine gets containerd, and the other parts of the core run on Docker.
 _ON_CONTAINERD = Part(
     "on-containerd",
-    ("pytest", "tests/lab/runtime/test_image_mounts.py", "tests/lab/cluster/test_compose_verbs.py"),
+    (
+        *("pytest", "-m", "not long", "tests/lab/runtime/test_image_mounts.py"),
+        *("tests/lab/cluster/test_compose_verbs.py", "tests/lab/cluster/test_input.py"),
+    ),
     {"KYBERN_TEST_CLUSTER_RUNTIME": "containerd"},
     needs=("lab",),
 )

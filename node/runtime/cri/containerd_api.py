@@ -1,18 +1,21 @@
-"""What the CRI has no field for, done through containerd's own services: image configurations and process limits."""
+"""What the CRI cannot do, done through containerd's own services: image configurations, process limits, commands."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from kybern.pb.cri import containerd_containers_pb2 as containers_pb
+from kybern.pb.cri import containerd_tasks_pb2 as tasks_pb
 from kybern.pb.cri.containerd_content_pb2 import ReadContentRequest
-from kybern.pb.cri.containerd_tasks_pb2 import DeleteProcessRequest, GetRequest, Process
 from node.runtime.interface import MAX_IMAGE_CONFIG_BYTES, ProcessLimits
 from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient
 
 NAMESPACE = (("containerd-namespace", "k8s.io"),)
 _RLIM_INFINITY = 2**64 - 1
+_PROCESS_TYPE = "types.containerd.io/opencontainers/runtime-spec/1/Process"
 
 
 async def image_config(client: CriClient, image_id: str) -> bytes:
@@ -40,11 +43,54 @@ async def set_limits(client: CriClient, container_id: str, limits: ProcessLimits
         await client.containers.Update(update, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
 
 
-async def main_process(client: CriClient, container_id: str) -> Process:
+async def main_process(client: CriClient, container_id: str) -> tasks_pb.Process:
     """The main process of a container that runs. Raises ContainerRuntimeError."""
-    request = GetRequest(container_id=container_id)
+    request = tasks_pb.GetRequest(container_id=container_id)
     with client.translate_errors():
         return (await client.tasks.Get(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)).process
+
+
+async def create_process(
+    client: CriClient, container_id: str, exec_id: str, command: Sequence[str], fifos: tuple[Path, Path, Path]
+) -> None:
+    """Register a command without a terminal. `fifos` are for its standard input, output and error.
+
+    As in the CRI plugin, it gets all else from the main process: user, variables, capabilities and AppArmor profile.
+
+    Raises:
+        ContainerRuntimeError: when containerd refuses.
+    """
+    with client.translate_errors():
+        get = containers_pb.GetContainerRequest(id=container_id)
+        record = (await client.containers.Get(get, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)).container
+        process = {**json.loads(record.spec.value)["process"], "args": list(command), "terminal": False}
+        spec = tasks_pb.ProcessSpec(type_url=_PROCESS_TYPE, value=json.dumps(process).encode())
+        stdin, stdout, stderr = map(str, fifos)
+        request = tasks_pb.ExecProcessRequest(
+            container_id=container_id, exec_id=exec_id, spec=spec, stdin=stdin, stdout=stdout, stderr=stderr
+        )
+        await client.tasks.Exec(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
+
+
+async def start_process(client: CriClient, container_id: str, exec_id: str) -> None:
+    """Start a command. As in the CRI plugin, that may take any time. Raises ContainerRuntimeError."""
+    request = tasks_pb.ProcessRequest(container_id=container_id, exec_id=exec_id)
+    with client.translate_errors():
+        await client.tasks.Start(request, metadata=NAMESPACE)
+
+
+async def release_stdin(client: CriClient, container_id: str, exec_id: str) -> None:
+    """Have the shim close the writing end with which it keeps a command's input open. Raises ContainerRuntimeError."""
+    request = tasks_pb.CloseIORequest(container_id=container_id, exec_id=exec_id, stdin=True)
+    with client.translate_errors():
+        await client.tasks.CloseIO(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
+
+
+async def wait_for_exit(client: CriClient, container_id: str, exec_id: str) -> int:
+    """The exit code of a command. Raises ContainerRuntimeError."""
+    request = tasks_pb.ProcessRequest(container_id=container_id, exec_id=exec_id)
+    with client.translate_errors():
+        return (await client.tasks.Wait(request, metadata=NAMESPACE)).exit_status
 
 
 async def delete_process(client: CriClient, container_id: str, exec_id: str) -> None:
@@ -53,7 +99,7 @@ async def delete_process(client: CriClient, container_id: str, exec_id: str) -> 
     Raises:
         ContainerRuntimeError: when containerd does not know the command, or refuses.
     """
-    request = DeleteProcessRequest(container_id=container_id, exec_id=exec_id)
+    request = tasks_pb.DeleteProcessRequest(container_id=container_id, exec_id=exec_id)
     with client.translate_errors():
         await client.tasks.DeleteProcess(request, metadata=NAMESPACE, timeout=REQUEST_TIMEOUT)
 

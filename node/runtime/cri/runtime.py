@@ -24,7 +24,17 @@ from kybern.pb.cri import runtime_pb2 as pb
 from kybern.tasks import spawn_supervised
 from node.runtime import cdi, confinement, crun, drop_ins, open_files, pod_cgroups
 from node.runtime.cri import config as cri_config
-from node.runtime.cri import containerd_api, convert, crio_store, image_mounts, log_rotation, setup, streams
+from node.runtime.cri import (
+    containerd_api,
+    containerd_attach,
+    convert,
+    crio_store,
+    image_mounts,
+    log_rotation,
+    setup,
+    streams,
+)
+from node.runtime.cri.containerd_exec import ContainerdExecs
 from node.runtime.cri.events import EventSource
 from node.runtime.cri.exec_pipes import ExecPipes
 from node.runtime.cri.log_rotator import LogRotator
@@ -106,6 +116,7 @@ class CriRuntime(Runtime, ImageExporter):
         self._pids: dict[str, int] = {}
         self._events = EventSource(self._client, self._states)
         self._exec_pipes = ExecPipes(self._client)
+        self._execs = ContainerdExecs(self._client)
         self._log_rotator = LogRotator(self._client, self.containers, self._clock)
         self._rotating: asyncio.Task[None] | None = None
 
@@ -482,34 +493,27 @@ class CriRuntime(Runtime, ImageExporter):
     @override
     async def exec(self, container_id: str, command: Sequence[str], *, tty: bool, stdin: bool) -> ProcessStream:
         closes = cri_config.CLOSES_EXEC_PIPES in (await self._running(container_id)).labels
+        pipes = partial(self._exec_pipes.closing, container_id) if closes else None
+        if await self._may_cut_input(tty, stdin) and (process := await self._execs.start(container_id, command, pipes)):
+            return process
         request = pb.ExecRequest(
             container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty
         )
-        response = await self._client.call(self._client.runtime.Exec, request, seconds=REQUEST_TIMEOUT)
-        pipes = partial(self._exec_pipes.closing, container_id) if closes else None
-        return await streams.connect(response.url, tty=tty, stdin=stdin, pipes=pipes)
+        return await streams.connect(self._client, request, pipes=pipes)
 
     @override
     async def attach(self, container_id: str, *, tty: bool, stdin: bool) -> ProcessStream:
-        inspected = await self._running(container_id)
+        is_once = cri_config.STDIN_ONCE in (await self._running(container_id)).labels and not tty
+        main = streams.MainProcess(partial(self._pid, container_id), partial(self._exit_code, container_id))
+        process = None
+        if await self._may_cut_input(tty, stdin):
+            process = await containerd_attach.attach(self._client, container_id, main, is_once=is_once)
         request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
-        response = await self._client.call(self._client.runtime.Attach, request, seconds=REQUEST_TIMEOUT)
-        is_once = cri_config.STDIN_ONCE in inspected.labels and not tty
-        process = await streams.connect(
-            response.url,
-            tty=tty,
-            stdin=stdin,
-            main_process=streams.MainProcess(partial(self._pid, container_id), partial(self._exit_code, container_id)),
-            half_closes=is_once,
-        )
-        # Only one client can have the leftovers: the one that the container was started for.
-        if is_once and stdin and self._name == "containerd":
-            try:
-                await process.leftovers.open(self._client, container_id)
-            except asyncio.CancelledError:
-                await process.close()
-                raise
-        return process
+        return process or await streams.connect(self._client, request, main_process=main, half_closes=is_once)
+
+    async def _may_cut_input(self, tty: bool, stdin: bool) -> bool:
+        """Whether the input must bypass the CRI; `node.runtime.cri.containerd_exec` says why."""
+        return stdin and not tty and (self._name or (await self.version()).name) == "containerd"
 
     @override
     async def logs(self, container_id: str, options: LogOptions) -> AsyncIterator[bytes]:
@@ -555,6 +559,7 @@ class CriRuntime(Runtime, ImageExporter):
         if self._rotating is not None:
             self._rotating.cancel()
             await asyncio.wait({self._rotating})
+        await self._execs.close()
         await self._client.close()
 
     # What the runtime is like.

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from typing_extensions import override
 
+from kybern.pb.cri import runtime_pb2 as pb
 from kybern.spdy.frames import SpdyError
 from kybern.spdy.session import Session, Stream
 from kybern.tasks import spawn
@@ -24,7 +25,7 @@ from node.runtime.cri.leftovers import Leftovers
 from node.runtime.docker.http import EngineHttp, EngineResponse
 from node.runtime.interface import ContainerRuntimeError, Output, ProcessStream
 from node.runtime.last_output import saving_the_end
-from node.runtime.rpc.client import unavailable_error
+from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, unavailable_error
 
 # The fourth version tells exit codes; all runtimes that speak version 1 of the CRI have it.
 _PROTOCOL = "v4.channel.k8s.io"
@@ -68,21 +69,24 @@ class _Connection:
 
 
 async def connect(
-    url: str,
+    client: CriClient,
+    request: pb.ExecRequest | pb.AttachRequest,
     *,
-    tty: bool,
-    stdin: bool,
     main_process: MainProcess | None = None,
     pipes: Pipes | None = None,
     half_closes: bool = True,
 ) -> CriProcess:
-    """The process behind a URL of Exec or Attach.
+    """Ask for an exec or an attach, and connect to the URL with which the runtime answers.
 
     `half_closes` as in `node.runtime.docker.streams.EngineProcess`: containerd does the same as Docker.
 
     Raises:
         ContainerRuntimeError: when the runtime does not serve the streams.
     """
+    if isinstance(request, pb.ExecRequest):
+        url = (await client.call(client.runtime.Exec, request, seconds=REQUEST_TIMEOUT)).url
+    else:
+        url = (await client.call(client.runtime.Attach, request, seconds=REQUEST_TIMEOUT)).url
     parts = urlsplit(url)
     if parts.scheme != "http":
         raise ContainerRuntimeError(
@@ -99,7 +103,7 @@ async def connect(
         response.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
     process = CriProcess(response, main_process, half_closes=half_closes)
     try:
-        await process.begin(tty=tty, stdin=stdin, pipes=pipes)
+        await process.begin(request, pipes)
     except ConnectionError as error:
         await process.close()
         raise unavailable_error(f"closed the connection: {error}") from error
@@ -123,11 +127,17 @@ class CriProcess(ProcessStream):
         # When the reader last took from a full queue; infinite until it begins to read.
         self._was_full_at = math.inf
 
-    async def begin(self, *, tty: bool, stdin: bool, pipes: Pipes | None = None) -> None:
+    async def begin(self, request: pb.ExecRequest | pb.AttachRequest, pipes: Pipes | None) -> None:
         """Open the streams."""
         self._running = spawn(self._run(pipes), name="cri-streams")
         # The runtime waits for exactly these, before it starts anything.
-        stream_types = {"error": True, "stdin": stdin, "stdout": True, "stderr": not tty, "resize": tty}
+        stream_types = {
+            "error": True,
+            "stdin": request.stdin,
+            "stdout": request.stdout,
+            "stderr": request.stderr,
+            "resize": request.tty,
+        }
         for kind in (name for name, enabled in stream_types.items() if enabled):
             self._streams[kind] = await self._session.open({"streamType": kind})
         self._outcome = asyncio.create_task(_read_all(self._streams["error"]), name="cri-outcome")

@@ -125,7 +125,7 @@ class EngineProcess(ProcessStream):
             await self._answer.writer.drain()
         except OSError as error:
             self._stdin_open = False
-            if not self._ended.is_set() and await self._result() is None:
+            if await self._result() is None:
                 raise unavailable_error("closed the connection", error) from error
 
     @override
@@ -163,5 +163,8 @@ class EngineProcess(ProcessStream):
     @override
     async def close(self) -> None:
         self._stdin_open = False
+        if self._ended.is_set() and self._answer.writer.transport.get_write_buffer_size():
+            # The engine never takes input that the process has left unread, and a close would wait for that for ever.
+            self._answer.writer.transport.abort()
         self._ended.set()
         self._answer.close()

@@ -88,10 +88,11 @@ async def test_an_image_cannot_set_limits_with_a_label(backend: Backend, pods: P
     backend.remove_image("labelled:1")
 
 
-async def test_an_exec_ends_with_its_command_and_leaves_the_child_running(pods: Pods, runtime: Runtime) -> None:
+@pytest.mark.parametrize("stdin", [False, True])
+async def test_an_exec_ends_with_its_command_and_leaves_the_child_running(pods: Pods, runtime: Runtime, stdin) -> None:
     container = await pods.start("exec sleep 600", closes_exec_pipes=True)
     command = ["sh", "-c", "tail -f /dev/null & echo started; exit 3"]
-    assert await read(await runtime.exec(container, command, tty=False, stdin=False)) == (b"started\n", b"", 3)
+    assert await read(await runtime.exec(container, command, tty=False, stdin=stdin)) == (b"started\n", b"", 3)
     result = await runtime.exec_sync(container, command, TIMEOUT)
     assert (result.exit_code, result.output) == (3, b"started\n")
     assert len((await runtime.exec_sync(container, ["pidof", "tail"], TIMEOUT)).output.split()) == 2

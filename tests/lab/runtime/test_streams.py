@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from node.runtime.interface import ContainerRuntimeError, LogOptions
+from node.runtime.interface import ContainerRuntimeError, LogOptions, Mount
 from tests.lab.runtime.pods import TICKING, TIMEOUT, Pods, read, read_log, read_until
+from tests.waiting import eventually_async
 
 pytestmark = pytest.mark.lab
 
@@ -184,3 +187,54 @@ async def test_the_end_of_the_input_detaches_from_an_open_stdin(pods: Pods) -> N
         await process.close_stdin()
         assert (await read(process))[2] == 0
         await process.close()
+
+
+# It is larger than all buffers on the way.
+DUMP = bytes(range(256)) * 20_000
+
+
+@pytest.mark.parametrize("redirection", ["", ">&-", "2>&-", ">&- 2>&-"])
+@pytest.mark.parametrize("verb", ["exec", "attach", "attach to an open stdin"])
+async def test_input_arrives_whole_after_outputs_are_closed(
+    pods: Pods, tmp_path: Path, verb: str, redirection: str
+) -> None:
+    script = f"exec {redirection}; touch /out/closed; exec cat >/out/dump"
+    fields: dict[str, Any] = {"stdin": True, "stdin_once": verb == "attach", "mounts": [Mount(tmp_path, "/out")]}
+    container = await pods.start("sleep 1000" if verb == "exec" else script, **fields)
+    if verb == "exec":
+        process = await pods.runtime.exec(container, ["sh", "-c", script], tty=False, stdin=True)
+    else:
+        await eventually_async((tmp_path / "closed").exists)
+        process = await pods.runtime.attach(container, tty=False, stdin=True)
+    _, outcome = await asyncio.gather(feed(process, DUMP), read(process))
+    assert outcome == (b"", b"", 0)
+    # A client that detaches does not wait for the process.
+    await eventually_async(lambda: (tmp_path / "dump").stat().st_size == len(DUMP))
+    assert (tmp_path / "dump").read_bytes() == DUMP
+
+
+async def test_a_command_that_leaves_its_input_unread_keeps_its_output_and_exit_code(pods: Pods) -> None:
+    container = await pods.start("sleep 1000")
+    process = await pods.runtime.exec(container, ["sh", "-c", "head -c 5; exit 3"], tty=False, stdin=True)
+    _, outcome = await asyncio.gather(feed(process, DUMP), read(process))
+    assert outcome == (DUMP[:5], b"", 3)
+
+
+async def test_a_command_has_the_same_rights_with_and_without_input(pods: Pods) -> None:
+    container = await pods.start("sleep 1000")
+    script = "id; pwd; env | sort; ulimit -a; cd /proc/self; grep -e ^Cap -e ^NoNewPrivs -e ^Seccomp status; cat cgroup"
+    outcomes = []
+    for stdin in (False, True):
+        process = await pods.runtime.exec(container, ["sh", "-c", script], tty=False, stdin=stdin)
+        outcomes.append(await read(process))
+    assert outcomes[0] == outcomes[1]
+    assert b"CapEff" in outcomes[0][0]
+
+
+async def test_a_command_whose_client_leaves_gets_the_end_of_its_input_and_goes_on(pods: Pods, tmp_path: Path) -> None:
+    container = await pods.start("sleep 1000", mounts=[Mount(tmp_path, "/out")])
+    command = ["sh", "-c", "echo started; cat; seq 500000; touch /out/ended"]
+    process = await pods.runtime.exec(container, command, tty=False, stdin=True)
+    await read_until(process, b"started")
+    await process.close()
+    await eventually_async((tmp_path / "ended").exists)

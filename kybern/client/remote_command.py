@@ -49,33 +49,54 @@ async def _relay(api: Api, path: str, query: list[tuple[str, str]], streams: Str
     # The lengths of packed messages would tell an observer something about what is typed and shown.
     protocols = [_PROTOCOL] if wanted["tty"] else [packing.PROTOCOL, _PROTOCOL]
     async with api.socket(path, [*query, *((key, "true") for key, on in wanted.items() if on)], *protocols) as socket:
-        senders = [asyncio.create_task(_send_sizes(socket, streams)), asyncio.create_task(_send_input(socket, streams))]
+        receiving = asyncio.create_task(_receive(socket, streams))
+        sending = asyncio.create_task(_send_input(socket, streams))
+        tasks = [receiving, sending, asyncio.create_task(_send_sizes(socket, streams))]
         try:
-            async for message in socket:
-                if message.type is not aiohttp.WSMsgType.BINARY or len(message.data) < 2:
-                    continue
-                plain = packing.unpack_message(message.data)
-                channel, data = plain[0], plain[1:]
-                if channel == _OUTCOME:
-                    return exit_code(data)
-                if channel in (_STDOUT, _STDERR):
-                    (streams.stdout if channel == _STDOUT else streams.stderr)(data)
-        except packing.PackingError as error:
-            raise errors.unavailable(f"the container's output cannot be read: {error}") from error
+            await asyncio.wait((receiving, sending), return_when=asyncio.FIRST_COMPLETED)
+            if sending.done():
+                # If the input cannot be read, the process must not succeed with a part of it, or wait for the rest.
+                sending.result()
+            return await receiving
         finally:
-            for sender in senders:
-                sender.cancel()
-            await asyncio.gather(*senders, return_exceptions=True)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _receive(socket: aiohttp.ClientWebSocketResponse, streams: Streams) -> int:
+    try:
+        async for message in socket:
+            if message.type is not aiohttp.WSMsgType.BINARY or len(message.data) < 2:
+                continue
+            plain = packing.unpack_message(message.data)
+            channel, data = plain[0], plain[1:]
+            if channel == _OUTCOME:
+                return exit_code(data)
+            if channel in (_STDOUT, _STDERR):
+                (streams.stdout if channel == _STDOUT else streams.stderr)(data)
+    except packing.PackingError as error:
+        raise errors.unavailable(f"the container's output cannot be read: {error}") from error
     raise errors.unavailable("the connection to the container broke off, so the command's outcome is unknown")
 
 
 async def _send_input(socket: aiohttp.ClientWebSocketResponse, streams: Streams) -> None:
+    """Raises only what the input raises. If the connection ends, the other direction tells why."""
     if streams.stdin is None:
         return
+
+    async def send(message: bytes) -> bool:
+        try:
+            await socket.send_bytes(message)
+        except (OSError, aiohttp.ClientError):
+            return False
+        return True
+
     async for data in streams.stdin:
         message = bytes([_STDIN]) + data
-        await socket.send_bytes(packing.pack_message(message) if socket.protocol == packing.PROTOCOL else message)
-    await socket.send_bytes(bytes([_CLOSE, _STDIN]))
+        if not await send(packing.pack_message(message) if socket.protocol == packing.PROTOCOL else message):
+            return
+    await send(bytes([_CLOSE, _STDIN]))
 
 
 async def _send_sizes(socket: aiohttp.ClientWebSocketResponse, streams: Streams) -> None:

@@ -361,7 +361,11 @@ class ProcessStream(Protocol):
         ...
 
     async def write(self, data: bytes) -> None:
-        """Bytes for its standard input."""
+        """Bytes for its standard input. They arrive whatever it does with its outputs, unless it has stopped reading.
+
+        Raises:
+            ContainerRuntimeError: when they are lost although the process runs.
+        """
         ...
 
     async def close_stdin(self) -> None:

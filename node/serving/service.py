@@ -402,7 +402,7 @@ async def _stream_process(
 ) -> AsyncIterator[pb.ExecResponse]:
     """Carry both directions until the process has ended; its exit code comes last."""
     try:
-        async with _in_background(_forward_input(process, requests)):
+        async with _in_background(_forward_input(process, requests)) as forwarding:
             async for output in process.output():
                 for at in range(0, len(output.data), _MAX_MESSAGE_BYTES):
                     data = output.data[at : at + _MAX_MESSAGE_BYTES]
@@ -410,7 +410,11 @@ async def _stream_process(
                         yield pb.ExecResponse(stderr=data)
                     elif start.stdout and not output.stderr:
                         yield pb.ExecResponse(stdout=data)
-            yield pb.ExecResponse(exit=pb.ExecExit(code=await process.exit_code()))
+            code = await process.exit_code()
+            # A process takes a broken connection for the end of its input, and may well exit with 0.
+            if forwarding.done() and isinstance(error := forwarding.exception(), ContainerRuntimeError):
+                raise errors.unavailable(f"the command has not got all of its input: {error}") from error
+            yield pb.ExecResponse(exit=pb.ExecExit(code=code))
     finally:
         await process.close()
 
@@ -446,11 +450,11 @@ async def _read(reader: asyncio.StreamReader, start: pb.PortForwardStart) -> byt
 
 
 @contextlib.asynccontextmanager
-async def _in_background(work: Awaitable[None]) -> AsyncIterator[None]:
+async def _in_background(work: Awaitable[None]) -> AsyncIterator[asyncio.Future[None]]:
     """Run `work` meanwhile. A failure of it is left to the other direction, which sees the same broken connection."""
     task = asyncio.ensure_future(work)
     try:
-        yield
+        yield task
     finally:
         task.cancel()
         await asyncio.wait({task})

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import errno
 import os
+import select
 import signal
 import sys
 import termios
@@ -16,6 +18,7 @@ from functools import partial
 from typing import TextIO
 
 from kybern.client.remote_command import Streams
+from kybern.errors import UserError
 
 _CHUNK_BYTES = 256 * 1024
 
@@ -42,23 +45,38 @@ async def _input(stack: contextlib.ExitStack, *, raw: bool) -> AsyncIterator[byt
     if raw:
         stack.callback(termios.tcsetattr, 0, termios.TCSADRAIN, termios.tcgetattr(0))
         tty.setraw(0, termios.TCSADRAIN)
-    loop, chunks = asyncio.get_running_loop(), asyncio.Queue[bytes](4)
+    loop, chunks = asyncio.get_running_loop(), asyncio.Queue[bytes | OSError](4)
 
     def read() -> None:
-        data = b"first"
         # The command may end before its input does.
         with contextlib.suppress(RuntimeError, concurrent.futures.CancelledError):
-            while data:
-                try:
-                    data = os.read(0, _CHUNK_BYTES)
-                except OSError:
-                    data = b""
-                asyncio.run_coroutine_threadsafe(chunks.put(data), loop).result()
+            while True:
+                chunk = _read_chunk()
+                asyncio.run_coroutine_threadsafe(chunks.put(chunk), loop).result()
+                if isinstance(chunk, OSError) or not chunk:
+                    return
 
     # An event loop cannot watch a regular file, and it would wait for a thread of its own executor at the exit.
     threading.Thread(target=read, daemon=True).start()
-    while data := await chunks.get():
-        yield data
+    while chunk := await chunks.get():
+        if isinstance(chunk, OSError):
+            raise UserError(f"standard input cannot be read, so the command has not got all of it: {chunk.strerror}")
+        yield chunk
+
+
+def _read_chunk() -> bytes | OSError:
+    """The next bytes of standard input, which are empty only at its end. Blocks."""
+    # If the input was closed at the start, its descriptor now belongs to another file.
+    while sys.__stdin__ is not None:
+        try:
+            return os.read(0, _CHUNK_BYTES)
+        except BlockingIOError:
+            # Programs such as ssh and Node.js leave a pipe that they share in non-blocking mode.
+            select.select([0], [], [])
+        except OSError as error:
+            # nohup replaces a terminal with a file that is open only for writing.
+            return b"" if error.errno == errno.EBADF else error
+    return b""
 
 
 async def _sizes() -> AsyncIterator[tuple[int, int]]:

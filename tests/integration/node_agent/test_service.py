@@ -14,7 +14,7 @@ from kybern.clock import SystemClock
 from kybern.pb.v1 import node_agent_pb2 as pb
 from kybern.pki import Identity
 from kybern.rpc.credentials import open_channel
-from node.runtime.fake.runtime import FakeRuntime
+from node.runtime.fake.runtime import FakeProcess, FakeRuntime
 from node.runtime.interface import ContainerRuntimeError, ExecResult, PodIdentity, SandboxConfig
 from tests.integration.node_agent.serving import POD, Agent, joined, ref, refusal, run, serve, shell, stream
 
@@ -244,3 +244,17 @@ async def test_scripted_exec_results(agent: Agent, runtime: FakeRuntime) -> None
     runtime.on_exec = lambda container, command: ExecResult(9, b"scripted\n")
     start = pb.ExecStart(container=ref(), command=["anything"], stdout=True)
     assert await shell(agent.master.Exec(stream(pb.ExecRequest(start=start)))) == (b"scripted\n", b"", 9)
+
+
+async def test_a_command_that_has_lost_input_does_not_succeed(
+    agent: Agent, runtime: FakeRuntime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def break_off(process: FakeProcess, _: bytes) -> None:
+        await process.close_stdin()
+        raise ContainerRuntimeError("the engine closed the connection")
+
+    monkeypatch.setattr(FakeProcess, "write", break_off)
+    await run(runtime, "server")
+    start = pb.ExecStart(container=ref(), command=["cat"], stdin=True, stdout=True)
+    _, error = await refusal(agent.master.Exec(stream(pb.ExecRequest(start=start), pb.ExecRequest(stdin=b"rows"))))
+    assert error.message == "the command has not got all of its input: the engine closed the connection"

@@ -374,6 +374,17 @@ async def test_exec_is_packed_in_both_directions(served: Served, monkeypatch: py
     assert (code, rows in output, sizes) == (0, True, [len(rows) + 1] * 2 if case == "packed" else [])
 
 
+async def test_input_that_cannot_be_read_fails_the_command(served: Served) -> None:
+    async def stdin() -> AsyncIterator[bytes]:
+        yield b"the first rows"
+        raise OSError("the disk has failed")
+
+    api, streams = Api(read_access([served.kubeconfig()])), remote_command.Streams(len, len, stdin())
+    async with asyncio.timeout(30):
+        with pytest.raises(OSError, match="the disk has failed"):
+            await remote_command.execute(api, "default", "p", "c", ["cat"], streams)
+
+
 async def test_packed_input_that_holds_too_much_ends_an_exec(served: Served) -> None:
     url = f"{POD}/exec?command=cat&stdin=true&stdout=true"
     async with served.session() as session, session.ws_connect(url, protocols=[packing.PROTOCOL]) as socket:

@@ -7,7 +7,6 @@ and standard error are mixed. So a shell holds the command back until the first 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import copy
 import re
 import secrets
@@ -327,20 +326,27 @@ async def _run_plainly(client: ProjectClient, pod: Document, create: Create, str
         return
 
     async def send_input() -> None:
-        # The command may have ended without reading.
-        with contextlib.suppress(StatusError):
+        try:
             silent = Streams(lambda _: None, lambda _: None, streams.stdin)
             await remote_command.attach(client.api, client.namespace, name, container, silent)
+        except StatusError as error:
+            # These say that the command has ended without reading. After any other, it may have a part of the input.
+            if error.code not in (400, 404):
+                raise
 
-    sending = [asyncio.create_task(send_input())] if streams.stdin is not None and "running" in state else []
-    try:
+    async def show_log() -> None:
         log = f"{path(RESOURCES['Pod'], client.namespace, name)}/log"
         async for data in client.api.stream(log, {"follow": "true", "container": container}, _LOG_SILENCE):
             streams.stdout(data)
+
+    sending = [asyncio.create_task(send_input())] if streams.stdin is not None and "running" in state else []
+    tasks = [asyncio.create_task(show_log()), *sending]
+    try:
+        await asyncio.gather(*tasks)
     finally:
-        for task in sending:
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*sending, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def _state(client: ProjectClient, pod: str, container: str) -> Document:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
 import subprocess
 import tarfile
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -15,7 +17,9 @@ from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.verbs import archives, executing, local_paths, running
 from kybern.admin.compose.verbs.attached import Ending
 from kybern.admin.compose.verbs.containers import Container
+from kybern.api import errors
 from kybern.api.helpers.pods.image_facts import ImageStart
+from kybern.client import remote_command
 from kybern.errors import UserError
 
 
@@ -163,3 +167,18 @@ def test_cp_keeps_a_files_mode_except_for_setuid(tmp_path, mode, kept):
     archive.seek(0)
     archives.unpack(archive, tmp_path / "copy", owners=False)
     assert (tmp_path / "copy").stat().st_mode & 0o7777 == kept
+
+
+@pytest.mark.parametrize("code", [400, 503])
+async def test_a_run_without_a_shell_fails_if_its_input_breaks_off(monkeypatch, code):
+    async def lines(*_):
+        yield b"done"
+
+    failure = errors.from_document({"message": "the attach has failed"}, code)
+    monkeypatch.setattr(running, "started", AsyncMock(return_value={"running": {}}))
+    monkeypatch.setattr(remote_command, "attach", AsyncMock(side_effect=failure))
+    client, pod = Mock(namespace="p"), {"metadata": {"name": "run"}, "spec": {"containers": [{"name": "db"}]}}
+    client.api.stream = lines
+    # The node answers 400 for a command that has ended before anybody could attach.
+    with contextlib.nullcontext() if code == 400 else pytest.raises(errors.StatusError, match="attach has failed"):
+        await running._run_plainly(client, pod, AsyncMock(), remote_command.Streams(len, len, lines()), Mock())

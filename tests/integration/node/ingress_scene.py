@@ -16,6 +16,7 @@ from aiohttp import web
 from multidict import CIMultiDictProxy
 from yarl import URL
 
+from kybern import pki
 from kybern.api import resources
 from kybern.api.helpers.ingress_annotations import NGINX
 from tests.integration.node.ingress_proxy import Proxy, proxy_in
@@ -31,6 +32,14 @@ class Answer(NamedTuple):
     headers: CIMultiDictProxy[str]
     # What the backend saw: its name, the request's target as `uri`, and its headers in lower case.
     seen: dict[str, str]
+
+
+def server_context(folder: Path) -> ssl.SSLContext:
+    """For a backend that speaks TLS. Its certificate is written into the folder."""
+    pair, context = pki.new_ca("backend", pki.utc_now()), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    (folder / "backend.pem").write_bytes(pair.cert_pem + pair.key_pem)
+    context.load_cert_chain(folder / "backend.pem")
+    return context
 
 
 class Scene:

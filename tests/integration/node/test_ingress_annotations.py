@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import ssl
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -11,10 +10,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from kybern import pki
 from kybern.api.helpers.ingress_annotations import NGINX
 from tests.integration.node.ingress_proxy import until
-from tests.integration.node.ingress_scene import Scene, scene_in
+from tests.integration.node.ingress_scene import Scene, scene_in, server_context
 from tests.ports import free_port
 
 # Of the password "open sesame, or I will knock", by `openssl passwd` and crypt(3).
@@ -89,10 +87,7 @@ async def test_an_expression_takes_no_requests_from_another_namespace_or_a_guard
 
 
 async def test_redirects_body_size_cors_and_https_backends(scene: Scene, tmp_path: Path) -> None:
-    pair, context = pki.new_ca("backend", pki.utc_now()), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    (tmp_path / "backend.pem").write_bytes(pair.cert_pem + pair.key_pem)
-    context.load_cert_chain(tmp_path / "backend.pem")
-    scene.service("c/web", await scene.serve("tls", tls=context))
+    scene.service("c/web", await scene.serve("tls", tls=server_context(tmp_path)))
     scene.ingress("c/tls", "tls.test/", backend_protocol="https", upstream_vhost="inner.test")
     scene.proxy.certificate("a", "cert", "secure.test")
     scene.ingress("a/secure", "secure.test/", "plain.test/", ssl_redirect="true", tls=[{"secretName": "cert"}])

@@ -13,7 +13,7 @@ from kybern.api import resources
 from kybern.api.helpers.docker_network import INGRESS_READY_ONLY, REPLACING_SINCE
 from node.proxy.ingress.backends import holding
 from node.proxy.ingress.haproxy.process import Haproxy
-from tests.integration.node.ingress_scene import Answer, Scene, scene_in
+from tests.integration.node.ingress_scene import Answer, Scene, scene_in, server_context
 from tests.unit.node.proxy.objects import endpoint, service_document, slice_document
 from tests.waiting import eventually_async
 
@@ -36,11 +36,11 @@ class Sites:
             scene.proxy.client.put(resources.SERVICES, service)
             scene.ingress(f"{namespace}/site", f"{namespace}.test/")
 
-    def put(self, namespace: str, port: int = 0, *, replacing: bool = False) -> None:
+    def put(self, namespace: str, port: int = 0, *, replacing: bool = False, address: str = "127.0.0.1") -> None:
         """Give the Service one endpoint, or none."""
         client = self.scene.proxy.client
         (old,) = (s for s in client.all(resources.ENDPOINT_SLICES) if s["metadata"]["namespace"] == namespace)
-        new = slice_document([endpoint("127.0.0.1")] if port else [], ports=[{"name": "http", "port": port or 80}])
+        new = slice_document([endpoint(address)] if port else [], ports=[{"name": "http", "port": port or 80}])
         new["metadata"] |= {"namespace": namespace, "name": old["metadata"]["name"]}
         new["metadata"]["labels"] |= {REPLACING_SINCE: "1"} if replacing else {}
         client.put(resources.ENDPOINT_SLICES, new)
@@ -130,6 +130,25 @@ async def test_held_requests_reach_the_new_pod_or_get_503_when_the_site_stops(tm
         assert outcomes(await uploads + await later) == ["new"] * 4
         sites.put("b")
         assert outcomes([*await stopped, await sites.scene.ask("b.test/")]) == [503, 503]
+
+
+@pytest.mark.parametrize("address", ["127.0.0.2", "::1"])
+async def test_after_a_reload_held_requests_go_to_another_address_and_keep_their_tls(
+    tmp_path: Path, address: str
+) -> None:
+    async with sites_in(tmp_path / "proxy") as sites:
+        scene = sites.scene
+        service = service_document("web", "None", namespace="a", ports=[{"name": "http", "port": 80}])
+        service["metadata"]["labels"] = {INGRESS_READY_ONLY: "true"}
+        service["spec"]["ipFamilies"] = ["IPv6" if ":" in address else "IPv4"]
+        scene.proxy.client.put(resources.SERVICES, service)
+        scene.ingress("a/site", "a.test/", backend_protocol="HTTPS")
+        await scene.proxy.settle()
+        await sites.replace("a")
+        held = await sites.held("a", 2)
+        await scene.proxy.settle()
+        sites.put("a", await scene.serve("new", tls=server_context(tmp_path), address=address), address=address)
+        assert outcomes(await held) == ["new"] * 2
 
 
 async def test_a_held_request_gets_503_after_its_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -121,8 +121,8 @@ class _Backend:
         for number, text in sorted(servers.items()):
             yield f"  server s{number} {text} {self.pool.options}".rstrip()
         if self.pool.may_hold and servers:
-            yield f"  {holding.switch_line(holds=self.holds)}"
-            yield f"  {holding.rule(self.pool.client)}"
+            for line in holding.lines(self.pool.client, self.pool.version, self.pool.options, holds=self.holds):
+                yield f"  {line}"
 
 
 class Pools:

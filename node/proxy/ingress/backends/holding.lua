@@ -28,25 +28,40 @@ local function has_room(seconds, now)
   return held < MIN_HELD_PER_NAMESPACE or held < MAX_HELD_PER_NAMESPACE and count(of_node, now) < MAX_HELD
 end
 
-core.register_action("hold", {"http-req"}, function(txn, namespace)
+-- By backend, where `release` has sent its requests.
+local targets = {}
+
+local function wait(txn, namespace, backend)
   local began = core.now().sec
   of_namespace[namespace] = of_namespace[namespace] or {}
   if not has_room(of_namespace[namespace], began) then return end
   local own, all = enter(of_namespace[namespace], began), enter(of_node, began)
   repeat
     core.msleep(POLL_INTERVAL_MS)
-  until txn.sf:srv_is_up(SWITCH) ~= "1" or core.now().sec - began > HOLD_TIMEOUT
+  until targets[backend] or txn.sf:srv_is_up(SWITCH) ~= "1" or core.now().sec - began > HOLD_TIMEOUT
   own.held, all.held = own.held - 1, all.held - 1
+end
+
+core.register_action("hold", {"http-req"}, function(txn, namespace)
+  local backend = txn.sf:be_name()
+  if not targets[backend] then wait(txn, namespace, backend) end
+  local target = targets[backend]
+  if target then
+    txn:set_var(ADDRESS_VARIABLE, target.address)
+    txn:set_var(PORT_VARIABLE, target.port)
+  end
 end, 1)
 
--- A worker that a reload has replaced refuses `set server`, but a script may still change its servers.
+-- A worker that a reload has replaced refuses `set server`, but a script may still enable and disable its servers.
+-- With an address, the switch stays up, so that later requests to this worker get that destination too.
 core.register_cli({"release"}, "release <backend> [<address> <port>]", function(_, _, name, address, port)
   local backend = core.backends[name]
   local switch = backend and backend.servers[SWITCH]
   if not switch then return end
   if address then
-    backend.servers.s0:set_addr(address, port)
-    backend.servers.s0:set_ready()
+    backend.servers[RELEASED]:set_ready()
+    targets[name] = {address = address, port = port}
+  else
+    switch:set_maint()
   end
-  switch:set_maint()
 end)

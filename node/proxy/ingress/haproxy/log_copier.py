@@ -101,7 +101,8 @@ class Copier:
         """Append lines from HAProxy's ring. Those of no site, such as failed handshakes, are left out."""
         by_key: dict[bytes, list[tuple[int, bytes]]] = defaultdict(list)
         for line in lines:
-            match line.split(b" ", 3):
+            # HAProxy 3 ends its note of dropped lines with a NUL.
+            match line.rstrip(b"\0").split(b" ", 3):
                 case [key, seconds, fraction, text] if len(key) == KEY_LENGTH and (seconds + fraction).isdigit():
                     by_key[key].append((int(seconds) * _MICRO + int(fraction), _printable(text) + b"ms"))
                 case [_, b"event" | b"events", b"dropped"]:

@@ -49,11 +49,12 @@ async def test_a_log_keeps_its_newest_lines_within_its_bound(tmp_path: Path, mon
         assert texts(await anext(following)) == [b"9ms", b"10ms"]
 
 
-async def test_lines_that_are_lost_leave_a_remark(tmp_path: Path) -> None:
+@pytest.mark.parametrize("note", [b"17 events dropped", b"17 events dropped\0"], ids=["HAProxy 2", "HAProxy 3"])
+async def test_lines_that_are_lost_leave_a_remark(tmp_path: Path, note: bytes) -> None:
     copier = Copier(folder := tmp_path / log_files.FOLDER)
     copier.copy([line(1)])
     folder.mkdir()
-    for lines in ([line(2)], [line(3)], [b"17 events dropped", line(4)]):
+    for lines in ([line(2)], [line(3)], [note, line(4)]):
         copier.copy(lines)
     assert await read(tmp_path, LogOptions()) == [GAP, b"2ms", b"3ms", GAP, b"4ms"]
 

@@ -28,6 +28,8 @@ class Part:
     loopback: bool = False
     # What its tests need (tests/needs.py), as far as that is worth saying before the run begins.
     needs: tuple[str, ...] = ()
+    # Packages of Debian 13 whose programs it uses instead of this machine's (tests/debian_programs.py).
+    debian_13_packages: tuple[str, ...] = ()
 
     @property
     def is_pytest(self) -> bool:
@@ -119,12 +121,35 @@ _ON_CONTAINERD = Part(
     {"KYBERN_TEST_CLUSTER_RUNTIME": "containerd"},
     needs=("lab",),
 )
+# CI runs on Debian 12. These parts repeat tests with the programs that a new server has.
+_ON_HAPROXY_3 = Part(
+    "on-haproxy-3",
+    (
+        *("pytest", "-m", "not long", "tests/integration/logs", "tests/integration/node/test_haproxy.py"),
+        *sorted(str(file.relative_to(ROOT)) for file in ROOT.glob("tests/integration/node/test_ingress_*.py")),
+    ),
+    _REPEATABLE,
+    debian_13_packages=("haproxy",),
+)
+_NETWORK_ON_DEBIAN_13 = Part(
+    "network-on-debian-13",
+    ("pytest", "-m", "not long", "tests/lab/network"),
+    needs=("lab",),
+    debian_13_packages=("conntrack", "haproxy", "iproute2", "iptables", "nftables", "wireguard-tools"),
+)
+_RUNTIMES_ON_DEBIAN_13 = Part(
+    "runtimes-on-debian-13",
+    ("pytest", "-m", "not long", "tests/lab/runtime"),
+    needs=("lab",),
+    debian_13_packages=("containerd", "docker-cli", "docker.io", "runc"),
+)
+_ON_DEBIAN_13 = (_NETWORK_ON_DEBIAN_13, _RUNTIMES_ON_DEBIAN_13, _ON_HAPROXY_3)
 
 TIERS = {
     "lint": [*_STYLE, _IMPORTS, _ALL_TYPES],
     "check": [*_STYLE, _IMPORTS, _ALL_TYPES, *map(_tests, _UNIT)],
     "quick": [*_STYLE, _IMPORTS, _TYPES, *map(_tests, _QUICK_ORDER), _SITE],
-    "core": [*map(_tests, _CORE), _ON_CONTAINERD, _ALL_TYPES],
-    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), _ALL_EXAMPLES, _ON_ETCD, _ON_CONTAINERD, _ALL_TYPES],
+    "core": [*map(_tests, _CORE), _ON_CONTAINERD, _ON_HAPROXY_3, _ALL_TYPES],
+    "slow": [_MARKED_SLOW, *map(_tests, _SLOW), *_ON_DEBIAN_13, _ALL_EXAMPLES, _ON_ETCD, _ON_CONTAINERD, _ALL_TYPES],
 }
 PARTS = {part.name: part for tier in TIERS.values() for part in tier}

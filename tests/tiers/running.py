@@ -52,6 +52,8 @@ class Job:
             arguments += ["-q", "--tb=short", f"--junitxml={self._folder / 'junit.xml'}"]
             arguments += ["--continue-on-collection-errors"]
         wrapper = loopback_only() if part.loopback else []
+        if packages := ",".join(part.debian_13_packages):
+            wrapper = [sys.executable, "-m", "tests.debian_programs", "trixie", packages, *wrapper]
         # If the runner dies, the part takes its labs down and ends. The wrapper also reports a missing program.
         wrapper = [*wrapper, *(["setpriv", "--pdeathsig=INT"] if shutil.which("setpriv") else ["env"])]
         with (self._folder / "output.log").open("wb") as log:

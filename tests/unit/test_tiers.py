@@ -29,6 +29,7 @@ def test_every_test_file_is_in_exactly_one_part(slow):
     # These repeat tests of other parts under other conditions.
     repeating = ("on-etcd", "on-containerd", "all-examples")
     parts = [part for part in TIERS["quick"] + TIERS["slow"] if part.name not in repeating]
+    parts = [part for part in parts if not part.debian_13_packages]
     files = [file.relative_to(ROOT) for file in ROOT.glob("tests/**/test_*.py")]
     assert files
     assert [file for file in files if sum(runs(part, file, slow=slow) for part in parts) != 1] == []

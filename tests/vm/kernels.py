@@ -2,7 +2,6 @@
 
     python -m tests.vm.kernels SUITE [ARCHITECTURE]     prints the kernel's folder
 
-apt checks Debian's signatures. It gets sources and lists of its own, so this machine's packages stay as they are.
 Delete a kernel's folder to get the suite's newest kernel.
 """
 
@@ -18,13 +17,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lab.paths import kybern_home
+from tests.debian_packages import apt_options
 
 DEBIAN_12 = "bookworm"
 DEBIAN_13 = "trixie"
 BACKPORTS = "trixie-backports"
 SUITES = (DEBIAN_12, DEBIAN_13, BACKPORTS)
-_MIRROR = "http://deb.debian.org/debian"
-_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 # Newer kernels have their image and their modules in packages of their own.
 _KERNEL_PACKAGE = re.compile(r"^linux-(?:image|binary|modules|base)-\d\S+", re.MULTILINE)
 
@@ -80,21 +78,7 @@ def _run(*words: str | Path, cwd: Path | None = None) -> str:
 
 
 def _download(suite: str, architecture: str, work: Path) -> list[Path]:
-    (work / "lists/partial").mkdir(parents=True)
-    (work / "sources.list").write_text(f"deb [signed-by={_KEYRING} target=Packages] {_MIRROR} {suite} main\n")
-    settings = {
-        "APT::Architecture": architecture,
-        "APT::Architectures": architecture,
-        "APT::Sandbox::User": "root",
-        "Dir::Cache": work,
-        "Dir::Cache::pkgcache": "pkgcache.bin",
-        "Dir::Etc::SourceList": work / "sources.list",
-        "Dir::Etc::SourceParts": "/dev/null",
-        "Dir::State::Lists": work / "lists",
-        "Dir::State::status": "/dev/null",
-    }
-    options = [f"--option={name}={value}" for name, value in settings.items()]
-    _run("apt-get", *options, "-qq", "--error-on=any", "update")
+    options = apt_options(suite, architecture, work)
     dependencies = _run("apt-cache", *options, "depends", "--recurse", "-i", f"linux-image-cloud-{architecture}")
     _run("apt-get", *options, "-qq", "download", *_KERNEL_PACKAGE.findall(dependencies), cwd=work)
     return sorted(work.glob("*.deb"))

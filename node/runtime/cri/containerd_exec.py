@@ -77,6 +77,7 @@ class _Exec(ProcessStream):
         self._resources = contextlib.AsyncExitStack()
         self._exit: asyncio.Task[int] | None = None
         self._has_started = False
+        self._has_released_stdin = False
         self._is_closed = False
 
     async def start(self, command: Sequence[str], folder: Path, pipes: Pipes | None) -> None:
@@ -99,9 +100,14 @@ class _Exec(ProcessStream):
         while (fifo := InputFifo.open(stdin)) is None and not self._exit.done():  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(_OPEN_INTERVAL)
         self._input = fifo
-        # From now on the node holds the only writing end, so the input also ends if the agent dies.
-        with ignore_not_found():
-            await containerd_api.release_stdin(self._client, *self._ids)
+        await self._release_stdin()
+
+    async def _release_stdin(self) -> None:
+        """Leave the node with the only writing end, so that the input also ends if the agent dies."""
+        if not self._has_released_stdin:
+            with ignore_not_found():
+                await containerd_api.release_stdin(self._client, *self._ids)
+            self._has_released_stdin = True
 
     @override
     def output(self) -> AsyncIterator[Output]:
@@ -140,6 +146,8 @@ class _Exec(ProcessStream):
         """Wait for the command's end, and delete it. Raises ContainerRuntimeError."""
         async with self._resources:
             if self._has_started:
+                # The client may have left during the start.
+                await self._release_stdin()
                 # A command whose output nobody reads would block for ever.
                 async for _ in self._outputs.read():
                     pass

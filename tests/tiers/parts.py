@@ -139,9 +139,9 @@ _NETWORK_ON_DEBIAN_13 = Part(
 )
 _RUNTIMES_ON_DEBIAN_13 = Part(
     "runtimes-on-debian-13",
-    ("pytest", "-m", "not long", "tests/lab/runtime"),
+    ("pytest", "-m", "not long", "tests/lab/runtime", "tests/lab/volumes/test_contents.py"),
     needs=("lab",),
-    debian_13_packages=("containerd", "docker-cli", "docker.io", "runc"),
+    debian_13_packages=("containerd", "docker-cli", "docker.io", "runc", "tar"),
 )
 _ON_DEBIAN_13 = (_NETWORK_ON_DEBIAN_13, _RUNTIMES_ON_DEBIAN_13, _ON_HAPROXY_3)
 

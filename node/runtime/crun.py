@@ -17,17 +17,12 @@ from typing import Any
 
 from kybern.clock import Clock
 from kybern.host.crun import HANDLER
-from node.runtime.interface import ContainerRuntimeError, PodIdentity, SandboxConfig
+from node.runtime import trial
+from node.runtime.interface import ContainerRuntimeError, SandboxConfig
 
 log = logging.getLogger(__name__)
 
-# It needs no network plugin, and gets a seccomp filter because it shares its processes.
-TRIAL = SandboxConfig(
-    PodIdentity("kube-system", "crun-trial", "crun-trial"),
-    host_network=True,
-    share_process_namespace=True,
-    runtime_handler=HANDLER,
-)
+TRIAL = trial.sandbox_config(HANDLER)
 # The sandboxes of a burst share one look at the engine's settings.
 _SETTINGS_INTERVAL = 2.0
 
@@ -58,18 +53,19 @@ def _chosen_settings(runtime: Mapping[str, Any]) -> dict[str, Any]:
 class CrunChoice:
     """Once it has decided against crun, that holds until the agent restarts.
 
-    `trial` starts and removes the sandbox TRIAL.
+    `run_trial` starts the sandbox TRIAL, checks it as `node.runtime.trial` says, and removes it.
     """
 
     def __init__(
-        self, is_offered: Callable[[], Awaitable[bool]], trial: Callable[[], Awaitable[None]], clock: Clock
+        self, is_offered: Callable[[], Awaitable[bool]], run_trial: Callable[[], Awaitable[None]], clock: Clock
     ) -> None:
         self._is_offered = is_offered
-        self._trial = trial
+        self._run_trial = run_trial
         self._clock = clock
         self._deciding = asyncio.Lock()
         self._is_possible = True
         self._has_passed = False
+        self._has_failed = False
         self._asked_at = -math.inf
 
     @contextlib.asynccontextmanager
@@ -84,6 +80,10 @@ class CrunChoice:
             self._has_passed = False
             raise
 
+    async def has_rejected(self, handler: str) -> bool:
+        """Whether a sandbox's handler is crun, and crun fails its trial. An earlier agent may have chosen it."""
+        return handler == HANDLER and not await self._decide() and self._has_failed
+
     async def _decide(self) -> bool:
         async with self._deciding:
             # The owner may choose another default at any time, such as NVIDIA's.
@@ -96,11 +96,12 @@ class CrunChoice:
 
     async def _passes_trial(self) -> bool:
         try:
-            await self._trial()
+            await self._run_trial()
         except ContainerRuntimeError as failure:
             if failure.unavailable:
                 raise
             log.warning("new pods run with runc, because a trial with crun has failed: %s", failure)
+            self._has_failed = True
             return False
         log.info("new pods run with crun")
         return True

@@ -454,6 +454,10 @@ class Runtime(Protocol):
         """Create and start a sandbox. Its network namespace is empty, unless a CNI plugin wires it."""
         ...
 
+    async def is_sandbox_unfit(self, sandbox_id: str) -> bool:
+        """Whether it has an OCI runtime that new sandboxes no longer get, because that runtime has failed its trial."""
+        ...
+
     async def stop_sandbox(self, sandbox_id: str) -> None:
         """End its process (and so its namespaces). Containers in it must have been stopped before."""
         ...

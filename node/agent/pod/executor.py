@@ -83,6 +83,7 @@ class ActionExecutor:
         self.volumes: dict[str, Path] | None = None
         self.torn_down = False
         self.released_sandboxes: set[str] = set()
+        self.unfit_sandboxes: set[str] = set()
         # Keys of the actions that can safely be cancelled right now.
         self.interruptible: set[str] = set()
         self._pre_stop_done: set[str] = set()
@@ -289,6 +290,7 @@ class ActionExecutor:
         try:
             # Before taking one of the node's turns: a volume may hang.
             config = with_bound(await self._configure(action, image, env, address), node.process_bound())
+            await self._check_sandbox(action.sandbox, config)
             async with AsyncExitStack() as slot:
                 with self._cancellable(action.key):
                     await slot.enter_async_context(node.starts.slot())
@@ -305,6 +307,24 @@ class ActionExecutor:
                 self.report("Failed", f"Error: {failure}", warning=True, container=spec.name)
             raise
         return container_id
+
+    async def _check_sandbox(self, sandbox: Sandbox, config: ContainerConfig) -> None:
+        """Have the sandbox replaced if a container with no-new-privileges would restart under an unfit runtime.
+
+        Legacy (0.5.0): it chose crun also where such a container cannot send signals.
+
+        A container follows the runtime of its sandbox, so one that crashes for that reason would go on crashing after
+        the upgrade. Only a restart counts, so that neither an upgrade nor `kubectl debug` stops a pod that works. A pod
+        that never restarts would fail with its sandbox, and one with a RuntimeClass would get the same runtime again.
+        """
+        spec = self._pod().spec
+        is_hardened_restart = config.attempt > 0 and not config.security.allow_privilege_escalation
+        if not is_hardened_restart or spec.restart_policy == "Never" or spec.runtime_class_name:
+            return
+        if await self._node.runtime.is_sandbox_unfit(sandbox.id):
+            self.unfit_sandboxes.add(sandbox.id)
+            text = "the pod gets a new sandbox, because its OCI runtime fails containers with no-new-privileges"
+            raise ActionError("CreateContainerError", text)
 
     async def _configure(
         self, action: StartContainer, image: Image, env: Sequence[tuple[str, str]], address: str

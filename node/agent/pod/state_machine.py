@@ -281,6 +281,8 @@ def _new_sandbox(facts: PodFacts) -> Iterator[Action]:
     live = [c for c in facts.containers if is_live(c)]
     if live:
         yield from _stop_strays(facts, None)
+    elif unfit := [s for s in facts.sandboxes if s.ready and s.id in facts.unfit_sandboxes]:
+        yield from map(StopSandbox, unfit)
     elif facts.only_inspects:
         yield from map(InspectImage, facts.pod.spec.containers)
     elif SANDBOX not in facts.busy and _may_try(facts, SANDBOX):

@@ -293,6 +293,7 @@ class PodWorker:
             resized=self._resized,
             torn_down=self._executor.torn_down,
             released_sandboxes=frozenset(self._executor.released_sandboxes),
+            unfit_sandboxes=frozenset(self._executor.unfit_sandboxes),
             eviction=self._eviction,
             closing=self._closing,
             ending_since=self._ending[0] if self._ending is not None else None,

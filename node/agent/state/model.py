@@ -129,6 +129,8 @@ class PodFacts:
     torn_down: bool = False
     # Ids of the sandboxes that hold nothing any more that another pod could need.
     released_sandboxes: frozenset[str] = frozenset()
+    # Ids of the sandboxes that must be replaced although they run.
+    unfit_sandboxes: frozenset[str] = frozenset()
     # Set when the pod has to go for the node's sake.
     eviction: Eviction | None = None
     # During host shutdown, the seconds that containers get to stop. They restart after the reboot.
@@ -150,7 +152,7 @@ class PodFacts:
     def sandbox(self) -> Sandbox | None:
         """The sandbox that the pod runs in; None when it must have a new one."""
         last = self.last_sandbox
-        return last if last is not None and last.ready else None
+        return last if last is not None and last.ready and last.id not in self.unfit_sandboxes else None
 
     def current(self, name: str) -> Container | None:
         """The newest attempt of a container in the last sandbox."""

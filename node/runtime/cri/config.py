@@ -21,6 +21,7 @@ from node.runtime.docker.config import (
     POD_PID,
     SHARES,
     USERS,
+    kind_label,
     shared_value,
     shares,
 )
@@ -107,7 +108,7 @@ def _sandbox(
     return pb.PodSandboxConfig(
         metadata=pb.PodSandboxMetadata(name=pod.name, uid=pod.uid, namespace=pod.namespace, attempt=attempt),
         log_directory=str(pod_logs(logs, pod)),
-        labels={**pod_labels(pod), KIND: KIND_SANDBOX, SHARES: ",".join(sorted(shared))},
+        labels={**pod_labels(pod), KIND: kind_label(pod, KIND_SANDBOX), SHARES: ",".join(sorted(shared))},
         linux=pb.LinuxPodSandboxConfig(cgroup_parent=cgroup_parent, security_context=security),
     )
 
@@ -146,7 +147,7 @@ def container_config(
     labels = {
         **{key: value for key, value in config.labels.items() if key not in OWN_LABELS},
         **pod_labels(sandbox.pod),
-        KIND: KIND_CONTAINER,
+        KIND: kind_label(sandbox.pod, KIND_CONTAINER),
         CONTAINER: config.name,
         IMAGE: config.image,
     }

@@ -22,13 +22,13 @@ from kybern.clock import Clock, SystemClock
 from kybern.config.models import CriRuntime as CriConfig
 from kybern.pb.cri import runtime_pb2 as pb
 from kybern.tasks import spawn_supervised
-from node.runtime import cdi, confinement, crun, drop_ins, open_files, pod_cgroups
+from node.runtime import cdi, confinement, crun, drop_ins, open_files, pod_cgroups, trial
 from node.runtime.cri import config as cri_config
 from node.runtime.cri import containerd_api, convert, crio_store, image_mounts, log_rotation, setup, streams
 from node.runtime.cri.events import EventSource
 from node.runtime.cri.exec_pipes import ExecPipes
 from node.runtime.cri.log_rotator import LogRotator
-from node.runtime.docker.config import HOST_NETWORK, KIND, KIND_CONTAINER, KIND_SANDBOX, KIND_TRIAL, POD_CGROUP, shares
+from node.runtime.docker.config import HOST_NETWORK, KIND_CONTAINER, KIND_SANDBOX, KIND_TRIAL, POD_CGROUP, shares
 from node.runtime.image_root import MountedImage
 from node.runtime.interface import (
     Container,
@@ -57,6 +57,7 @@ from node.runtime.layers.model import Layer
 from node.runtime.logs import reader
 from node.runtime.logs.paths import pod_logs
 from node.runtime.oom import OomKills
+from node.runtime.pause import PAUSE_IMAGE
 from node.runtime.processes import kill_member, signal_of
 from node.runtime.references import normalize
 from node.runtime.rpc.client import REQUEST_TIMEOUT, CriClient, UnimplementedError, ignore_not_found, unavailable_error
@@ -191,6 +192,12 @@ class CriRuntime(Runtime, ImageExporter):
             created_at=inspected.status.created_at,
         )
         return convert.sandbox(listed, network)
+
+    @override
+    async def is_sandbox_unfit(self, sandbox_id: str) -> bool:
+        request = pb.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
+        inspected = await self._client.call(self._client.runtime.PodSandboxStatus, request, seconds=REQUEST_TIMEOUT)
+        return await self._crun.has_rejected(inspected.status.runtime_handler)
 
     @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
@@ -578,12 +585,13 @@ class CriRuntime(Runtime, ImageExporter):
         return (await self._read_settings()).offers_crun
 
     async def _try_crun(self) -> None:
-        parent = self._cgroup_parent(await self._cached_settings())
-        message = cri_config.sandbox_config(crun.TRIAL, parent, self._config.log_directory)
-        message.labels[KIND] = KIND_TRIAL
         await self._remove_trials()
         try:
-            await self._run_sandbox(pb.RunPodSandboxRequest(config=message, runtime_handler=crun.TRIAL.runtime_handler))
+            sandbox = await self.run_sandbox(crun.TRIAL)
+            # containerd 2 does not tell the name of a sandbox image that it has.
+            image = (await self._cached_settings()).sandbox_image or PAUSE_IMAGE
+            await self._ensure_pause(image)
+            await trial.check_signals(self, sandbox, image)
         finally:
             await self._remove_trials()
 
@@ -624,9 +632,9 @@ class CriRuntime(Runtime, ImageExporter):
                 raise ContainerRuntimeError(text, reason="RuntimeBroken")
             await asyncio.sleep(0.1)
 
-    async def _ensure_pause(self) -> None:
+    async def _ensure_pause(self, name: str = "") -> None:
         settings = await self._cached_settings()
-        if not (name := settings.sandbox_image) or await self._image(name) is not None:
+        if not (name := name or settings.sandbox_image) or await self._image(name) is not None:
             return
         if settings.crio is not None:
             await crio_store.import_pause(settings.crio)

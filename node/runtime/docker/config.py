@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kybern.host import crun
-from node.runtime import cdi
+from node.runtime import cdi, trial
 from node.runtime.confinement import MASKED_PATHS, READ_ONLY_PATHS, capabilities
 from node.runtime.interface import (
     ContainerConfig,
@@ -64,6 +64,11 @@ UNCONFINED = "unconfined"
 
 # As under a kubelet, whatever `default-shm-size` in the engine's configuration says.
 _SHM_BYTES = 64 * 2**20
+
+
+def kind_label(pod: PodIdentity, kind: str) -> str:
+    """The KIND label of a pod's sandbox or container. The agent lists nothing that belongs to a trial."""
+    return KIND_TRIAL if pod == trial.POD else kind
 
 
 def shares(config: SandboxConfig) -> frozenset[str]:
@@ -136,7 +141,8 @@ def sandbox_body(
     }
     if config.sysctls:
         host["Sysctls"] = dict(config.sysctls)
-    labels = pod_labels(config.pod, config.attempt) | {KIND: KIND_SANDBOX, SHARES: ",".join(sorted(shared))}
+    kind = kind_label(config.pod, KIND_SANDBOX)
+    labels = pod_labels(config.pod, config.attempt) | {KIND: kind, SHARES: ",".join(sorted(shared))}
     return {
         "Image": PAUSE_IMAGE,
         "Entrypoint": [PAUSE_COMMAND],
@@ -158,9 +164,9 @@ def _runtime_options(shared: frozenset[str]) -> dict[str, Any]:
     return {**({"Runtime": handler} if handler else {}), **({"Annotations": {_SHIM_GROUP: shim}} if shim else {})}
 
 
-def trial_body(cgroup_parent: str, oom_score: int, config: SandboxConfig | None = None) -> dict[str, Any]:
+def trial_body(cgroup_parent: str, oom_score: int) -> dict[str, Any]:
     """A sandbox of no pod, which shows whether the engine can start one with that oom_score_adj."""
-    body = sandbox_body(config or SandboxConfig(PodIdentity("", "", "")), cgroup_parent, oom_score)
+    body = sandbox_body(SandboxConfig(PodIdentity("", "", "")), cgroup_parent, oom_score)
     body["Labels"] = {KIND: KIND_TRIAL}
     return body
 
@@ -186,7 +192,7 @@ def container_body(
     labels = {
         **{key: value for key, value in config.labels.items() if key not in OWN_LABELS},
         **pod_labels(sandbox.pod, config.attempt),
-        KIND: KIND_CONTAINER,
+        KIND: kind_label(sandbox.pod, KIND_CONTAINER),
         CONTAINER: config.name,
         SANDBOX: sandbox.id,
         IMAGE: config.image,

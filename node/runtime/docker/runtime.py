@@ -17,7 +17,7 @@ from typing_extensions import override
 
 from kybern.clock import Clock, SystemClock
 from kybern.config.models import DockerRuntime as DockerConfig
-from node.runtime import cdi, confinement, crun, drop_ins, open_files, pause, pod_cgroups
+from node.runtime import cdi, confinement, crun, drop_ins, open_files, pause, pod_cgroups, trial
 from node.runtime.docker import calls, convert, timeouts
 from node.runtime.docker import config as docker_config
 from node.runtime.docker.client import EngineClient, with_reason
@@ -147,6 +147,11 @@ class DockerRuntime(Runtime):
             )
         self._containers.remember(docker_config.KIND_SANDBOX, inspected)
         return sandbox
+
+    @override
+    async def is_sandbox_unfit(self, sandbox_id: str) -> bool:
+        shared = convert.shares_of(convert.labels_of(await self._containers.sandbox(sandbox_id)))
+        return await self._crun.has_rejected(docker_config.shared_value(shared, docker_config.HANDLER))
 
     @override
     async def stop_sandbox(self, sandbox_id: str) -> None:
@@ -344,7 +349,16 @@ class DockerRuntime(Runtime):
     async def _try_crun(self) -> None:
         # The pause image may have been pruned.
         await self.prepare()
-        await self._trial(docker_config.trial_body(self._client.cgroup_parent, self._lowest_oom_score, crun.TRIAL))
+        await self._remove_crun_trial()
+        try:
+            await trial.check_signals(self, await self._start_sandbox(crun.TRIAL), pause.PAUSE_IMAGE)
+        finally:
+            await self._remove_crun_trial()
+
+    async def _remove_crun_trial(self) -> None:
+        filters = docker_config.label_filter(docker_config.KIND_TRIAL, **{"pod-uid": trial.POD.uid})
+        for listed in await self._containers.find(filters):
+            await self._containers.remove(listed["Id"])
 
     async def _trial(self, body: dict[str, Any]) -> None:
         container_id = await self._client.call(calls.create, body, None, seconds=timeouts.START)

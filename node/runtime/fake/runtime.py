@@ -118,6 +118,8 @@ class FakeRuntime(Runtime):
         # By image id, what tests give an image: the `config` of its OCI configuration, and a directory as its files.
         self.image_configs: dict[str, Mapping[str, object]] = {}
         self.image_roots: dict[str, Path] = {}
+        # Ids of the sandboxes for which `is_sandbox_unfit` holds.
+        self.unfit_sandboxes: set[str] = set()
         # The calls so far, as (method, subject).
         self.calls: list[tuple[str, str]] = []
         for reference in images:
@@ -223,6 +225,10 @@ class FakeRuntime(Runtime):
         self._sandboxes[sandbox_id] = sandbox
         self._changes.publish(config.pod)
         return sandbox
+
+    @override
+    async def is_sandbox_unfit(self, sandbox_id: str) -> bool:
+        return sandbox_id in self.unfit_sandboxes
 
     @override
     async def stop_sandbox(self, sandbox_id: str) -> None:

@@ -3,6 +3,15 @@
 # All conditions of a note must hold, and so must the `when` of its table; `!` negates one. Those in `check` show that
 # the note applies. Those in `ask` only show that it may, as for a note about the user's scripts.
 # Never change an `id`: a machine whose copy of this file has it counts as having the change already.
+before-0.6:
+  when: before-0.6
+  notes:
+  - id: hardened-pods-under-crun
+    if: 'pods with `allowPrivilegeEscalation: false` or Compose''s `no-new-privileges`, on a machine with crun and
+      AppArmor, such as Debian 13'
+    do: after the upgrade, restart those whose processes signal each other, such as PostgreSQL and nginx
+    else: they [cannot send signals](install.md#less-cpu-time-with-crun) until their container next restarts
+    check: [confined-crun, hardened-pods]
 before-0.5:
   when: before-0.5
   notes:

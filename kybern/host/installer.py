@@ -42,6 +42,7 @@ _DOCKER_SOCKET = docker_settings.SOCKET
 _CRI_SOCKETS = (Path("/run/containerd/containerd.sock"), Path("/var/run/crio/crio.sock"))
 _NODE_SETTINGS = Path("/etc/kybern/node.yaml")
 _CONTAINERD_SETTINGS = Path("/etc/containerd/config.toml")
+_STACKING_SYSCTL = "apparmor_restrict_unprivileged_unconfined"
 # The Debian or Ubuntu package that provides each program.
 _ENGINES = {DOCKER: {"dockerd": "docker.io"}, CONTAINERD: {"containerd": "containerd"}, CRI: {}}
 _NODE_PROGRAMS = {
@@ -99,6 +100,8 @@ class HostFacts:
     # Whether crun is tested on this system, and its owner has written no settings for containerd.
     suits_crun: bool = False
     apparmor: bool = False
+    # Whether the kernel stacks `unconfined` on the profile that a container gets, as on Ubuntu 26.04.
+    apparmor_stacks_unconfined: bool = False
     # Whether the kernel has it.
     wireguard: bool = True
     needrestart: bool = False
@@ -171,6 +174,7 @@ def inspect_host(*, node: bool, runtime: str = "") -> HostFacts:
         cri_disabled=cri_disabled(_read(str(_CONTAINERD_SETTINGS))),
         suits_crun=crun.is_tested_on(_read("/etc/debian_version")) and not os.path.lexists(_CONTAINERD_SETTINGS),
         apparmor=_read("/sys/module/apparmor/parameters/enabled").strip() == "Y",
+        apparmor_stacks_unconfined=_read(f"/proc/sys/kernel/{_STACKING_SYSCTL}").strip() == "1",
         wireguard=_has_wireguard(),
         needrestart=NEEDRESTART_SETTINGS.parent.is_dir(),
         firewall=firewalls.active(),
@@ -267,10 +271,30 @@ def _node_preflight_checks(host: HostFacts) -> list[PreflightProblem]:
         )
     if host.runtime == DOCKER and (problem := _live_restore_problem(host)):
         failures.append(problem)
+    if host.apparmor_stacks_unconfined:
+        failures.append(_stacking_problem())
     if host.swap:
         remedy = "`swapoff -a`, and take it out of /etc/fstab: pods that swap are slow before they reach their limit"
         failures.append(PreflightProblem("swap is on", remedy))
     return failures + _neighbour_problems(host)
+
+
+def _stacking_problem() -> PreflightProblem:
+    """With this sysctl, a container's processes can get the label `PROFILE//&unconfined`.
+
+    The engines' default profiles allow signals only to the plain label (containerd's issue 12886). The sysctl also
+    keeps the machine's users from escaping the limits on user namespaces, so only the owner may turn it off.
+    """
+    file = "/etc/sysctl.d/60-containers.conf"
+    text = (
+        f"kernel.{_STACKING_SYSCTL} is on, as on Ubuntu 26.04, so AppArmor can deny signals inside containers, "
+        "which breaks PostgreSQL, probes and `kubectl exec`"
+    )
+    remedy = (
+        f"run `echo kernel.{_STACKING_SYSCTL}=0 | sudo tee {file} && sudo sysctl --load {file}`, and restart any pods; "
+        "local users can then create user namespaces, as on Ubuntu 24.04"
+    )
+    return PreflightProblem(text, remedy)
 
 
 def _neighbour_problems(host: HostFacts) -> list[PreflightProblem]:

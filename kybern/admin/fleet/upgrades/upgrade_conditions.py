@@ -18,7 +18,16 @@ from kybern.claims.users import claims_of
 from kybern.formatting import argument
 
 # These are checked by upgrade_conditions.sh.
-OF_MACHINE = ("swap", "linux-6.12", "before-linux-5.10", "no-dmsetup", "proxy", "firewall", "swarm-live-restore")
+OF_MACHINE = (
+    "swap",
+    "linux-6.12",
+    "before-linux-5.10",
+    "no-dmsetup",
+    "proxy",
+    "firewall",
+    "swarm-live-restore",
+    "confined-crun",
+)
 _MAX_EXAMPLES = 100
 
 
@@ -72,6 +81,11 @@ def _has_compose_files(pod: Any) -> bool:
     names = (volume["name"] for volume in pod["spec"].get("volumes") or ())
     is_compose = LABEL_COMPOSE_PROJECT in (pod["metadata"].get("labels") or {})
     return is_compose and any(name.startswith((COMPOSE_COPY_PREFIX, "config-", "secret-")) for name in names)
+
+
+def _is_hardened(pod: Any) -> bool:
+    containers = (*(pod["spec"].get("initContainers") or ()), *(pod["spec"].get("containers") or ()))
+    return any((each.get("securityContext") or {}).get("allowPrivilegeEscalation") is False for each in containers)
 
 
 def _pods_by_claims(listed: Lister, tell_apart: Callable[[Any], object]) -> Iterator[Any]:
@@ -161,6 +175,7 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "placed-device-claims": lambda listed: _names(
         pod for pod in listed(ApiPath.PODS) if pod["spec"].get("nodeName") and pod["spec"].get("resourceClaims")
     ),
+    "hardened-pods": lambda listed: _as_one(_names(filter(_is_hardened, listed(ApiPath.PODS)))),
     "compose": _compose,
     "compose-files": lambda listed: _names(filter(_has_compose_files, listed(ApiPath.PODS))),
     "ingresses": lambda listed: _names(listed(ApiPath.INGRESSES)),

@@ -115,6 +115,7 @@ def test_name_length_limits_match_validation() -> None:
         (replace(READY, memory_accounted=False), "kubectl top pods", False),
         (HostFacts(docker_snap=True), "snap", True),
         (replace(READY, swap=True), "swap", False),
+        (replace(READY, apparmor_stacks_unconfined=True), "Ubuntu 26.04", False),
         (replace(READY, memory=512 << 20), "512 MiB", False),
         (replace(READY, docker_settings=None), "daemon.json", False),
     ],

@@ -72,6 +72,8 @@ jobs:
           - newest
           - stock
           - fresh-machine
+          - stock-applications
+          - stock-upgrade
           - floods
           - cgroup2
           - arm64

@@ -421,6 +421,18 @@ SUITES = (
         purposes=(*_LAB_WITH_TOOLS, "vm"),
     ),
     Suite(
+        "stock-applications",
+        "the tutorial, and hardened PostgreSQL and nginx, on stock Debian 13: an update, a restore and a reboot",
+        full="python -m tests.vm.stock --applications",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
+        "stock-upgrade",
+        "the same on a machine that version 0.5.0 has set up, after `cluster upgrade`",
+        full="python -m tests.vm.stock --upgraded",
+        purposes=(*_LAB_WITH_TOOLS, "vm"),
+    ),
+    Suite(
         "floods",
         "a machine of 1 GiB with a slow disk, on which a container floods processes, memory, its log and the disk",
         full="python -m tests.vm.stock --floods",

@@ -19,20 +19,21 @@ from pathlib import Path
 from kybern.host.installer import every_package
 from kybern.host.restic import ensure_restic
 from lab.paths import kybern_home
-from tests.lab.machines import packages
+from tests.lab.machines import earlier, packages
 from tests.lab.machines.hosts import PATH, ROOT
 from tests.vm import kernels, qemu
 
 # What a minimal server has, and what the installer adds for a node.
 PACKAGES = (
     *("systemd-sysv", "dbus", "udev", "kmod", "procps", "python3-venv", "openssh-server", "sudo", "ufw"),
+    *("libpam-systemd", "ca-certificates"),
     *every_package(),
 )
 # The machines reach no package index, so pip finds its packages in this folder.
 WHEELS = "var/cache/wheels"
 _DEBS = "var/cache/debs"
 INSTALL = f"/{WHEELS}/install.sh --node /{WHEELS}/kybern-*.whl"
-_DPKG_OPTIONS = ("force-unsafe-io", *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")))
+_WITHOUT_DOCS = tuple(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man"))
 # mmdebstrap ignores this machine's configuration of apt. These say how its mirror is reached, which may be a snapshot.
 _MIRROR_SETTINGS = ("Acquire::http::Proxy", "Acquire::Check-Valid-Until")
 # pip takes only the wheels for the named versions of glibc. Each further one makes its search slower.
@@ -44,10 +45,8 @@ mount --move /dev /root/dev
 umount /proc
 exec switch_root /root /sbin/init
 """
-# The installer disables HAProxy when it has installed it. Debian 13 has a hundred AppArmor profiles for programs that
-# are not installed, and a first boot compiles them all.
-_TRIM = """systemctl --quiet disable haproxy.service
-find /etc/apparmor.d -maxdepth 1 -type f ! -name runc ! -name busybox ! -name '*userns' -delete"""
+# The installer does this when it has installed HAProxy.
+_DISABLE_HAPROXY = "systemctl --quiet disable haproxy.service"
 
 
 def run(*words: str | Path) -> None:
@@ -73,13 +72,14 @@ class System:
         record = self.root / "packages"
         return record.exists() and record.read_text() == ",".join(names)
 
-    def bootstrap(self, names: Sequence[str], *, then: str) -> None:
+    def bootstrap(self, names: Sequence[str], *, then: str, with_docs: bool = False) -> None:
         """Make a minimal system with these packages and run the script `then` in it, unless that has been done."""
         if self.was_made_of(names):
             return
         listed = ",".join(names)
         run("rm", "-rf", "--one-file-system", self.root)
-        options = ["--quiet", "--mode=root", "--variant=apt", *(f"--dpkgopt={option}" for option in _DPKG_OPTIONS)]
+        options = ["--quiet", "--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io"]
+        options += () if with_docs else _WITHOUT_DOCS
         settings = subprocess.check_output(["apt-config", "dump", "--no-empty", *_MIRROR_SETTINGS], text=True)
         options += [f"--aptopt={setting}" for setting in settings.splitlines()]
         run("mmdebstrap", *options, f"--include={listed}", self.suite, self.root)
@@ -142,6 +142,15 @@ class System:
             self.download_wheels(packages.build(packages.checkout(Path(scratch))))
         shutil.copy(ROOT / "deploy/install.sh", wheels)
 
+    def offer_release(self, commit: str) -> None:
+        """Replace Kybern's wheel and install.sh in WHEELS with those of an earlier commit."""
+        wheels = self.root / WHEELS
+        for old in wheels.glob("kybern-*.whl"):
+            old.unlink()
+        with tempfile.TemporaryDirectory() as scratch:
+            shutil.copy(earlier.wheel(commit, Path(scratch)), wheels)
+            shutil.copy(Path(scratch, "deploy/install.sh"), wheels)
+
     def compile_python(self, *modules: str) -> None:
         """Compile these modules and what they import, or else all of Kybern and its libraries. pip does not."""
         arguments = f"-c 'import {', '.join(modules)}'" if modules else "-m compileall -q /opt/kybern/lib"
@@ -181,4 +190,5 @@ def installed(suite: str) -> Iterator[System]:
 
 def _bootstrap(system: System) -> None:
     # Debian 13 has the `docker` command in a package of its own.
-    system.bootstrap(PACKAGES if system.suite == kernels.DEBIAN_12 else (*PACKAGES, "docker-cli"), then=_TRIM)
+    names = PACKAGES if system.suite == kernels.DEBIAN_12 else (*PACKAGES, "docker-cli")
+    system.bootstrap(names, then=_DISABLE_HAPROXY, with_docs=True)

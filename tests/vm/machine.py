@@ -38,10 +38,6 @@ _POLL_INTERVAL = 3.0
 _MEMORY_MIB = 3072
 _SWAP_BYTES = 1 << 30
 _ETH0 = f"[Match]\nName=eth0\n[Network]\nAddress={ADDRESS}/24\nGateway={NEIGHBOUR}"
-# Announcing every device and starting these units and generators would make the boot much longer.
-_COLDPLUG = "[Service]\nExecStart=\nExecStart=udevadm trigger --action=add -s virtio -s block -s net"
-_UNUSED_UNITS = ("getty.target", "modprobe@.service", "systemd-binfmt.service", "user@.service")
-_UNUSED_GENERATORS = ("debug", "getty", "gpt-auto", "hibernate-resume", "run", "ssh", "system-update", "sysv", "tpm2")
 _NETWORK = f"""ip link set lo up
 ip tuntap add tap0 mode tap
 ip link set tap0 up
@@ -98,19 +94,12 @@ class Machine:
             "etc/machine-id": uuid.uuid4().hex,
             "etc/fstab": "/dev/vdb none swap sw 0 0",
             "etc/systemd/network/eth0.network": _ETH0,
-            "etc/systemd/system/systemd-udev-trigger.service.d/few.conf": _COLDPLUG,
             "root/.ssh/authorized_keys": (self.folder / "id_ed25519.pub").read_text(),
         }
         for path, text in files.items():
             system.write(path, f"{text}\n")
-        for name in _UNUSED_GENERATORS:
-            # An empty file masks a generator.
-            system.write(f"etc/systemd/system-generators/systemd-{name}-generator", "")
         # The files .updated spare the first boot the rebuilding of caches that are current.
-        system(f"""systemctl --quiet enable systemd-networkd
-            systemctl --quiet mask {" ".join(_UNUSED_UNITS)}
-            systemctl --quiet disable apt-daily.timer apt-daily-upgrade.timer
-            touch /etc/.updated /var/.updated""")
+        system("systemctl --quiet enable systemd-networkd; touch /etc/.updated /var/.updated")
         system.write_disk(self.folder / "disk", self.folder / "initrd")
         swap = self.folder / "swap"
         swap.touch(mode=0o600)
@@ -142,6 +131,11 @@ class Machine:
         """Stop the processor and the clock, so that a machine that is kept costs no CPU time."""
         if self._pid() is not None:
             self._tell_qemu("stop")
+
+    def cut_power(self) -> None:
+        """End the machine at once."""
+        self._tell_qemu("quit")
+        self.wait_until_off()
 
     def wait_until_off(self) -> None:
         """Wait until the machine has shut down, be it for a reboot."""

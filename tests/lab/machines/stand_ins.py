@@ -1,4 +1,4 @@
-"""Stand-ins for the images `postgres` and `busybox`, made of this machine's programs: hosts reach no registry."""
+"""Stand-ins for the images `postgres`, `busybox` and `nginx`, made of Debian's programs: hosts reach no registry."""
 
 from __future__ import annotations
 
@@ -43,20 +43,32 @@ def write_archives(folder: Path) -> list[Path]:
 
 def postgres() -> bytes:
     """The archive of `postgres:17`."""
-    return _from_postgres("postgres:17", {}, {"Cmd": ["postgres"]})
+    return _from_postgres("postgres:17", {"Cmd": ["postgres"]})
 
 
-def guest_book() -> bytes:
-    """The archive of `guestbook:1`, as the tutorial's Dockerfile builds it."""
+def guest_book(version: int = 1) -> bytes:
+    """The archive of `guestbook:VERSION`, as the tutorial's Dockerfile builds it."""
     command = ["sh", "-c", "trap 'exit 0' TERM; busybox httpd -f -p 8080 -h /www & wait"]
-    www = Path(__file__).parents[3] / "examples/tutorial/www"
-    return _from_postgres("guestbook:1", {"www": str(www)}, {"Cmd": command, "User": "65534"}, "VERSION=1")
+    return _from_postgres(f"guestbook:{version}", {"Cmd": command, "User": "65534"}, f"VERSION={version}")
 
 
-def _from_postgres(name: str, files: dict[str, str], config: dict[str, Any], *variables: str) -> bytes:
+def _from_postgres(name: str, config: dict[str, Any], *variables: str) -> bytes:
+    """These images have one and the same layer, so a machine receives it only once."""
     home = max(Path("/usr/lib/postgresql").glob("*/bin/postgres")).parents[1]
     base = {"Entrypoint": ["/entrypoint"], "Env": [f"PATH={home}/bin:/usr/local/bin:/usr/bin:/bin", *variables]}
-    return image_archive([f"docker.io/library/{name}"], _postgres_layer(home, files), base | config)
+    www = Path(__file__).parents[3] / "examples/tutorial/www"
+    return image_archive([f"docker.io/library/{name}"], _postgres_layer(home, {"www": str(www)}), base | config)
+
+
+def nginx(root: Path) -> bytes:
+    """The archive of `nginx:1`, made of the program in a system that has Debian's package. It has no configuration."""
+    listed = subprocess.check_output(["chroot", root, "ldd", "/usr/sbin/nginx"], text=True)
+    paths = ["/usr/sbin/nginx", *re.findall(r"(/\S+) \(0x", listed)]
+    # A link there may be absolute.
+    targets = subprocess.check_output(["chroot", root, "realpath", *paths], text=True).split()
+    files = {path.lstrip("/"): f"{root}{target}" for path, target in zip(paths, targets, strict=True)}
+    layer = _layer(files | {"bin/busybox": shutil.which("busybox") or "busybox"}, {"etc/passwd": _USERS}, ("sh",))
+    return image_archive(["docker.io/library/nginx:1"], layer, {"Env": ["PATH=/usr/sbin:/bin"]})
 
 
 def build_of(name: str, size: int) -> bytes:
@@ -68,7 +80,7 @@ def build_of(name: str, size: int) -> bytes:
 
 def _postgres_layer(home: Path, more: dict[str, str]) -> bytes:
     busybox = shutil.which("busybox") or "busybox"
-    programs = [*(home / "bin" / name for name in ("postgres", "initdb", "psql")), Path("/usr/bin/setpriv")]
+    programs = [*(home / "bin" / name for name in ("postgres", "initdb", "psql", "pg_ctl")), Path("/usr/bin/setpriv")]
     programs += [home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")]
     listed = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
     paths = [

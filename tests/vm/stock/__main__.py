@@ -11,8 +11,18 @@ import sys
 
 from tests.vm import kernels
 from tests.vm.machine import Machine
+from tests.vm.stock.applications import APPLICATIONS, UPGRADED
 from tests.vm.stock.floods import DISK_SPEED, FLOODS, MEMORY_MIB
 from tests.vm.stock.steps import FRESH, FULL, SHORT, run_steps
+
+_STEPS = {
+    "short": SHORT,
+    "fresh": FRESH,
+    "applications": APPLICATIONS,
+    "upgraded": UPGRADED,
+    "floods": FLOODS,
+    "full": FULL,
+}
 
 
 def main() -> None:
@@ -23,6 +33,8 @@ def main() -> None:
     for option, text in (
         ("--short", "only a node's steps, with the master outside the machine"),
         ("--fresh", "a machine without any container runtime, which gets the default one"),
+        ("--applications", "a fresh machine with the tutorial's application, and hardened PostgreSQL and nginx"),
+        ("--upgraded", "the same on a machine that the last release has set up, after `cluster upgrade`"),
         ("--floods", "a machine of 1 GiB with a slow disk, on which containers take all that they can get"),
     ):
         kinds.add_argument(option, dest="kind", action="store_const", const=option.removeprefix("--"), help=text)
@@ -44,7 +56,7 @@ def main() -> None:
             machine.power_on()
             print(machine.outside(options.run), end="")
         elif not options.remove:
-            run_steps(machine, {"short": SHORT, "fresh": FRESH, "floods": FLOODS, "full": FULL}[options.kind])
+            run_steps(machine, _STEPS[options.kind])
             machine.remove()
             print("All steps have passed.")
     finally:

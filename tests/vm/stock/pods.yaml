@@ -33,6 +33,7 @@ spec:
   containers:
     - name: main
       image: kybern/busybox:1
+      securityContext: {allowPrivilegeEscalation: false}
       command: [sh, -c, "trap 'echo critical gets SIGTERM >>/log/endings; exit' TERM; sleep 1d & wait"]
       volumeMounts: [{name: log, mountPath: /log}]
   volumes: [{name: log, hostPath: {path: /var/log}}]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 import time
@@ -26,6 +27,7 @@ _VISIT = f"curl --fail --silent --show-error --cacert tls.crt --resolve web.test
 # With Docker that is a slice. Debian's containerd does not use systemd for its control groups.
 _PODS_CGROUP = "$(ls -d /sys/fs/cgroup/kybern*)"
 _WAIT = "kubectl wait --timeout=25m"
+_STACKING = "kernel.apparmor_restrict_unprivileged_unconfined"
 _ENDINGS = ["hook begins", "hook ends", "web gets SIGTERM", "web exits", "critical gets SIGTERM"]
 
 
@@ -56,9 +58,14 @@ def build_server(machine: Machine) -> None:
     machine.power_on()
 
 
-def build_fresh_server(machine: Machine) -> None:
-    """Boot such a server without any container runtime. Its apt offers both Docker and containerd."""
+def build_fresh_server(machine: Machine, release: str = "") -> None:
+    """Boot such a server without any container runtime. Its apt offers both Docker and containerd.
+
+    With the commit of a `release`, the server and the client have that version of Kybern.
+    """
     with debian.installed(machine.suite) as system:
+        if release:
+            system.offer_release(release)
         _prepare_for_cluster_up(machine, system)
         system(f"apt-get -qq purge {' '.join(_RUNTIME_PACKAGES)} '^docker-cli$' >/dev/null; rm -rf /etc/docker")
         system.offer_only(*_RUNTIME_PACKAGES, *(["docker-cli", "crun"] if machine.suite == kernels.DEBIAN_13 else []))
@@ -68,7 +75,8 @@ def build_fresh_server(machine: Machine) -> None:
 
 def _prepare_for_cluster_up(machine: Machine, system: debian.System) -> None:
     # `cluster up` then finds its own wheel installed, and compiles nothing on the emulated processor.
-    shutil.copy(_install_client(machine, system), system.root / debian.WHEELS)
+    (source,) = (system.root / debian.WHEELS).glob("kybern-*.whl")
+    shutil.copy(install_client(machine, source), system.root / debian.WHEELS)
     system(debian.INSTALL)
     system.compile_python()
     _enable_ufw(system)
@@ -95,10 +103,9 @@ def build_node(machine: Machine) -> None:
     machine.power_on()
 
 
-def _install_client(machine: Machine, system: debian.System) -> Path:
-    """Install the system's Kybern beside the machine, and return the wheel that this client sends to machines."""
-    (source,) = (system.root / debian.WHEELS).glob("kybern-*.whl")
-    machine.outside("python -m venv --without-pip client")
+def install_client(machine: Machine, source: Path) -> Path:
+    """Install a wheel beside the machine, and return the wheel that this client sends to machines."""
+    machine.outside("rm -f bin/kybern; python -m venv --clear --without-pip client")
     (library,) = machine.folder.glob("client/lib/*/site-packages")
     (library / "tested.pth").write_text(f"{LIBRARY}\n")
     machine.outside(f"client/bin/python -m pip install --no-deps -I --no-compile {shlex.quote(str(source))}")
@@ -118,18 +125,28 @@ def the_machine_is_stock(machine: Machine) -> None:
     assert machine("stat --file-system --format=%T /sys/fs/cgroup") == "cgroup2fs\n"
     machine("grep /dev/vdb /proc/swaps; grep Y /sys/module/apparmor/parameters/enabled")
     assert "-P INPUT DROP" in machine("iptables --list-rules INPUT")
+    machine("systemctl is-system-running --wait")
+    # This names each file of AppArmor's package that is missing or changed. Purging Docker removes one empty folder.
+    assert machine("dpkg --verify apparmor | sed '\\|/etc/apparmor.d/disable$|d'") == ""
+    if machine.suite == kernels.DEBIAN_13:
+        machine("grep '^crun ' /sys/kernel/security/apparmor/profiles")
 
 
 def docker_uses_apparmor(machine: Machine) -> None:
     machine("systemctl start docker; grep 'docker-default (enforce)' /sys/kernel/security/apparmor/profiles")
 
 
+def apparmor_is_set_as_on_ubuntu_26_04(machine: Machine) -> None:
+    machine(f"echo {_STACKING}=1 >/etc/sysctl.d/10-apparmor.conf; systemctl restart systemd-sysctl")
+
+
 def cluster_up(machine: Machine) -> None:
-    """With the manual's rules, except those for visitors."""
+    """With the manual's rules, except those for visitors. What the command prints is kept in cluster-up.log."""
     machine("; ".join(rule for rule in session("docs/firewall.md", "With ufw") if "80,443" not in rule))
     machine.set_clock()
     output = machine.outside(f"kybern cluster up root@{HOST_NAME} 2>&1")
     print(output)
+    (machine.folder / "cluster-up.log").write_text(output)
     assert "The cluster kybern is up." in output
 
 
@@ -139,9 +156,16 @@ def the_node_has_got_containerd(machine: Machine) -> None:
     machine("test ! -e /usr/sbin/dockerd")
 
 
-def pods_run_with_crun_from_debian_13_on(machine: Machine) -> None:
-    programs = machine("for file in /run/containerd/*.task/k8s.io/*/runtime; do echo =$(cat $file); done")
-    assert set(programs.split()) == {"=crun" if machine.suite == kernels.DEBIAN_13 else "="}
+def crun_fails_its_trial_so_pods_run_with_runc(machine: Machine) -> None:
+    assert oci_runtimes(machine) == {"runc"}
+    if machine.suite == kernels.DEBIAN_13:
+        machine("journalctl --unit kybern-node | grep 'trial with crun has failed.*cannot send signals.*//&crun'")
+
+
+def oci_runtimes(machine: Machine) -> set[str]:
+    """The programs that have started containerd's present containers."""
+    names = machine("for file in /run/containerd/*.task/k8s.io/*/runtime; do echo $(cat $file); done")
+    return {name or "runc" for name in names.splitlines()}
 
 
 def an_image_is_loaded_into_docker(machine: Machine) -> None:
@@ -181,11 +205,31 @@ def containers_may_open_many_files(machine: Machine) -> None:
     assert 524288 <= int(limits.split()[3]) <= 1 << 20, limits
 
 
+def a_hardened_container_can_send_signals(machine: Machine) -> None:
+    machine.wait_outside("kubectl exec critical -- true")
+    machine.outside("kubectl exec critical -- sh -c 'sleep 9 >/dev/null 2>&1 & kill $! && kill -CONT 1'")
+
+
 def pods_are_confined(machine: Machine) -> None:
     status = machine.wait_outside("kubectl exec web -- cat /proc/1/status /proc/1/attr/current")
     assert "Seccomp:\t2" in status
     assert "(enforce)" in status
     assert "Seccomp:\t0" in machine.wait_outside("kubectl exec critical -- cat /proc/1/status")
+
+
+def the_cure_that_cluster_up_has_named_lets_commands_send_signals(machine: Machine) -> None:
+    """Debian's kernel shows Ubuntu's fault only if runc has no profile of its own, so that is unloaded meanwhile."""
+    signal = "kubectl exec web -- sh -c 'cat /proc/self/attr/current; sleep 9 >/dev/null 2>&1 & kill $!'"
+    machine("apparmor_parser --remove /etc/apparmor.d/runc")
+    denied = machine.try_outside(signal)
+    assert "//&unconfined" in denied.stdout, denied
+    assert "Permission denied" in denied.stderr, denied
+    cure = re.search(r"Ubuntu 26\.04.*run `(.*?)`", (machine.folder / "cluster-up.log").read_text())
+    assert cure is not None
+    # A boot applies the files of sysctl.d in the same way, so the cure has to win over Ubuntu's file.
+    machine(f"{cure[1]}; systemctl restart systemd-sysctl")
+    machine.outside(signal)
+    machine("apparmor_parser --add /etc/apparmor.d/runc")
 
 
 def a_deleted_pod_leaves_nothing(machine: Machine) -> None:
@@ -310,6 +354,7 @@ _WITH_PODS = (
     pods_start,
     an_early_oom_kill_ends_the_whole_container,
     containers_may_open_many_files,
+    a_hardened_container_can_send_signals,
     limits_survive_a_reload_of_systemd,
     https_works_once_ufw_is_opened_as_advised,
 )
@@ -324,12 +369,14 @@ SHORT: tuple[Step, ...] = (
 FRESH: tuple[Step, ...] = (
     build_fresh_server,
     the_machine_is_stock,
+    apparmor_is_set_as_on_ubuntu_26_04,
     cluster_up,
     the_node_has_got_containerd,
     an_image_is_pushed,
     *_WITH_PODS,
-    pods_run_with_crun_from_debian_13_on,
+    crun_fails_its_trial_so_pods_run_with_runc,
     pods_are_confined,
+    the_cure_that_cluster_up_has_named_lets_commands_send_signals,
     a_deleted_pod_leaves_nothing,
     a_shutdown_ends_pods_in_order,
     https_works_after_the_reboot,

@@ -10,7 +10,7 @@ import pytest
 
 from tests.unit.node.agent.bench import Bench, container, scenario
 
-HARDENED = {"securityContext": {"allowPrivilegeEscalation": False}}
+HARDENED: dict[str, Any] = {"securityContext": {"allowPrivilegeEscalation": False}}
 
 
 async def start_in_unfit_sandbox(node: Bench, **spec: Any) -> str:

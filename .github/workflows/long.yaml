@@ -73,6 +73,8 @@ jobs:
           - newest
           - stock
           - fresh-machine
+          - stock-applications
+          - stock-upgrade
           - floods
           - cgroup2
           - arm64

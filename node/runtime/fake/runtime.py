@@ -119,6 +119,8 @@ class FakeRuntime(Runtime):
         self.image_configs: dict[str, Mapping[str, object]] = {}
         self.image_architectures: dict[str, str] = {}
         self.image_roots: dict[str, Path] = {}
+        # Ids of the sandboxes for which `is_sandbox_unfit` holds.
+        self.unfit_sandboxes: set[str] = set()
         # The calls so far, as (method, subject).
         self.calls: list[tuple[str, str]] = []
         for reference in images:
@@ -224,6 +226,10 @@ class FakeRuntime(Runtime):
         self._sandboxes[sandbox_id] = sandbox
         self._changes.publish(config.pod)
         return sandbox
+
+    @override
+    async def is_sandbox_unfit(self, sandbox_id: str) -> bool:
+        return sandbox_id in self.unfit_sandboxes
 
     @override
     async def stop_sandbox(self, sandbox_id: str) -> None:

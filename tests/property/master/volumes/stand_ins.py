@@ -48,7 +48,7 @@ async def _run_program(words, **_):
             (words[-1] / file.name).write_bytes(file.read_bytes())
 
 
-async def _inspect(_inspector, converted, _known):
+async def _inspect(_inspector, converted, _known, _again=()):
     containers = (each for workload in converted.workloads for each in containers_of(workload.document))
     return {each["name"]: InspectedImage(each["image"], ImageFacts()) for each in containers}
 

@@ -12,6 +12,22 @@ before-0.6:
     do: after the upgrade, restart those whose processes signal each other, such as PostgreSQL and nginx
     else: they [cannot send signals](install.md#less-cpu-time-with-crun) until their container next restarts
     check: [confined-crun, hardened-pods]
+  - id: compose-run-applies-no-other-service
+    if: a script that relies on `compose run` or `compose up SERVICE` to update the variables or sites of other running
+      services
+    do: add `kybern compose up -d`
+    else: those services stay as they are
+    ask: [compose]
+  - id: compose-rollback-opens-nothing
+    if: a script that relies on `--rollback` to publish a port or a site again, or to end maintenance
+    do: apply the earlier file instead
+    else: they [stay closed](compose-networks.md#restrictions-stay-until-you-remove-them)
+    ask: [compose]
+  - id: compose-images-of-another-architecture
+    if: Compose images for another architecture than their nodes have, and no emulator there
+    do: build them for the nodes
+    else: the apply that brings such an image stops
+    ask: [compose]
 before-0.5:
   when: before-0.5
   notes:

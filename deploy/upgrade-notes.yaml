@@ -11,7 +11,7 @@ before-0.6:
       AppArmor, such as Debian 13'
     do: after the upgrade, restart those whose processes signal each other, such as PostgreSQL and nginx
     else: they [cannot send signals](install.md#less-cpu-time-with-crun) until their container next restarts
-    check: [confined-crun, hardened-pods]
+    check: [stacked-crun]
 before-0.5:
   when: before-0.5
   notes:

@@ -63,7 +63,6 @@ def hardened_applications_start(machine: Machine) -> None:
     print(status.splitlines()[-1])
     assert "NoNewPrivs:\t1" in status
     assert "cri-containerd.apparmor.d" in status
-    _insert_rows(machine, 1, _FIRST_ROWS)
 
 
 def hardened_containers_can_send_signals(machine: Machine) -> None:
@@ -85,7 +84,7 @@ def the_last_release_denies_their_signals(machine: Machine) -> None:
     assert any("//&crun" in line for line in _denials(machine))
 
 
-def cluster_upgrade_keeps_containers_and_names_the_hardened_pods(machine: Machine) -> None:
+def cluster_upgrade_keeps_containers_and_prints_the_note(machine: Machine) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         steps.install_client(machine, packages.build(packages.checkout(Path(scratch))))
     containers = "ctr --namespace k8s.io tasks list | grep RUNNING | sort"
@@ -93,7 +92,7 @@ def cluster_upgrade_keeps_containers_and_names_the_hardened_pods(machine: Machin
     machine.set_clock()
     output = machine.outside("kybern cluster upgrade 2>&1")
     print(output)
-    assert "hardened/postgres-0" in output
+    assert "such as Debian 13 (vm)" in " ".join(output.split())
     assert machine("kybern --version") == machine.outside("kybern --version")
     assert machine(containers) == before
 
@@ -114,6 +113,12 @@ def postgresql_is_restarted_as_the_note_says(machine: Machine) -> None:
     (machine.folder / "earlier-denials").write_text("\n".join(_denials(machine)))
 
 
+def rows_are_written(machine: Machine) -> None:
+    """Under the last release's crun, PostgreSQL may not get that far."""
+    machine.wait_outside(_psql("SELECT 1"))
+    _insert_rows(machine, 1, _FIRST_ROWS)
+
+
 def all_applications_are_updated(machine: Machine) -> None:
     _push(machine, stand_ins.guest_book(2))
     _, _, set_image, wait = session("docs/tutorial.md", "Update it")
@@ -122,6 +127,7 @@ def all_applications_are_updated(machine: Machine) -> None:
     _wait_for_hardened_applications(machine)
     # After a kill, PostgreSQL would say that it was interrupted.
     assert "database system was shut down at" in machine.outside(f"{_HARDENED} logs postgres-0")
+    machine.wait_outside(_psql("SELECT 1"))
     _insert_rows(machine, _FIRST_ROWS + 1, _ALL_ROWS)
 
 
@@ -223,6 +229,7 @@ _DEPLOY = (
     hardened_applications_start,
 )
 _OPERATE = (
+    rows_are_written,
     hardened_containers_can_send_signals,
     all_applications_are_updated,
     a_backup_is_made,
@@ -231,6 +238,8 @@ _OPERATE = (
     the_applications_work_after_the_reboot,
     steps.crun_fails_its_trial_so_pods_run_with_runc,
     apparmor_has_denied_nothing,
+    the_machine_is_lost_and_replaced,
+    the_cluster_is_restored_with_all_rows,
 )
 APPLICATIONS: tuple[steps.Step, ...] = (
     steps.build_fresh_server,
@@ -239,8 +248,6 @@ APPLICATIONS: tuple[steps.Step, ...] = (
     *_DEPLOY,
     no_container_has_crashed,
     *_OPERATE,
-    the_machine_is_lost_and_replaced,
-    the_cluster_is_restored_with_all_rows,
 )
 UPGRADED: tuple[steps.Step, ...] = (
     build_server_of_the_last_release,
@@ -248,7 +255,7 @@ UPGRADED: tuple[steps.Step, ...] = (
     steps.cluster_up,
     *_DEPLOY,
     the_last_release_denies_their_signals,
-    cluster_upgrade_keeps_containers_and_names_the_hardened_pods,
+    cluster_upgrade_keeps_containers_and_prints_the_note,
     a_crashed_container_moves_to_runc_by_itself,
     postgresql_is_restarted_as_the_note_says,
     *_OPERATE,

@@ -26,7 +26,7 @@ OF_MACHINE = (
     "proxy",
     "firewall",
     "swarm-live-restore",
-    "confined-crun",
+    "stacked-crun",
 )
 _MAX_EXAMPLES = 100
 
@@ -81,11 +81,6 @@ def _has_compose_files(pod: Any) -> bool:
     names = (volume["name"] for volume in pod["spec"].get("volumes") or ())
     is_compose = LABEL_COMPOSE_PROJECT in (pod["metadata"].get("labels") or {})
     return is_compose and any(name.startswith((COMPOSE_COPY_PREFIX, "config-", "secret-")) for name in names)
-
-
-def _is_hardened(pod: Any) -> bool:
-    containers = (*(pod["spec"].get("initContainers") or ()), *(pod["spec"].get("containers") or ()))
-    return any((each.get("securityContext") or {}).get("allowPrivilegeEscalation") is False for each in containers)
 
 
 def _pods_by_claims(listed: Lister, tell_apart: Callable[[Any], object]) -> Iterator[Any]:
@@ -175,7 +170,6 @@ OF_OBJECTS: dict[str, Callable[[Lister], list[str]]] = {
     "placed-device-claims": lambda listed: _names(
         pod for pod in listed(ApiPath.PODS) if pod["spec"].get("nodeName") and pod["spec"].get("resourceClaims")
     ),
-    "hardened-pods": lambda listed: _as_one(_names(filter(_is_hardened, listed(ApiPath.PODS)))),
     "compose": _compose,
     "compose-files": lambda listed: _names(filter(_has_compose_files, listed(ApiPath.PODS))),
     "ingresses": lambda listed: _names(listed(ApiPath.INGRESSES)),

@@ -25,10 +25,7 @@ has_swarm_with_live_restore() {
   root=$(sed -n 's/.*"data-root"\s*:\s*"\([^"]*\)".*/\1/p' <<<"$settings")
   grep -E '"live-restore"\s*:\s*true' <<<"$settings" && [ -e "${root:-/var/lib/docker}/swarm/state.json" ]
 }
-has_confined_crun() {
-  grep '^crun ' /sys/kernel/security/apparmor/profiles && grep -qs kybern-crun /etc/containerd/config.toml /etc/docker/daemon.json
-}
-holds confined-crun has_confined_crun
+has_container_stacked_with_crun() { grep -qsF '//&crun' /proc/[0-9]*/attr/current; }
 holds swap has_swap
 holds linux-6.12 kernel_from 6.12
 holds before-linux-5.10 has_old_kernel
@@ -36,3 +33,4 @@ holds no-dmsetup lacks_dmsetup
 holds proxy grep -Ei "^(export )?https?_proxy=[\"']?\w" /etc/environment
 holds firewall has_firewall
 holds swarm-live-restore has_swarm_with_live_restore
+holds stacked-crun has_container_stacked_with_crun

@@ -96,14 +96,6 @@ def test_the_objects_that_meet_a_condition_are_named():
     assert found["namespace-writers"] == ["a/ClusterRole"]
 
 
-def test_hardened_pods_are_named_if_a_machine_confines_crun():
-    specs = {"db": {"securityContext": {"allowPrivilegeEscalation": False}}, "web": {"securityContext": {}}}
-    pods = [{"metadata": {"namespace": "a", "name": n}, "spec": {"containers": [spec]}} for n, spec in specs.items()]
-    conditions = met("0.5.0", objects={"pods": pods})
-    assert upgrade_notes.describe(NOTES, conditions) == ["No upgrade note applies to this cluster."]
-    assert "(n1 and a/db)" in " ".join(sections(conditions | {"confined-crun": ["n1"]})[0].split())
-
-
 def test_only_placed_pods_with_device_claims_are_named():
     claims = {"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]}
     specs = {"placed": {"nodeName": "n1", **claims}, "pending": claims, "plain": {"nodeName": "n1"}}

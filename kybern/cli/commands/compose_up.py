@@ -154,7 +154,7 @@ def up(
     from kybern.admin.compose.applying.claim_changes import Consent  # noqa: PLC0415
     from kybern.admin.compose.cluster import parents  # noqa: PLC0415
     from kybern.admin.compose.drafting import renames  # noqa: PLC0415
-    from kybern.admin.compose.verbs import attached, selecting  # noqa: PLC0415
+    from kybern.admin.compose.verbs import attached, exit_code, selecting  # noqa: PLC0415
     from kybern.cli.util import compose_logs, compose_project  # noqa: PLC0415
 
     is_detached = detach or wait or atomic
@@ -214,7 +214,7 @@ def up(
         if name not in started:
             raise UserError(f"{name} is not among the services that this command starts")
     if exit_code_from:
-        project, options = selecting.run_once(project, exit_code_from), replace(options, rerun=[exit_code_from])
+        project, options = exit_code.make_job(project, exit_code_from), replace(options, rerun=[exit_code_from])
     if output != "table":
         print_manifests(selection, project, options, choices, output)
         return

@@ -10,7 +10,7 @@ from kybern.admin.compose.cluster.objects import references
 from kybern.admin.compose.ownership import role_of
 from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service.pod_builder import ConvertOptions
-from kybern.admin.compose.verbs import running, selecting
+from kybern.admin.compose.verbs import exit_code, running
 from kybern.api.kinds.batch import JOBS
 from kybern.api.resources import DEPLOYMENTS, SECRETS
 from tests.integration.control.compose_shop import open_shop, up_options
@@ -120,7 +120,7 @@ async def test_an_up_without_the_profile_leaves_the_site_of_its_running_service(
 @pytest.mark.parametrize("keys", ["", "restart: always", "expose: [80], deploy: {restart_policy: {condition: any}}"])
 async def test_the_service_whose_exit_code_is_awaited_runs_once_for_each_command(shop, keys):
     await shop.apply(keys, name="tests")
-    project = selecting.run_once(load(LoadOptions([shop.folder / "compose.yaml"], name="shop")), "tests")
+    project = exit_code.make_job(load(LoadOptions([shop.folder / "compose.yaml"], name="shop")), "tests")
 
     await apply(shop, project, rerun=["tests"])
 

@@ -19,7 +19,7 @@ from kybern.api.helpers.backups.volume_trash import Item
 from kybern.backups import retention
 from kybern.backups.leftover_ages import leftovers_in
 from kybern.claims import gathering, stakes
-from kybern.claims.whereabouts import Facts, Place
+from kybern.claims.whereabouts import Facts, Place, locate_all
 from kybern.client.objects import ObjectsClient
 from kybern.config.models import KEEP_LEFTOVERS, Cluster
 from kybern.config.retention import IMAGE_KEEP_LAST, IMAGE_TTL, KEEP, LEFTOVER_DAYS, NAMES, TRASH_TTL
@@ -74,10 +74,8 @@ async def _of_backups(api: ObjectsClient, had: Mapping[str, float], new: Cluster
     if not new.volume_backup.destination:
         return []
     before, after = {period: int(had[name]) for period, name in KEEP.items()}, retention.policy_of(new.volume_backup)
-    # The other repositories are the cluster's own.
-    namespaces = [name for name in (await backup_requests.overview(api)).repositories if name[0] != "_"]
     lines: list[str] = []
-    for facts in await _gather(api, namespaces, ()):
+    for facts in await _gather(api, await _namespaces_with_backups(api), ()):
         lines += (stake.text for stake in stakes.of_shorter_retention(facts, before, after))
         if Place.BACKUP in facts.unseen:
             lines.append(f"namespace {facts.namespace} may lose backups: {facts.unseen[Place.BACKUP]}")
@@ -87,12 +85,20 @@ async def _of_backups(api: ObjectsClient, had: Mapping[str, float], new: Cluster
 async def _of_leftovers(api: ObjectsClient, had: Mapping[str, float], new: Cluster) -> list[str]:
     if not new.volume_backup.destination or new.leftover_days == KEEP_LEFTOVERS:
         return []
+    counted = list(leftovers_in(await backup_requests.state(api), new.volume_backup.destination))
     lines = [
         f"this removes the backups of {one} within {count(max(new.leftover_days - one.days, 1), 'day')}"
-        for one in leftovers_in(await backup_requests.state(api), new.volume_backup.destination)
+        for one in counted
     ]
+    # The leader counts once a day, so its records lack what was deleted since.
+    days = count(new.leftover_days, "day")
+    for facts in await _gather(api, await _namespaces_with_backups(api) - {one.namespace for one in counted}, ()):
+        lines += (
+            f"this removes the backups of the deleted claim {facts.namespace}/{found.name} in {days}"
+            for found in locate_all(facts)
+            if found.claim is None and any(copy.place is Place.BACKUP for copy in found.copies)
+        )
     if had[LEFTOVER_DAYS] == KEEP_LEFTOVERS:
-        days = count(new.leftover_days, "day")
         lines.append(f"this removes the backups of all deleted claims in {days}; `kybern backup list` shows them")
     return lines
 
@@ -103,6 +109,11 @@ async def _of_images(api: ObjectsClient, _had: Mapping[str, float], new: Cluster
         repositories[image.name.rpartition(":")[0]].append(image)
     going = [image.name for own in repositories.values() for image in own[new.image_keep_last :] if image.unused]
     return [f"this lets the unused pushed images {several(going)} expire, unless a backup needs them"] if going else []
+
+
+async def _namespaces_with_backups(api: ObjectsClient) -> set[str]:
+    """The repositories whose names begin with an underscore are the cluster's own."""
+    return {name for name in (await backup_requests.overview(api)).repositories if name[0] != "_"}
 
 
 async def _gather(api: ObjectsClient, namespaces: Iterable[str], trash: Sequence[Item]) -> list[Facts]:

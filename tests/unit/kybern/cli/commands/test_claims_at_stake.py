@@ -74,6 +74,8 @@ def test_a_restore_and_an_import_name_what_they_replace_or_pass_over(tmp_path, m
         ("volume_trash_ttl=259200", "purges the files of claim shop/db"),
         ("volume_backup.keep_last=5", ""),
         ("leftover_days=30", "removes the backups of the deleted namespace old within 10 days"),
+        # The leader has not counted a day for it yet.
+        ("leftover_days=30", "removes the backups of the deleted claim shop/db in 30 days"),
         ("image_keep_last=2", "the unused pushed images app:1 expire"),
         ("image_keep_last=3", ""),
         ("image_ttl=1", ""),

@@ -16,6 +16,7 @@ from kybern.admin.compose.project import LoadOptions, load
 from kybern.admin.compose.service import anonymous
 from kybern.admin.compose.service.pod_builder import ConvertOptions
 from kybern.admin.compose.verbs import running
+from kybern.errors import UserError
 from tests.integration.control.compose_shop import Shop, open_shop
 
 UP = ApplyOptions(like_up=True)
@@ -24,6 +25,7 @@ MOUNTS = "volumes: [/code, 'uploads:/uploads']"
 TOP = "volumes: {uploads: }\n"
 BORROWER = "  dump: {image: b, stop_grace_period: 1s, volumes_from: [db]}\n"
 CODE = anonymous.claim_name("db", "/code")
+OLD_DATA = anonymous.claim_name("db", "/db/data")
 
 
 @pytest.fixture
@@ -94,3 +96,13 @@ async def test_up_after_down_says_that_the_old_files_are_back(shop):
     await shop.delete(volumes=False)
     await shop.apply(MOUNTS, TOP, UP)
     assert "`down` has kept the files in /code" in shop.said
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+async def test_a_volume_that_moves_to_another_path_stops_the_apply_also_after_down(shop, is_down):
+    await shop.apply("volumes: [/db/data]", options=UP)
+    await shop.world.until(lambda: shop.read(RESOURCES[CLAIM], OLD_DATA).get("status", {}).get("phase") == "Bound")
+    if is_down:
+        await shop.delete(volumes=False)
+    with pytest.raises(UserError, match=f"the data in {OLD_DATA} would be left behind"):
+        await shop.apply("volumes: [/db]", options=UP)

@@ -179,7 +179,7 @@ def _left_behind(change: _Change, reported: Collection[str]) -> Iterator[Note]:
             recorded = change.converted.project if claim in change.mounted.record.claims else ""
             owner = found.claim.metadata.labels.get(naming.PROJECT, recorded)
             successor = _successor_after_delete(change, claim, owner)
-        successor = successor or _successor_on_record(change, claim)
+        successor = successor or _successor_on_record(change, claim, has)
         if successor is not None:
             user, rename = successor
             text = f"{user.path} would get the claim {user.claim}, and the data in {claim} would be left behind"
@@ -221,15 +221,19 @@ def _successor(change: _Change, old: User, remaining: Sequence[User]) -> tuple[U
     return None
 
 
-def _successor_on_record(change: _Change, claim: str) -> tuple[User, str] | None:
+def _successor_on_record(change: _Change, claim: str, remaining: Sequence[User]) -> tuple[User, str] | None:
     """The mount that takes the place of a claim in a service that `down` or `rm` has removed."""
     for old, mounts in change.mounted.record.last_mounts.items():
         service = change.mounted.renamed.get(old, old)
-        if service in change.mounted.services:
+        if service in change.mounted.services or claim not in mounts.values():
             continue
-        for user in change.after:
-            if user.container == service and user.writes and mounts.get(user.path) == claim != user.claim:
-                return user, _volume_rename(change, claim, user)
+        writing = [user for user in change.after if user.container == service and user.writes]
+        candidates = [user for user in writing if mounts.get(user.path) == claim != user.claim]
+        # A new version of a program may keep its data at another path.
+        if not any(user.writes for user in remaining):
+            candidates += (user for user in writing if user.claim not in mounts.values())
+        if candidates:
+            return candidates[0], _volume_rename(change, claim, candidates[0])
     return None
 
 

@@ -54,14 +54,14 @@ async def test_neither_the_old_file_nor_a_rollback_opens_a_page(tmp_path, monkey
         assert guarded(shop) == []
 
 
-@pytest.mark.parametrize(("sites", "said"), [("a.test", "8080 is not published"), ([], "That stays closed")])
-async def test_a_rollback_publishes_no_way_around_a_password(tmp_path, monkeypatch, sites, said):
+@pytest.mark.parametrize("sites", ["a.test", []])
+async def test_a_rollback_publishes_no_way_around_a_password(tmp_path, monkeypatch, sites):
     async with open_shop(tmp_path, monkeypatch) as shop:
         await up(shop, sites, more="ports: ['8080:80', '2222:22']")
         await up(shop, {**PROTECTED, "port": 80}, more="ports: ['2222:22']")
         await shop.roll_back()
         assert [port["port"] for port in shop.read(SERVICES, "web-published")["spec"]["ports"]] == [2222]
-        assert said in shop.said
+        assert "on port 8080, without its password or login. That stays closed" in " ".join(shop.said.split())
 
 
 async def test_the_hosts_network_is_named_as_a_way_around(tmp_path, monkeypatch):

@@ -41,7 +41,8 @@ class Connection(Rest):
         self.counts.update(requests=1, writes=int(is_write))
         if self.fault == "kill" and self.counts["writes"] > self.at:
             self.has_struck = True
-            raise Killed
+            # Nobody awaits the lock's renewal, so that just ends. The command itself ends at its next request.
+            raise asyncio.CancelledError if "_keep_renewing" in repr(asyncio.current_task()) else Killed
         is_preparation = b".deploys" in path.encode() + (body or b"") or path.split("/")[-2] == "namespaces"
         # The empty claim of a copy that was cut off is discarded before the project is observed.
         is_preparation |= method == "DELETE" and b"preconditions" in (body or b"")
